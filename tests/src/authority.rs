@@ -1,11 +1,12 @@
-//! Certificates for tests, made by the `openssl` command; where there is none, the stories that need them say so and end.
+//! Test certificates, made with the `openssl` command. Without it, the tests that need them print a notice
+//! and return.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::line::text;
 
-/// Names that most certificates of tests are of.
+/// The subject alternative names of most test certificates.
 const LOCAL: &str = "DNS:localhost,IP:127.0.0.1";
 
 /// Whether certificates can be made here.
@@ -18,7 +19,7 @@ pub fn has_openssl() -> bool {
     there
 }
 
-/// An authority in a folder of its own, and what it signs.
+/// A certificate authority in its own folder.
 #[derive(Debug)]
 pub struct Authority<'a> {
     folder: &'a Path,
@@ -37,10 +38,10 @@ impl Authority<'_> {
         self.folder.join(file)
     }
 
-    /// Makes one.
+    /// Creates an authority.
     ///
     /// # Panics
-    /// `openssl` did not do it.
+    /// `openssl` failed.
     #[must_use]
     pub fn new<'a>(folder: &'a Path, name: &'static str) -> Authority<'a> {
         let own = Authority { folder, name };
@@ -69,13 +70,13 @@ impl Authority<'_> {
         own
     }
 
-    /// One that was made there before.
+    /// An existing authority.
     #[must_use]
     pub const fn at<'a>(folder: &'a Path, name: &'static str) -> Authority<'a> {
         Authority { folder, name }
     }
 
-    /// A key of a name and a request for its certificate; the extensions are written beside them.
+    /// Creates a key and a signing request, with an extensions file next to them.
     fn asked(&self, name: &str, names: &str) {
         std::fs::write(
             self.path(&format!("{name}.ext")),
@@ -104,18 +105,18 @@ impl Authority<'_> {
         (self.path(&format!("{name}.pem")), self.path(&format!("{name}.key")))
     }
 
-    /// Certificate and key of a name, good for so many days, of this machine.
+    /// Issues a certificate and key for this machine, valid for `days`.
     ///
     /// # Panics
-    /// `openssl` did not do it.
+    /// `openssl` failed.
     pub fn sign(&self, name: &str, days: u32) -> (PathBuf, PathBuf) {
         self.sign_for(name, LOCAL, days)
     }
 
-    /// The same of other hosts, as `DNS:node-2,IP:10.0.0.2`.
+    /// The same for other hosts, such as `DNS:node-2,IP:10.0.0.2`.
     ///
     /// # Panics
-    /// `openssl` did not do it.
+    /// `openssl` failed.
     pub fn sign_for(&self, name: &str, names: &str, days: u32) -> (PathBuf, PathBuf) {
         self.asked(name, names);
         self.openssl(&[
@@ -138,13 +139,13 @@ impl Authority<'_> {
         self.files(name)
     }
 
-    /// Certificate and key of a name, of this machine, good from one to another moment, as `20210101000000Z`.
+    /// Issues a certificate and key for this machine, valid between two times such as `20210101000000Z`.
     ///
     /// # Panics
-    /// `openssl` did not do it.
+    /// `openssl` failed.
     pub fn sign_between(&self, name: &str, from: &str, until: &str) -> (PathBuf, PathBuf) {
         self.asked(name, LOCAL);
-        // The one way that every release knows to choose both moments.
+        // The only way to set both times that works in every OpenSSL release.
         let settings = "[ca]\ndefault_ca=d\n[d]\ndatabase=index.txt\nnew_certs_dir=.\nrand_serial=yes\ndefault_md=sha256\n\
                         policy=p\nunique_subject=no\nemail_in_dn=no\n[p]\ncommonName=supplied\n";
         std::fs::write(self.path("ca.cnf"), settings).unwrap();

@@ -1,7 +1,7 @@
-//! The programs under test: where they are, and how they are built when they are not there yet.
+//! Locates the programs under test, and builds them if needed.
 //!
-//! `FEATUREOPS_BIN` names a binary to test (a release, another machine's build). Otherwise it is the one beside the test
-//! executable, `target/<profile>/featureops`, and cargo is asked for it once a process: a stale binary would test the past.
+//! `FEATUREOPS_BIN` names a binary to test, such as a release. The default is `target/<profile>/featureops`
+//! next to the test executable, which cargo rebuilds once per process so that it is never stale.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -71,7 +71,7 @@ pub fn featureops() -> &'static Path {
     })
 }
 
-/// The library that stands between a node and its disk and clock (`tests/mirror`).
+/// The library that intercepts a node's disk and clock calls (`tests/mirror`).
 ///
 /// # Panics
 /// It cannot be built.

@@ -1,4 +1,4 @@
-//! Chance of the tests: the same numbers for the same seed on any machine.
+//! The tests' RNG, which gives the same numbers for a seed on any machine.
 
 use featureops_decision::chance;
 
@@ -7,7 +7,7 @@ use featureops_decision::chance;
 pub struct Chance(chance::Chance);
 
 impl Chance {
-    /// The numbers of `seed`.
+    /// Creates a generator from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(chance::Chance::from_seed(seed))
@@ -18,7 +18,7 @@ impl Chance {
         self.0.bits()
     }
 
-    /// A number below `bound`; 0 when the bound is. The remainder's bias is of no interest here.
+    /// A number below `bound`, or 0 if that is 0. Modulo bias does not matter here.
     pub const fn below(&mut self, bound: u64) -> u64 {
         let number = self.draw();
         if bound == 0 { 0 } else { number % bound }

@@ -1,4 +1,4 @@
-//! The check: what a node says, against what its callers were told. Every difference is a sentence.
+//! Compares a node's state with what it acknowledged to its clients, and describes each difference.
 
 use featureops_proto::v1::{
     ExperimentStatus, GetExperimentStatusRequest, ListFlagVersionsRequest, VerifyAuditRequest,
@@ -63,9 +63,9 @@ fn compare(held: &Counts, least: &Counts, most: &Counts, faults: &mut Vec<String
     }
 }
 
-/// What is wrong with the node, given what was known before (`before`) and after (`after`) it is asked.
+/// The node's inconsistencies, given what was known `before` and `after` querying it.
 ///
-/// With `settled`, no write is under way and the two are the same: then counts and versions must be equal.
+/// With `settled`, no write is in flight and the two are the same, so counts and versions must match exactly.
 pub async fn faults(client: &Client, before: &Known, after: impl Fn() -> Known) -> Vec<String> {
     let mut faults = Vec::new();
     match counted(client).await {
@@ -86,7 +86,8 @@ pub async fn faults(client: &Client, before: &Known, after: impl Fn() -> Known) 
             }
         };
         let newest = versions.first().map_or(0, |version| version.flag_version);
-        // One write of this writer was under way at most when it was asked; how many were answered by then is known now.
+        // This writer had at most one write in flight during the query, and its acknowledged writes are known
+        // by now.
         let answered = after().flags.get(flag).and_then(|written| written.keys().next_back().copied());
         let last = answered.unwrap_or(0);
         if newest > last + 1 {
@@ -117,7 +118,8 @@ pub async fn faults(client: &Client, before: &Known, after: impl Fn() -> Known) 
     faults
 }
 
-/// What is wrong when nothing is under way: every count and version must be exactly what was acknowledged.
+/// The node's inconsistencies with no writes in flight: every count and version must be exactly as
+/// acknowledged.
 pub async fn settled(client: &Client, known: &Known) -> Vec<String> {
     let mut faults = faults(client, known, || known.clone()).await;
     if known.sent != known.acknowledged {
@@ -141,10 +143,10 @@ pub async fn audit_end(client: &Client) -> Result<u64, Status> {
     Ok(client.administration.clone().verify_audit(VerifyAuditRequest {}).await?.into_inner().last)
 }
 
-/// Waits until the node has applied the log up to `position`, as its metrics say.
+/// Waits until the node's metrics show that it has applied the log up to `position`.
 ///
 /// # Panics
-/// It has not after `patience`.
+/// The timeout `patience` passes.
 pub async fn applied(port: u16, position: u64, patience: std::time::Duration) {
     let begin = std::time::Instant::now();
     let mut reached = 0;

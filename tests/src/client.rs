@@ -32,7 +32,7 @@ pub struct Client {
     pub experiments: ExperimentServiceClient<Channel>,
     /// Decisions.
     pub decisions: DecisionServiceClient<Channel>,
-    /// Facts.
+    /// Events.
     pub facts: FactServiceClient<Channel>,
     /// Evaluation.
     pub evaluation: EvaluationServiceClient<Channel>,
@@ -75,7 +75,7 @@ fn endpoint(port: u16) -> Endpoint {
     endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT)
 }
 
-/// Whether an error leaves it open, or says that nothing was done and a repetition may help.
+/// Whether an error is retryable: the outcome is unknown, or nothing was done.
 #[must_use]
 pub fn repeatable(status: &Status) -> bool {
     !matches!(
@@ -91,10 +91,10 @@ pub fn repeatable(status: &Status) -> bool {
     )
 }
 
-/// Repeats a request until it has an answer.
+/// Retries a request until it is answered.
 ///
 /// # Errors
-/// The answer is a refusal, or there was none within `patience`.
+/// It was rejected, or the timeout `patience` passed.
 pub async fn answered<T, W>(patience: Duration, mut ask: impl FnMut() -> W) -> Result<T, Status>
 where
     W: Future<Output = Result<tonic::Response<T>, Status>>,

@@ -1,4 +1,4 @@
-//! Folders as a whole: copied, listed, damaged.
+//! Lists, copies and corrupts folders.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,10 +45,10 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Turns one bit of a file over.
+/// Flips one bit of a file.
 ///
 /// # Panics
-/// The position lies beyond the file, or it cannot be written.
+/// The position is beyond the file, or the file cannot be written.
 pub fn flip(path: &Path, bit: u64) {
     let mut bytes = fs::read(path).unwrap();
     bytes[usize::try_from(bit / 8).unwrap()] ^= 1 << (bit % 8);

@@ -1,14 +1,14 @@
-//! Black-box contracts: a real process, a real socket, a real folder, and what a client was told.
+//! Support for black-box tests with real processes, sockets and folders.
 //!
 //! ```text
 //!   Site (folder, port, variables) ── start ──> Node (child process) ── kill -9 | drain | drop
 //!      │                                          ▲
 //!      └─ Client (gRPC), http ────────────────────┘
-//!   Load: producers and a flag writer that remember every acknowledgement ── check ──> what is missing, in words
+//!   Load: producers and a flag writer that record every acknowledgement ── check ──> a list of what is missing
 //! ```
 //!
-//! Nothing here reaches into the product: the generated clients are all that is shared with it. Every wait has a bound,
-//! and a child process ends with the value that holds it.
+//! Only the generated clients are shared with the product. Every wait has a timeout, and a child process is
+//! killed when its handle is dropped.
 
 #![allow(
     clippy::disallowed_methods,
@@ -48,7 +48,7 @@ pub fn count(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// The runtime of a test: two threads, as the machines that run it have at least.
+/// A test's runtime, with two threads because every test machine has at least two cores.
 ///
 /// # Panics
 /// No thread can be started.

@@ -1,4 +1,4 @@
-//! The command line against one site's node: what it prints, and how it ends.
+//! Runs the command line against a site's node, and checks its output and exit code.
 
 use std::ffi::OsStr;
 use std::io::Read;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::site::Site;
 
-/// Longest time of one command; the whole of it ends with it.
+/// The timeout of one command.
 pub const COMMAND_PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(5);
 
@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(5);
 #[must_use]
 pub fn within(mut command: Command, patience: Duration) -> Output {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // Read beside: a full pipe would hold the process up.
+    // Read on another thread, because a full pipe would block the process.
     fn read(mut from: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
         std::thread::spawn(move || {
             let mut bytes = Vec::new();
@@ -62,7 +62,8 @@ impl Line<'_> {
         within(command, COMMAND_PATIENCE)
     }
 
-    /// Standard output and standard error of a command that has to end so. One that fails says why, in words for people.
+    /// Stdout and stderr of a command that must exit with `code`. A failing command must print a readable
+    /// reason.
     fn both(&self, code: i32, arguments: &[&str]) -> (String, String) {
         let ended = self.run(arguments);
         let (out, err) = (text(&ended.stdout), text(&ended.stderr));
@@ -74,10 +75,10 @@ impl Line<'_> {
         (out, err)
     }
 
-    /// Runs to the exit code expected, and hands over standard output.
+    /// Runs a command, asserts its exit code, and returns stdout.
     ///
     /// # Panics
-    /// It ends otherwise, or without a clear word.
+    /// The exit code differs, or a failure has no clear message.
     pub fn ends(&self, code: i32, arguments: &[&str]) -> String {
         self.both(code, arguments).0
     }

@@ -1,12 +1,12 @@
-//! Load that remembers: producers of facts and a writer of flags, each of which repeats what was not answered under the
-//! same name, and keeps what was acknowledged.
+//! A load generator that records acknowledgements. Event producers and a flag writer retry unanswered
+//! requests with the same id.
 //!
 //! ```text
 //!   producer n: exposures of 16 new units ── answered ──> three batches of outcomes at once ── all answered ──> again
 //!                    └ sent: added before the first attempt          └ acknowledged: added after the answer
 //! ```
 //!
-//! So at any moment acknowledged <= what the node must hold <= sent, and the two are equal when the load has ended.
+//! At any moment, acknowledged <= the node's counts <= sent. The bounds are equal once the load has ended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,15 +63,15 @@ impl Counts {
 /// What the callers know.
 #[derive(Debug, Clone, Default)]
 pub struct Known {
-    /// Facts for which there was at least one attempt.
+    /// Events with at least one attempt.
     pub sent: Counts,
-    /// Facts that were acknowledged.
+    /// Events that were acknowledged.
     pub acknowledged: Counts,
     /// Per flag: what was written at which version, acknowledged.
     pub flags: BTreeMap<String, BTreeMap<u64, String>>,
     /// The highest audit record seen.
     pub audit: u64,
-    /// Answers that were wrong in themselves, in words.
+    /// Descriptions of invalid responses.
     pub faults: Vec<String>,
 }
 
@@ -159,16 +159,16 @@ impl Load {
         self.known.lock().unwrap().clone()
     }
 
-    /// What is known, for whoever looks while it goes on.
+    /// A handle for reading the acknowledgements while the load runs.
     #[must_use]
     pub fn watcher(&self) -> Watcher {
         Watcher(Arc::clone(&self.known))
     }
 
-    /// Lets every writer get its last answer, then hands over what is known: `sent` and `acknowledged` are equal.
+    /// Waits for every writer's last response, after which `sent` and `acknowledged` are equal.
     ///
     /// # Panics
-    /// A writer got no answer within its patience.
+    /// A writer timed out.
     pub async fn end(mut self) -> Known {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -178,7 +178,7 @@ impl Load {
     }
 }
 
-/// A look at what is known.
+/// A read-only view of the acknowledgements.
 #[derive(Debug, Clone)]
 pub struct Watcher(Arc<Mutex<Known>>);
 

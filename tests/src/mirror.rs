@@ -1,8 +1,8 @@
-//! The mirror: what a power loss would leave of a node's folder, kept by the library in `tests/mirror`.
+//! Simulates power loss for a real node, using the library in `tests/mirror`.
 //!
-//! The library is loaded into the node's process and copies a file to the mirror when the node syncs it, and never
-//! otherwise. After a kill the mirror's `tree` is the disk that the next life starts from. `tests/mirror/src/lib.rs`
-//! states the model; the same library moves the wall clock and fills the disk.
+//! The library is loaded into the node's process, and copies a file to the mirror only when the node syncs
+//! it. After a kill, the node restarts from the mirror's `tree`. `tests/mirror/src/lib.rs` describes the
+//! model. The same library can shift the wall clock and fill the disk.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -48,7 +48,7 @@ impl Mirror {
         site.set("MIRROR_STRICT", if strict { "1" } else { "" });
     }
 
-    /// Takes the sync away from files whose path below the data folder begins with one of these.
+    /// Ignores syncs of files whose path below the data folder starts with one of these prefixes.
     pub fn ignore(&self, site: &mut Site, prefixes: &[&str]) {
         site.set("MIRROR_IGNORE", prefixes.join(":"));
     }
@@ -63,7 +63,7 @@ impl Mirror {
         if tree.is_dir() {
             folder::copy(&tree, &site.data);
         }
-        // The next life is mirrored from what it starts with.
+        // The next run's mirror starts from these contents.
         let _ = std::fs::remove_dir_all(&self.store);
     }
 

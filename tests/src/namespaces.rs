@@ -1,18 +1,18 @@
-//! Hosts on one machine: a network namespace for each node, a switch between them that fails as the test says, and a door from
-//! the test to each.
+//! Several hosts on one machine: a network namespace per node, a switch with injectable faults, and a port
+//! forward from the test to each.
 //!
 //! ```text
 //!   namespace fo-net-77-0-1              namespace fo-net-77-0-2
 //!     node 1 on 10.77.0.1 ── fo0 (TAP) ── Switch ── fo0 (TAP) ── node 2 on 10.77.0.2      mutual TLS between them
 //!       127.0.0.1:port                                127.0.0.1:port
-//!          ▲ Door: a thread with a foot in each          ▲
-//!       127.0.0.1:port of the test ─────────────────────┴── clients, command lines: as without any of this
+//!          ▲ Door: a forwarding thread                   ▲
+//!       127.0.0.1:port of the test ─────────────────────┴── clients and command lines, unchanged
 //! ```
 //!
-//! So what reaches a node from its clients never fails, and what fails is the network between nodes: real frames, real TCP.
+//! Client connections never fail. Only the network between nodes does, with real frames and real TCP.
 //!
-//! It takes the right to make namespaces (root), `ip`, and TAP devices; where one is missing the stories say so and end. What a
-//! killed test leaves behind, the next one takes away: the names begin with `fo-net-` and the test's process.
+//! It needs root, `ip` and TAP devices; without them, the tests print a notice and return. Namespace names
+//! start with `fo-net-` and the test's process id, so that the next test can clean up after a killed one.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -43,12 +43,12 @@ const DEVICE: &str = "fo0";
 /// Where every node listens for its peers.
 const PEER_PORT: u16 = 7_401;
 
-/// Runs something in another network; what it opens and starts stays there.
+/// Runs `work` in another network namespace. Its sockets and child processes stay there.
 ///
 /// # Panics
-/// It does, or the network cannot be entered.
+/// `work` panics, or the namespace cannot be entered.
 pub fn within<T: Send>(namespace: &Path, work: impl FnOnce() -> T + Send) -> T {
-    // Only this thread goes there, and it ends with the work.
+    // Only this thread enters the namespace, and it ends with the work.
     let done = std::thread::scope(|scope| {
         scope
             .spawn(|| {
@@ -130,13 +130,13 @@ impl Drop for Host {
     }
 }
 
-/// Takes away what tests left behind that do not run any more.
+/// Removes the leftovers of tests that are no longer running.
 fn sweep() {
     let Ok(list) = ip(&["netns", "list"]) else { return };
     for name in list.lines().filter_map(|line| line.split_whitespace().next()) {
         let of = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
         if of.is_some_and(|process| !Path::new("/proc").join(process).exists()) {
-            // Nodes whose test was killed are in nobody's hands.
+            // The nodes of a killed test are orphans.
             let nodes = ip(&["netns", "pids", name]).unwrap_or_default();
             for node in nodes.lines().filter_map(|line| Pid::from_raw(line.trim().parse().ok()?)) {
                 let _ = kill_process(node, Signal::KILL);
@@ -152,7 +152,7 @@ pub fn address(host: u8) -> String {
     format!("10.77.0.{host}")
 }
 
-/// A port of the test that leads to the same port on a host's loopback.
+/// Forwards a port of the test to the same port on a host's loopback.
 #[derive(Debug)]
 struct Door {
     stop: watch::Sender<bool>,
@@ -162,7 +162,8 @@ struct Door {
 impl Door {
     fn open(port: u16, namespace: PathBuf) -> Self {
         let (stop, mut stopped) = watch::channel(false);
-        // A socket stays in the network in which it was made: this one here, and those to come there.
+        // A socket stays in the namespace where it was created: this listener in the test's, and later
+        // sockets in the host's.
         let listener = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let thread = std::thread::spawn(move || {
@@ -177,7 +178,7 @@ impl Door {
                         Some(_) = open.join_next() => {}
                         come = listener.accept() => if let Ok((mut outer, _)) = come {
                             open.spawn(async move {
-                                // Nobody there: whoever came finds the connection closed.
+                                // If nothing is listening, close the client's connection.
                                 let Ok(mut inner) = TcpStream::connect(("127.0.0.1", port)).await else { return };
                                 let _ = (outer.set_nodelay(true), inner.set_nodelay(true));
                                 let _ = tokio::io::copy_bidirectional(&mut outer, &mut inner).await;
@@ -204,14 +205,14 @@ impl Drop for Door {
 #[derive(Debug)]
 pub struct Network {
     doors: Vec<Door>,
-    /// What fails.
+    /// The switch, for injecting faults.
     pub switch: Switch,
     hosts: Vec<Host>,
     folder: TempDir,
 }
 
 impl Network {
-    /// So many hosts; nothing where they cannot be made, and a line that says why.
+    /// Creates the hosts, or prints why it cannot and returns `None`.
     #[must_use]
     pub fn of(hosts: u8) -> Option<Self> {
         if !has_openssl() {
@@ -244,7 +245,7 @@ impl Network {
         Ok(Self { doors: Vec::new(), switch, hosts, folder })
     }
 
-    /// Puts a site's lives to come on a host, with certificates between it and the others.
+    /// Runs a site's future processes on a host, with peer certificates.
     ///
     /// # Panics
     /// There is no such host.

@@ -1,15 +1,15 @@
-//! A network between producers and a node at which anything may happen to a batch.
+//! An unreliable network between event producers and a node.
 //!
 //! ```text
 //!   events ── cut ──> batches 1, 2, 3 … ── order ──> 1, 3, 4 … 2 … ── deliver ──> answered, once or more
 //!                                            │                          │  lost before or after the node has it, sent twice
 //!                                            │                          │  at once, sent again, by the other path
-//!                                            └ a delayed batch goes     └ kept, and sent again when the act is over
+//!                                            └ a delayed batch stays    └ kept, and sent again after the phase
 //!                                              within the window
 //! ```
 //!
-//! A producer keeps to its side of the contract and to nothing beyond it: the same batch under the same sequence, and
-//! newest - oldest unanswered below 4,096.
+//! A producer follows only the minimal contract: the same batch keeps its sequence number, and newest -
+//! oldest unanswered stays below 4,096.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -33,12 +33,12 @@ use crate::visits::{Event, What, variant};
 const WINDOW: usize = 4_096;
 /// Batches of one producer under way.
 const IN_FLIGHT: usize = 16;
-/// One batch in so many meets each kind of trouble.
+/// One in this many batches gets each kind of fault.
 const ONE_IN: u64 = 100;
-/// One batch in so many is told later than its turn.
+/// One in this many batches is delayed.
 const DELAYED_ONE_IN: u64 = 10;
-/// Turns by which exposures are late at most. A node holds the last 65,536 outcomes that came before their exposure, of all
-/// producers together, and also those that met it since: outcomes whose exposure is later than that are lost, as promised.
+/// The maximum delay of exposures, in batches. A node buffers the last 65,536 early outcomes of all
+/// producers, including those since matched, and loses outcomes whose exposure comes later than that.
 const EXPOSURES_DELAY_MAX: usize = 64;
 /// Longest time one batch goes without an answer: longer than a node needs to start again.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -50,15 +50,15 @@ const PAUSE: Duration = Duration::from_millis(10);
 pub struct Happened {
     /// Batches with an answer.
     pub answered: AtomicU64,
-    /// Sent, as the producer believes, and never arrived.
+    /// The request was lost.
     pub lost_before: AtomicU64,
-    /// Arrived, and the answer did not.
+    /// The response was lost.
     pub lost_after: AtomicU64,
     /// Sent twice at the same moment.
     pub doubled: AtomicU64,
     /// Sent again right after the answer, as a stream.
     pub repeated: AtomicU64,
-    /// Sent again when the act was over: answered as a duplicate, and refused as too old.
+    /// Resent after the phase: the counts answered as duplicates, and rejected as too old.
     pub late_repeats: [AtomicU64; 2],
     /// Attempts that ended without an answer, most of them at the kill.
     pub broken: AtomicU64,
@@ -69,17 +69,17 @@ pub struct Happened {
 pub struct Noise {
     /// Of the node.
     pub client: Client,
-    /// What chance begins with.
+    /// The RNG seed.
     pub seed: u64,
     /// Unix seconds of the visits' beginning.
     pub begin: i64,
-    /// A planted fault: what got no answer goes out again as something new.
+    /// An injected bug: an unanswered batch is resent as a new one.
     pub renames: bool,
     /// What happened.
     pub happened: Arc<Happened>,
 }
 
-/// Who reports: batches get their numbers in the order in which they are cut.
+/// An event producer. Batches are numbered in the order they are created.
 #[derive(Debug)]
 pub struct Producer {
     /// Its name.
@@ -90,7 +90,7 @@ pub struct Producer {
     pub last: u64,
 }
 
-/// Which answers are there, from the oldest that is not.
+/// Which batches are answered, starting at the oldest unanswered one.
 #[derive(Debug)]
 struct Answers {
     low: usize,
@@ -102,10 +102,10 @@ fn add(counter: &AtomicU64) {
 }
 
 impl Noise {
-    /// Tells all events of an act, and returns when every batch has its answer.
+    /// Sends all events of a phase, and returns when every batch is answered.
     ///
     /// # Panics
-    /// A batch is refused, or gets no answer within a minute.
+    /// A batch is rejected, or gets no answer within a minute.
     pub async fn tell(&self, producer: &mut Producer, events: &[Event]) {
         let mut chance =
             Chance::new(self.seed ^ producer.last.wrapping_mul(0x9e37_79b9) ^ events.len() as u64);
@@ -154,7 +154,7 @@ impl Noise {
         }
     }
 
-    /// Tells events as one batch, with one producer's usual trouble.
+    /// Sends events as one batch, with the usual faults.
     ///
     /// # Panics
     /// As [`Self::tell`].
@@ -174,7 +174,7 @@ impl Noise {
 
     fn cut(&self, chance: &mut Chance, producer: &mut Producer, events: &[Event]) -> Vec<FactBatch> {
         let mut batches = Vec::new();
-        // Single calls take one kind; exposures and outcomes leave when theirs are enough.
+        // Unary calls take one kind of event, so exposures and outcomes are batched separately.
         let mut open: [FactBatch; 2] = Default::default();
         let mut sizes = [1, 1];
         let mut close = |batch: &mut FactBatch| {
@@ -294,9 +294,9 @@ impl Noise {
         }
     }
 
-    /// A batch of an act that is over: known, or too old to be.
+    /// Resends a batch from an earlier phase, which must be a duplicate or too old.
     async fn repeat_late(&self, batch: FactBatch) {
-        // Another producer may still be telling when the node is killed.
+        // Another producer may still be sending when the node is killed.
         let answer = answered(PATIENCE, || self.call(batch.clone())).await;
         match answer {
             Ok(answer) => {
@@ -313,8 +313,8 @@ impl Noise {
     }
 }
 
-/// The order in which batches are sent: some go later than their turn, by less than a window. So the oldest unanswered is less than
-/// a window behind whatever is sent.
+/// The sending order. Some batches are delayed by less than a window, so the oldest unanswered one stays
+/// within a window of any batch sent.
 fn order(chance: &mut Chance, batches: &[FactBatch]) -> Vec<usize> {
     let turn = |(at, batch): (usize, &FactBatch)| {
         let delay_max = if batch.exposures.is_empty() { WINDOW } else { EXPOSURES_DELAY_MAX };

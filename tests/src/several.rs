@@ -1,10 +1,10 @@
-//! Several nodes as one cluster, and a watch that evaluates on each of them all the time.
+//! A multi-node test cluster, and a watcher that continuously evaluates on every node.
 //!
 //! ```text
-//!   Several::start(3): the first founds, the others join by the command line's own words, and vote
-//!      grow ── a further one joins and votes        shrink ── one is removed and ended
-//!      power / nodes.remove(..).kill() / hold / drain       leader ── by the word of all that run
-//!   Watch: evaluates on every node; a failure counts unless the test has excused the node at that moment
+//!   Several::start(3): the first node bootstraps; the others join through the command line and become voters
+//!      grow ── add a voter        shrink ── remove and stop a node
+//!      power / nodes.remove(..).kill() / hold / drain       leader ── as agreed by all running nodes
+//!   Watch: evaluates on every node; a failure counts unless the test has excused that node
 //! ```
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ const PACE: Duration = Duration::from_millis(5);
 /// Nodes by their numbers.
 #[derive(Debug, Default)]
 pub struct Several {
-    /// Of all that were ever there.
+    /// The sites of all current and former nodes.
     pub sites: BTreeMap<u64, Site>,
     /// Those that run.
     pub nodes: BTreeMap<u64, Node>,
@@ -39,10 +39,10 @@ pub struct Several {
 }
 
 impl Several {
-    /// So many voters.
+    /// Starts a cluster of `count` voters.
     ///
     /// # Panics
-    /// One does not start, or is not taken in.
+    /// A node does not start or is not admitted.
     pub async fn start(count: u64) -> Self {
         let mut several = Self::default();
         for _ in 0..count {
@@ -51,10 +51,10 @@ impl Several {
         several
     }
 
-    /// One more voter, whose site `prepare` may change before it starts; its number.
+    /// Adds a voter and returns its number. `prepare` can change its site before it starts.
     ///
     /// # Panics
-    /// It does not start, or is not taken in.
+    /// It does not start or is not admitted.
     pub async fn grow(&mut self, prepare: impl FnOnce(&mut Site)) -> u64 {
         let node = self.join(prepare).await;
         if node > 1 {
@@ -63,7 +63,7 @@ impl Several {
         node
     }
 
-    /// One more node, which joins and does not vote; the very first one founds. Its number.
+    /// Adds a non-voting node and returns its number. The very first node bootstraps the cluster instead.
     ///
     /// # Panics
     /// It does not start.
@@ -114,10 +114,10 @@ impl Several {
         self.nodes.insert(node, started);
     }
 
-    /// Asks the first node that runs, until it is done.
+    /// Retries a command on the first running node until it succeeds.
     ///
     /// # Panics
-    /// It is not, within [`PATIENCE`].
+    /// It does not succeed within [`PATIENCE`].
     pub async fn patiently(&self, arguments: &[&str]) -> String {
         self.patiently_by(*self.nodes.keys().next().unwrap(), arguments).await
     }
@@ -143,7 +143,7 @@ impl Several {
         serde_json::from_str(&text).unwrap()
     }
 
-    /// The leader by the word of the nodes that run, all but `without`.
+    /// The leader that all running nodes except `without` agree on.
     ///
     /// # Panics
     /// They do not agree within [`PATIENCE`].
@@ -164,16 +164,17 @@ impl Several {
         }
     }
 
-    /// Where those serve that run.
+    /// The client ports of the running nodes.
     #[must_use]
     pub fn ports(&self) -> Vec<u16> {
         self.nodes.keys().map(|node| self.site(*node).port).collect()
     }
 
-    /// Waits until all that run are at one position with one digest; ticks go on, so it is asked until they meet.
+    /// Waits until all running nodes report the same position and digest. Ticks keep advancing the log, so it
+    /// polls until they coincide.
     ///
     /// # Panics
-    /// Two have one position and two digests, or they do not meet within [`PATIENCE`].
+    /// Two nodes have different digests at one position, or they do not coincide within [`PATIENCE`].
     pub async fn same_digest(&self) {
         let begin = Instant::now();
         loop {
@@ -210,7 +211,7 @@ struct Seen {
     faults: Mutex<Vec<String>>,
 }
 
-/// Evaluates on every node all the time; which of them are excused at the moment the test says.
+/// Continuously evaluates on every node. The test can excuse a node's failures.
 #[derive(Debug, Default)]
 pub struct Watch {
     seen: BTreeMap<u64, Arc<Seen>>,
@@ -218,7 +219,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Over all that run.
+    /// Watches all running nodes.
     #[must_use]
     pub fn start(several: &Several) -> Self {
         let mut watch = Self::default();
@@ -228,10 +229,10 @@ impl Watch {
         watch
     }
 
-    /// One more.
+    /// Watches one more node.
     ///
     /// # Panics
-    /// Never, but for a thread that panicked with the list of faults.
+    /// Only if a thread panicked while holding the list of faults.
     pub fn add(&mut self, node: u64, port: u16) {
         let seen = Arc::new(Seen::default());
         self.seen.insert(node, Arc::clone(&seen));
@@ -263,7 +264,7 @@ impl Watch {
         self.seen[&node].excused.store(excused, Ordering::SeqCst);
     }
 
-    /// It is not asked any more.
+    /// Stops watching a node.
     pub fn leave(&self, node: u64) {
         self.excuse(node, true);
         self.seen[&node].gone.store(true, Ordering::SeqCst);

@@ -1,7 +1,7 @@
-//! A site: the folder, the port and the variables of one node, over all its lives.
+//! A site: one node's folder, port and environment variables, across restarts.
 //!
-//! A node is configured by `FEATUREOPS_*` variables, its exporters by `OTEL_*` too. Those of the test run itself are taken
-//! away from it, so that a developer's own settings never reach a test.
+//! A node is configured by `FEATUREOPS_*` variables, and its exporters also by `OTEL_*`. The test run's own
+//! values are removed, so that a developer's settings never affect a test.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -29,7 +29,7 @@ pub struct Site {
     folder: Option<TempDir>,
     /// The node's data folder.
     pub data: PathBuf,
-    /// Its port, the same in every life.
+    /// Its port, which stays the same across restarts.
     pub port: u16,
     variables: Vec<(OsString, OsString)>,
     file_blocks_max: Option<u64>,
@@ -40,7 +40,7 @@ pub struct Site {
 /// A process that ended instead of serving.
 #[derive(Debug, Clone)]
 pub struct Ended {
-    /// How; nothing when it was still there after [`PATIENCE`], and had to be killed.
+    /// Its exit status; `None` if it had to be killed after [`PATIENCE`].
     pub status: Option<ExitStatus>,
     /// The last of what it wrote.
     pub output: String,
@@ -55,9 +55,9 @@ impl fmt::Display for Ended {
     }
 }
 
-/// A port nobody listens on now, from below those that the system gives to outgoing connections. One of those could be
-/// taken by a client that tries to reach the node between two of its lives, even by connecting to itself.
-/// Ports are handed out in sequence, so a test never gets the same one twice before it has bound the first.
+/// A free port below the ephemeral range. An ephemeral port could be taken during a restart by a reconnecting
+/// client, even by connecting to itself. Ports are handed out in sequence, so a test never gets the same one
+/// twice before it has bound it.
 fn free_port() -> u16 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let first = Chance::new(u64::from(std::process::id())).below(20_000);
@@ -104,35 +104,35 @@ impl Site {
         self
     }
 
-    /// Sets a variable for the lives to come.
+    /// Sets a variable for future starts.
     pub fn set(&mut self, name: &str, value: impl Into<OsString>) {
         self.variables.retain(|(held, _)| held != name);
         self.variables.push((name.into(), value.into()));
     }
 
-    /// Takes a variable away for the lives to come.
+    /// Removes a variable for future starts.
     pub fn unset(&mut self, name: &str) {
         self.variables.retain(|(held, _)| held != name);
     }
 
-    /// Bounds the length of the files that the node writes in the lives to come, in blocks of 512 bytes: the unit
-    /// of `ulimit -f` in any `sh`, also where that is bash, which by its own name has blocks of 1,024.
+    /// Limits the node's file size in future starts, in blocks of 512 bytes. That is the unit of `ulimit -f`
+    /// in any `sh`, although bash uses 1,024 when it is invoked under its own name.
     pub fn limit_files(&mut self, blocks_max: Option<u64>) {
         self.file_blocks_max = blocks_max;
     }
 
-    /// A variable of the lives to come.
+    /// A variable for future starts.
     #[must_use]
     pub fn variable(&self, name: &str) -> Option<&OsStr> {
         self.variables.iter().find(|(held, _)| held == name).map(|(_, value)| value.as_os_str())
     }
 
-    /// Puts the lives to come into another network: the one that this file of the system stands for.
+    /// Runs future starts in the network namespace that this file refers to.
     pub fn place(&mut self, namespace: PathBuf) {
         self.namespace = Some(namespace);
     }
 
-    /// Lets another build run the lives and the commands to come.
+    /// Uses another binary for future starts and commands.
     pub fn run_by(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
@@ -148,7 +148,7 @@ impl Site {
         self.folder.as_ref().unwrap().path()
     }
 
-    /// A client of the node, whichever life it is in.
+    /// A client of the node, which works across restarts.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::new(self.port)
@@ -309,7 +309,7 @@ impl Node {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Holds it still, or lets it go on: what it was about to do it does then, as if no time had passed.
+    /// Pauses or resumes the process.
     ///
     /// # Panics
     /// The signal cannot be sent.
@@ -327,7 +327,7 @@ impl Node {
         kill_process(id, Signal::HUP).unwrap();
     }
 
-    /// Ends it as a power switch would, without a word.
+    /// Kills the process without warning.
     pub fn kill(self) {
         drop(self);
     }

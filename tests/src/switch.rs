@@ -1,12 +1,12 @@
-//! A switch between the hosts of a test's network, whose every way loses, delays, garbles or drops what the test says.
+//! A virtual switch between a test's hosts, which can drop, delay or corrupt frames on each link.
 //!
 //! ```text
-//!   host 1 ── its kernel's TCP ── TAP ──> frame ── way 1 -> 2: cut? lost? ── delay ──> TAP ── its kernel's TCP ── host 2
-//!                                                  way 1 -> 3: ...
+//!   host 1 ── its kernel's TCP ── TAP ──> frame ── link 1 -> 2: cut? lost? ── delay ──> TAP ── its kernel's TCP ── host 2
+//!                                                  link 1 -> 3: ...
 //! ```
 //!
-//! Each of the two directions of a pair is a way of its own: one-way partitions are as easy as whole ones. It asks nothing of
-//! the kernel but TAP devices: no filters, no queue disciplines.
+//! Each direction is a separate link (`Way`), so one-way partitions are as easy as full ones. It needs only
+//! TAP devices from the kernel, with no filters or queue disciplines.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +25,7 @@ use crate::chance::Chance;
 
 /// The longest frame: no offloads are asked for, so it is the MTU and the header.
 const FRAME_BYTES_MAX: usize = 2_048;
-/// Frames that wait on one way; a real one drops what is more, too.
+/// Frames queued per link. Like a real switch, it drops the rest.
 const WAITING_MAX: usize = 4_096;
 
 /// One direction between two hosts.
@@ -33,10 +33,10 @@ const WAITING_MAX: usize = 4_096;
 pub struct Way {
     /// Nothing passes.
     pub cut: bool,
-    /// So many frames of a thousand are lost.
+    /// Frames lost per thousand.
     pub lost_per_mille: u64,
-    /// So many of a thousand arrive with other bytes: half of them with a flipped bit, which TCP's checksum finds, and half with two
-    /// words in each other's place, which it cannot.
+    /// Frames corrupted per thousand. Half get a flipped bit, which TCP's checksum detects, and half get two
+    /// words swapped, which it does not.
     pub garbled_per_mille: u64,
     /// How long each takes.
     pub delay: Duration,
@@ -57,7 +57,7 @@ pub struct Passed {
     pub passed: AtomicU64,
     /// Met a way that was cut.
     pub cut: AtomicU64,
-    /// Lost by chance.
+    /// Lost at random.
     pub lost: AtomicU64,
     /// Arrived with other bytes.
     pub garbled: AtomicU64,
@@ -87,7 +87,8 @@ pub fn hardware(host: u8) -> [u8; 6] {
 }
 
 impl Switch {
-    /// Over the TAP devices of these hosts, whose hardware addresses are [`hardware`]'s. All ways are open.
+    /// Starts a switch over these hosts' TAP devices, whose addresses come from [`hardware`]. All links start
+    /// open.
     ///
     /// # Panics
     /// No thread can be started.
@@ -104,31 +105,31 @@ impl Switch {
         Self { hosts, shared, stop, thread: Some(thread) }
     }
 
-    /// Changes the one way from `from` to `to`.
+    /// Sets the link from `from` to `to`.
     ///
     /// # Panics
-    /// The switch did.
+    /// The switch panicked.
     pub fn one_way(&self, from: u8, to: u8, way: Way) {
         self.shared.ways.lock().unwrap().insert((from, to), way);
     }
 
-    /// Changes every way from or to `host`.
+    /// Sets every link from or to `host`.
     pub fn around(&self, host: u8, way: Way) {
         self.to(host, way);
         self.from(host, way);
     }
 
-    /// Changes every way to `host`.
+    /// Sets every link to `host`.
     pub fn to(&self, host: u8, way: Way) {
         self.hosts.iter().filter(|other| **other != host).for_each(|other| self.one_way(*other, host, way));
     }
 
-    /// Changes every way from `host`.
+    /// Sets every link from `host`.
     pub fn from(&self, host: u8, way: Way) {
         self.hosts.iter().filter(|other| **other != host).for_each(|other| self.one_way(host, *other, way));
     }
 
-    /// Changes all ways.
+    /// Sets all links.
     pub fn all(&self, way: Way) {
         self.hosts.iter().for_each(|host| self.from(*host, way));
     }
@@ -227,7 +228,7 @@ fn garble(frame: &mut [u8], chance: &mut Chance) -> bool {
         frame[one] ^= 1 << chance.below(8);
         return true;
     }
-    // A sum does not know the order of what it sums up.
+    // The checksum does not depend on the order of the words.
     let differs = frame[one..one + 2] != frame[other..other + 2];
     frame.swap(one, other);
     frame.swap(one + 1, other + 1);

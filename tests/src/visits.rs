@@ -1,14 +1,15 @@
-//! Visits of a shop: who saw which arm, what came of it, and what an experiment must hold of that, counted unit by unit.
+//! Generates a shop's exposures and outcomes, and the totals that an experiment must report, computed per
+//! unit.
 //!
 //! ```text
-//!   act 1   first exposures and outcomes in any order; outcomes too late, of units and metrics that nobody knows
+//!   act 1   first exposures and outcomes in any order; late outcomes, and outcomes of unknown units and metrics
 //!   act 2   a few units see the other arm
-//!   act 3   their outcomes there, one of them from before; exposures told again
-//!   close   one batch of harm to the treatment: it trips the guardrail, so the node records what it holds
+//!   act 3   their outcomes there, one of them from before; duplicate exposures
+//!   close   one batch that harms the treatment and trips the guardrail, so that the node records its totals
 //! ```
 //!
-//! Event times are said and lie whole minutes apart where it matters, so that within an act no order means anything. The
-//! counts are made while the visits are, from single units, and know nothing of batches.
+//! Event times are explicit and whole minutes apart where it matters, so the order within an act is
+//! irrelevant. The expected totals come from individual units, independently of batching.
 
 use crate::chance::Chance;
 use crate::load::ARMS;
@@ -19,7 +20,7 @@ pub const PRODUCERS: usize = 4;
 const HARMED: usize = 2_000;
 /// How far an outcome lies behind its exposure in a producer's events, at most.
 const LAG: u64 = 400;
-/// Seconds of an event time that no metric takes any more.
+/// An event time that is too late for any metric, in seconds.
 const LATE_SECONDS: i32 = -73 * 3_600;
 
 /// What happened.
@@ -54,7 +55,7 @@ pub struct Event {
     pub second: i32,
 }
 
-/// Sums over an arm's units of what each of them summed up to.
+/// Sums of per-unit totals over an arm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Of the units' sums.
@@ -71,7 +72,7 @@ impl Sums {
     }
 }
 
-/// What an arm must hold.
+/// An arm's expected totals.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ArmTotals {
     /// Distinct units.
@@ -90,7 +91,7 @@ pub struct ArmTotals {
     pub clicks_by_views: i128,
 }
 
-/// What an experiment must hold.
+/// An experiment's expected totals.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
     /// By arm.
@@ -101,7 +102,7 @@ pub struct Totals {
     pub crossed: u64,
     /// Events that count.
     pub counted: u64,
-    /// Exposures that say nothing new.
+    /// Duplicate exposures.
     pub repeated: u64,
     /// Outcomes beyond the late limit.
     pub late: u64,
@@ -120,14 +121,14 @@ struct Stay {
     clicks: i64,
 }
 
-/// All visits, in the order in which they would be told if nothing went wrong.
+/// All visits, in their sending order without faults.
 #[derive(Debug, Default)]
 pub struct Visits {
-    /// Acts, each by producer. What is told in an act is told before the next begins.
+    /// The acts' events by producer. Each act is sent completely before the next.
     pub acts: [[Vec<Event>; PRODUCERS]; 3],
     /// One batch.
     pub close: Vec<Event>,
-    /// What must be held after all of it.
+    /// The expected totals at the end.
     pub totals: Totals,
 }
 
@@ -187,7 +188,7 @@ impl Visits {
             tell(What::Click);
         }
         if chance.below(3) == 0 {
-            // Money comes back, too: a sum may return to zero.
+            // Include refunds, so that a sum can return to zero.
             let cents = chance.below(100_000) as i32;
             let back = if chance.below(10) == 0 { cents } else { 0 };
             stay.revenue += i64::from(cents - back);
@@ -196,7 +197,7 @@ impl Visits {
                 tell(What::Revenue(-back));
             }
         }
-        // Some convert twice, which is once.
+        // Some convert twice, which counts once.
         for _ in 0..chance.below(8).saturating_sub(5) {
             stay.converted = true;
             tell(What::Converted);
@@ -211,7 +212,7 @@ impl Visits {
         held.clicks_by_views += i128::from(stay.clicks) * i128::from(stay.views);
     }
 
-    /// What must not count.
+    /// Adds events that must not count.
     fn astray(&mut self, chance: &mut Chance, unit: u32, events: &mut Vec<Event>) {
         match chance.below(200) {
             0 | 1 => {

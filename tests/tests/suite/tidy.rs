@@ -1,4 +1,4 @@
-//! The house keeps its shape: what each room may depend on, how large a file may grow, what no file may say.
+//! Checks the workspace's structure: crate dependencies, file sizes, names and banned text.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Names of what a package rests on, so many levels deep; dev and build dependencies left out.
+/// A package's dependencies up to `depth`, excluding dev and build dependencies.
 fn tree(package: &str, depth: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--offline", "-e", "normal", "--prefix", "none", "--depth", depth, "-p", package])
@@ -20,18 +20,18 @@ fn tree(package: &str, depth: &str) -> BTreeSet<String> {
     text.lines().skip(1).filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
-/// Names of everything a package resolves to.
+/// A package's transitive dependencies.
 fn resolved(package: &str) -> BTreeSet<String> {
     tree(package, "1000")
 }
 
-/// Names a package lists itself.
+/// A package's direct dependencies.
 fn direct(package: &str) -> BTreeSet<String> {
     tree(package, "1")
 }
 
 #[test]
-fn pure_rooms_resolve_to_nothing_that_waits_or_stores() {
+fn pure_crates_have_no_async_io_or_random_dependencies() {
     const IMPURE: [&str; 12] = [
         "tokio",
         "ractor",
@@ -87,7 +87,7 @@ fn is(path: &Path, extension: &str) -> bool {
 }
 
 #[test]
-fn a_file_fits_in_one_head_and_says_what_it_is() {
+fn every_rust_file_is_short_and_has_a_module_header() {
     for path in tracked().iter().filter(|path| is(path, "rs")) {
         let text = std::fs::read_to_string(root().join(path)).unwrap();
         let lines = text.lines().count();
@@ -97,7 +97,7 @@ fn a_file_fits_in_one_head_and_says_what_it_is() {
 }
 
 #[test]
-fn rooms_have_one_purpose() {
+fn no_file_or_folder_has_a_generic_name() {
     for path in tracked() {
         for part in path.components() {
             let name =
@@ -110,7 +110,7 @@ fn rooms_have_one_purpose() {
 }
 
 #[test]
-fn every_room_says_what_is_absent() {
+fn every_readme_lists_what_is_deliberately_absent() {
     for room in [
         "proto",
         "cluster",
@@ -133,7 +133,7 @@ fn every_room_says_what_is_absent() {
 }
 
 #[test]
-fn nothing_is_left_open_and_no_machine_is_named() {
+fn no_placeholders_or_machine_paths_are_committed() {
     for path in tracked() {
         if path.ends_with("tidy.rs") || is(&path, "lock") || path.ends_with("LICENSE") {
             continue;
