@@ -1,5 +1,5 @@
-//! Whatever bytes a peer sends, its node answers: with what they mean, or with why not; and takes no more memory than they are
-//! worth. Each message's decoder on its own, and every method of a node that runs, by a caller whose proof is good.
+//! Arbitrary bytes from a peer give a result or an error, using memory proportional to their size. Covers
+//! each message's decoder, and every method of a running node with an authenticated caller.
 #![allow(unsafe_code, reason = "a global allocator cannot be written without it")]
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -43,7 +43,7 @@ use toy::Toy;
 struct Counting;
 
 thread_local! {
-    /// Bytes held by this thread, and the most of them since they were looked at.
+    /// This thread's allocated bytes, and their peak since the last reset.
     static HELD: Cell<(i64, i64)> = const { Cell::new((0, 0)) };
 }
 
@@ -66,7 +66,7 @@ unsafe impl GlobalAlloc for Counting {
         unsafe { System.dealloc(pointer, layout) }
     }
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // Both stand for a moment.
+        // Both allocations exist briefly.
         held(size as i64);
         let moved = unsafe { System.realloc(pointer, layout, size) };
         held(-(layout.size() as i64));
@@ -77,7 +77,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// The most bytes that `work` held at once.
+/// The peak bytes that `work` allocated.
 fn most_held(work: impl FnOnce()) -> i64 {
     let (before, _) = HELD.get();
     HELD.set((before, before));
@@ -85,8 +85,8 @@ fn most_held(work: impl FnOnce()) -> i64 {
     HELD.get().1 - before
 }
 
-/// Bytes that one byte of a message may take: an empty entry in a list is two of them, and its struct some dozens, twice while
-/// the list grows. Of a command it is the largest message that a list repeats, a flag with all of its parts.
+/// Memory allowed per message byte. An empty list entry takes two bytes on the wire and dozens as a struct,
+/// twice while the list grows. For a command, the largest repeated message is a complete flag.
 const PEER_WORTH: i64 = 128;
 const COMMAND_WORTH: i64 = 4_096;
 const SOME: i64 = 64 << 10;
@@ -118,7 +118,7 @@ fn requests(bytes: &[u8]) {
         let _ = Change::read(&request);
     }
     let _ = (ForwardRequest::decode(bytes).is_ok(), EntrustRequest::decode(bytes).is_ok());
-    // As the handler: more of them are refused as they are.
+    // Like the handler, reject too many batches without decoding them.
     if let Ok(request) = IngestRequest::decode(bytes)
         && request.batches.len() <= 4_096
     {
@@ -149,7 +149,7 @@ fn called(bytes: &[u8]) {
     metadata.insert_bin(METADATA, MetadataValue::from_bytes(bytes));
     for key in [None, Some(PeerKey::new([1; 32]))] {
         for purpose in [Purpose::Raft, Purpose::Write] {
-            // Bytes by chance are no proof.
+            // Random bytes are never a valid proof.
             let checked = check(&metadata, &own, purpose, key.as_ref());
             assert!(key.is_none() || checked.is_err());
         }
@@ -192,7 +192,7 @@ fn begin() -> InstallRequest {
     InstallRequest { begin: Some(begin), ..InstallRequest::default() }
 }
 
-/// Bytes that begin well: what a decoder refuses at once, it never looks into.
+/// Valid encodings to mutate, because a decoder rejects random bytes before reaching its deeper paths.
 fn good() -> Vec<Vec<u8>> {
     let caller =
         Caller { cluster: 7, node: 1, incarnation: 10, level: 2, proof: vec![3; 32], ..Caller::default() };
@@ -217,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn good_bytes_gone_bad_never_panic(
+    fn corrupted_messages_never_panic(
         which in any::<prop::sample::Index>(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in any::<prop::sample::Index>(),
@@ -234,8 +234,8 @@ proptest! {
 }
 
 #[test]
-fn a_length_that_is_only_claimed_takes_nothing_and_lists_of_nothing_take_what_they_are_worth() {
-    // Field 3, of which 2 GiB are said to come.
+fn a_claimed_length_allocates_nothing_and_empty_lists_allocate_proportionally() {
+    // Field 3, with a claimed length of 2 GiB.
     all(&[0x1a, 0xff, 0xff, 0xff, 0xff, 0x07]);
     for field in [0x0a, 0x12, 0x1a, 0x22, 0x2a, 0x32, 0x82] {
         let pairs: Vec<u8> = [field, 0].repeat(1 << 16);
@@ -277,7 +277,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Calls a method with messages as they are, and hears it out, a bounded time; whatever comes of it is an answer.
+/// Calls a method with raw messages and reads the response, with a timeout. Any outcome is acceptable.
 async fn call(channel: &Channel, caller: &Caller, method: &str, messages: Vec<Bytes>) {
     let mut grpc = tonic::client::Grpc::new(channel.clone());
     grpc.ready().await.unwrap();
@@ -294,7 +294,7 @@ async fn call(channel: &Channel, caller: &Caller, method: &str, messages: Vec<By
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_sent_anything_by_a_member_goes_on() {
+async fn a_node_survives_arbitrary_messages_from_a_member() {
     let net = Net::default();
     let machine = Machine::new(&net, 1);
     let cluster: Cluster<Toy> = machine.start(&[]).await;
@@ -333,9 +333,9 @@ async fn a_node_that_is_sent_anything_by_a_member_goes_on() {
         for method in methods {
             let length = (next() % 200) as usize;
             let bytes: Bytes = (0..length).map(|_| next() as u8).collect();
-            // Undecodable as they mostly are; then one that begins well, of which a byte is another.
+            // Mostly undecodable bytes, then a valid message with one byte changed.
             let mut near = good()[(next() % 7) as usize].clone();
-            // A term by chance would be the last one there can be: terms are what a member may say.
+            // Leave the term alone: members are trusted with it, and a random one would be near the maximum.
             let at = near.len() / 2 + (next() as usize % (near.len() / 2).max(1)).min(near.len() / 2 - 1);
             near[at] ^= 1 << (round % 8);
             let known = !matches!(method, "Vote" | "Append" | "Transfer");

@@ -1,4 +1,4 @@
-//! Whatever bytes a disk or a peer hands over, a decoder answers: with what they mean, or with why not.
+//! Arbitrary bytes from a disk or a peer decode to a value or an error, never a panic.
 
 use bytes::Bytes;
 use featureops_cluster::Fold;
@@ -39,7 +39,7 @@ fn all(bytes: &[u8]) {
     folded(&[b"fostate1", bytes].concat());
 }
 
-/// Bytes that begin well: what a decoder refuses at once, it never looks into.
+/// Valid encodings to mutate, because a decoder rejects random bytes before reaching its deeper paths.
 fn good() -> Vec<Vec<u8>> {
     let mark = Mark {
         node: 1,
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn good_bytes_gone_bad_never_panic(
+    fn corrupted_encodings_never_panic(
         which in any::<prop::sample::Index>(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in any::<prop::sample::Index>(),

@@ -1,4 +1,5 @@
-//! Data folders that were copied or put back, and nodes that were removed: they take no part, say so with the way out, and read on.
+//! Nodes with a copied or restored data folder, and removed nodes, are excluded, report the fix, and keep
+//! serving reads.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use crate::net::{Machine, Net, address_of, entry, eventually, leader, member, pr
 use crate::toy::Toy;
 use featureops_cluster::{Change, Cluster, ProposeError};
 
-/// Waits until whoever leads has committed that a node's folder was started so often.
+/// Waits until the leader has committed this start count for a node.
 async fn noted(clusters: &[&Cluster<Toy>], node: u64, starts: u64) {
     eventually("the start is noted", || {
         clusters.iter().any(|cluster| {
@@ -50,9 +51,9 @@ async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges
 
     let old: Cluster<Toy> = backup.start(&[1, 2]).await;
     excluded(&old, "outdated").await;
-    // It reads what it knew to be committed, and nothing of what came later.
+    // It serves what it knew to be committed, and nothing later.
     assert!(old.read(|toy| toy.entries.len()) <= 1);
-    // With it there are two voters of three that run, and it counts for none.
+    // It would be the second running voter of three, but does not count.
     let rest = [&clusters[0], &clusters[1]];
     let (leads, follows) = if leader(&rest).await == 1 { (0, 1) } else { (1, 0) };
     clusters[follows].shutdown().await;
@@ -61,7 +62,7 @@ async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges
     assert!(matches!(refused, ProposeError::NoQuorum { .. } | ProposeError::Unknown { .. }), "{refused}");
     assert!(old.read(|toy| toy.entries.len()) <= 1);
 
-    // The way out that it names.
+    // Apply the suggested fix.
     let again: Cluster<Toy> = machines[follows].start(&[1, 2]).await;
     let rest = [alone, &again];
     leader(&rest).await;
@@ -79,7 +80,7 @@ async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_running_folder_that_is_put_back_lacks_what_was_acknowledged_and_is_found_by_it() {
+async fn a_restored_copy_of_a_running_folder_is_detected_by_its_missing_entries() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;
     third_follows(&clusters).await;
@@ -101,7 +102,7 @@ async fn a_copy_of_a_running_folder_that_is_put_back_lacks_what_was_acknowledged
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_copies_that_run_the_one_that_came_second_takes_no_part() {
+async fn the_second_of_two_running_copies_is_excluded() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
     clusters[0].propose(entry("before")).await.unwrap();
@@ -121,7 +122,7 @@ async fn of_two_copies_that_run_the_one_that_came_second_takes_no_part() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_removed_while_it_runs_or_is_away_learns_it_and_reads_on() {
+async fn a_node_removed_while_up_or_down_learns_it_and_keeps_serving_reads() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;
     third_follows(&clusters).await;
@@ -141,17 +142,17 @@ async fn a_node_that_is_removed_while_it_runs_or_is_away_learns_it_and_reads_on(
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(third.health().term, term, "it stands for no election");
     third.shutdown().await;
-    // Away while it was removed, or started again since: it hears it at once.
+    // If it was down during the removal or has restarted since, it finds out at once.
     let third: Cluster<Toy> = machines[2].start(&[1, 2]).await;
     excluded(&third, "was removed from its cluster").await;
     clusters[1].propose(entry("after")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_cluster_of_its_own_says_that_it_does_not_join_another() {
+async fn a_node_with_its_own_cluster_reports_that_it_ignores_another() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 2).await;
-    // A member that is told its own cluster's addresses, at every start, has nothing to say.
+    // A member whose join addresses are in its own cluster reports nothing.
     clusters[1].shutdown().await;
     let second: Cluster<Toy> = machines[1].start(&[1, 2]).await;
     second.ready(10_000).await.unwrap();

@@ -69,9 +69,9 @@ fn make_log(path: &Path) {
     });
 }
 
-/// Its end was in the process alone, and what is left was served.
+/// The log's tail was only in process memory, and the rest had been served.
 #[test]
-fn a_log_that_a_kill_left_shorter_than_its_note_is_committed_to_its_end() {
+fn a_log_shorter_than_its_commit_position_after_a_kill_is_fully_committed() {
     let home = tempfile::tempdir().unwrap();
     let (path, killed) = (home.path().join("data"), home.path().join("killed"));
     make_log(&path);
@@ -163,7 +163,7 @@ fn a_torn_tail_beyond_the_mark_is_cut_silently() {
     let mut all = Vec::new();
     files(&home.path().join("log"), &mut all);
     let last = all.iter().rfind(|file| file.extension().is_some_and(|name| name == "wal")).unwrap();
-    // Half a record that nobody was told about.
+    // Half of a record that was never acknowledged.
     let mut bytes = std::fs::read(last).unwrap();
     bytes.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     std::fs::write(last, bytes).unwrap();
@@ -222,7 +222,7 @@ fn remove(home: &Path, name: &str) {
 }
 
 fn assert_lost(home: &Path, what: &str) {
-    // Also the second time: the first look must not make a new node of what is left.
+    // The second attempt must fail too: the first must not turn the remains into a new node.
     for look in 0..2 {
         let found = start(home);
         let lost = matches!(found, Err(StartError::Open(OpenError::DiskLoss { .. })));
@@ -369,7 +369,7 @@ fn a_log_of_many_files_opens_again_also_when_the_first_are_purged() {
         assert_eq!(extent.last, Some(LogPosition::new(3, 60)));
         assert_eq!(disk.log.read(39..61, usize::MAX).unwrap().len(), 22);
     }
-    // A file between two others is missed.
+    // A missing file between two others is detected.
     grow(&path, 61..=80, None);
     let files = log_files(&path);
     std::fs::remove_file(&files[files.len() - 2]).unwrap();

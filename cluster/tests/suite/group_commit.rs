@@ -73,7 +73,7 @@ async fn a_crash_at_any_moment_loses_nothing_acknowledged_and_leaves_no_mark_bey
         writer.await.unwrap();
         let after = disk.open(1, 8).unwrap_or_else(|error| panic!("crash after {crash_ms} ms: {error}"));
         let last = after.log.extent().last.map_or(0, |last| last.index);
-        // Entries 6 to 20 are acknowledged and then truncated on demand: their end is either.
+        // Entries 6 to 20 are acknowledged and then truncated, so either end is valid.
         assert!(last >= told.min(5), "acknowledged {told}, kept {last}");
     }
 }

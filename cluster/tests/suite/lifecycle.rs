@@ -1,4 +1,4 @@
-//! A node from its first start: proposals, facts, ticks, snapshots, stops and restarts.
+//! A node's life cycle: proposals, events, ticks, snapshots, stops and restarts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use featureops_cluster::{Cluster, EffectSink, NoSink, Options, ProposeError, Sta
 use featureops_proto::log::{Batch, ExposureFact};
 use parking_lot::Mutex;
 
-/// A clock that moves when told.
+/// A manually advanced clock.
 #[derive(Default)]
 struct Hands {
     unix_ms: AtomicI64,
@@ -134,7 +134,7 @@ async fn every_call_works_from_a_bare_spawn() {
 }
 
 #[tokio::test]
-async fn a_violation_stops_the_fold_and_not_the_node_also_after_a_restart() {
+async fn a_violation_halts_the_state_machine_but_not_the_node_even_after_a_restart() {
     for poison in ["violate", "panic"] {
         let disk = MemoryDisk::default();
         let (environment, _) = world(&disk);
@@ -237,7 +237,7 @@ fn facts(sequence: u64) -> Batch {
 }
 
 #[tokio::test]
-async fn facts_wait_for_the_first_tick_after_a_start() {
+async fn events_wait_for_the_first_tick_after_a_start() {
     let disk = MemoryDisk::new(Arc::new(|| Duration::from_millis(5)));
     for _ in 0..3 {
         let (environment, _) = world(&disk);
@@ -250,10 +250,10 @@ async fn facts_wait_for_the_first_tick_after_a_start() {
 }
 
 #[tokio::test]
-async fn facts_that_would_wait_too_long_are_refused_and_the_reason_is_said() {
+async fn events_that_would_wait_too_long_are_rejected_with_the_reason() {
     let (environment, _) = world(&MemoryDisk::default());
     let mut options = options();
-    // Nobody ever leads.
+    // There is never a leader.
     options.initialize = false;
     options.fact_hold_ms_max = 100;
     let cluster = Cluster::start(environment, options, Toy::default(), Arc::new(NoSink)).await.unwrap();
@@ -267,7 +267,7 @@ async fn facts_that_would_wait_too_long_are_refused_and_the_reason_is_said() {
 }
 
 #[tokio::test]
-async fn facts_of_many_become_few_commands_and_each_gets_its_own_reply() {
+async fn event_batches_are_coalesced_and_each_gets_its_own_reply() {
     let (environment, _) = world(&MemoryDisk::new(Arc::new(|| Duration::from_millis(2))));
     let cluster = start(&environment, options()).await;
     let first = *cluster.applied().borrow();
@@ -325,7 +325,7 @@ async fn the_leader_ticks_by_the_time_that_passed_while_its_wall_clock_is_off() 
 }
 
 #[tokio::test]
-async fn a_full_disk_is_said_and_nothing_acknowledged_is_lost() {
+async fn a_full_disk_is_reported_and_nothing_acknowledged_is_lost() {
     let disk = MemoryDisk::default();
     let (environment, _) = world(&disk);
     let mut options = options();
@@ -436,7 +436,7 @@ impl EffectSink<Toy> for Ears {
     }
 }
 
-/// Publishes as a node does: takes what it was told, then reads the state.
+/// Publishes as a node does: takes the sink's position, then reads the state.
 #[derive(Default)]
 struct Told(Mutex<(u64, usize)>);
 
@@ -449,7 +449,7 @@ impl EffectSink<Toy> for Told {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_reads_the_state_finds_that_the_sink_was_told_of_all_of_it() {
+async fn the_sink_has_seen_every_entry_that_a_reader_sees() {
     let (environment, _) = world(&MemoryDisk::default());
     let told = Arc::new(Told::default());
     let cluster = Cluster::start(environment, options(), Toy::default(), told.clone()).await.unwrap();
@@ -480,7 +480,7 @@ async fn whoever_reads_the_state_finds_that_the_sink_was_told_of_all_of_it() {
 }
 
 #[tokio::test]
-async fn effects_are_heard_before_the_proposer_is_answered_and_a_snapshot_is_announced() {
+async fn effects_reach_the_sink_before_the_reply_and_a_snapshot_is_announced() {
     let disk = MemoryDisk::default();
     let (environment, _) = world(&disk);
     let ears = Arc::new(Ears::default());
@@ -490,7 +490,7 @@ async fn effects_are_heard_before_the_proposer_is_answered_and_a_snapshot_is_ann
         let (position, _) = cluster.propose(entry("e")).await.unwrap();
         assert_eq!(ears.0.lock().last(), Some(&(position, number)));
     }
-    // The tick has no effects here, and is heard all the same.
+    // The tick has no effects here, but still reaches the sink.
     eventually("the tick", || ears.2.lock().len() == 1).await;
     cluster.snapshot().await.unwrap();
     eventually("a snapshot", || cluster.health().snapshot.is_some()).await;

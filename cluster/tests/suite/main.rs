@@ -1,4 +1,4 @@
-//! The log, its disk and its peers, by themselves and together.
+//! Tests of the log, its storage and its peers, separately and together.
 
 #![allow(
     clippy::disallowed_methods,

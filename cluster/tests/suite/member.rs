@@ -1,4 +1,5 @@
-//! A member outlives its disk's failures: writes come back by themselves, readers see no step back, nothing is lost.
+//! A member survives disk failures: writes resume automatically, reads never go backwards, and nothing is
+//! lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,7 +63,7 @@ async fn eventually(what: &str, reached: impl Fn() -> bool) {
     panic!("never: {what}");
 }
 
-/// Positions told, and of replacements.
+/// Records the positions of applied entries and of installed snapshots.
 #[derive(Default)]
 struct Ears(Mutex<Vec<u64>>, Mutex<Vec<(u64, usize)>>);
 
@@ -103,7 +104,7 @@ async fn a_disk_with_room_again_is_opened_again_and_nothing_acknowledged_is_lost
         eventually("it writes", || member.health().waits.is_none()).await;
         assert!(ears.1.lock().last().is_some_and(|(_, entries)| *entries >= acknowledged.len()));
         let mut expected = acknowledged.clone();
-        // What nobody was told of is there once, or not at all.
+        // An unacknowledged entry is there once or not at all.
         if held(&member).contains(&unknown) {
             expected.push(unknown.clone());
             acknowledged.push(unknown);
@@ -168,13 +169,13 @@ async fn an_empty_disk_without_room_is_refused_and_a_lost_tail_is_not_tried_agai
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_asked_for_while_the_disk_has_failed_is_told_that_the_node_waits() {
+async fn a_snapshot_request_during_a_disk_failure_reports_that_the_node_waits() {
     let disk = MemoryDisk::default();
     let member = start(&disk, Arc::new(NoSink)).await.unwrap();
     member.propose(entry("one")).await.unwrap();
     disk.set_full(true);
     let mut asked = Vec::new();
-    // Raft ends at once; the keeper looks only some time later.
+    // Raft stops at once, but the member notices only at its next poll.
     while member.health().waits.is_none() {
         drop(member.propose(entry("full")).await);
         asked.extend(member.snapshot().await.err());
@@ -189,7 +190,7 @@ async fn a_snapshot_that_is_asked_for_while_the_disk_has_failed_is_told_that_the
 }
 
 #[test]
-fn a_look_at_an_empty_disk_in_memory_leaves_it_to_whoever_opens_it_first() {
+fn inspecting_an_empty_memory_disk_does_not_claim_it() {
     let disk = MemoryDisk::default();
     let Err(OpenError::Io { error, .. }) = disk.glimpse(1) else { panic!("there is nothing to read") };
     assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
@@ -199,7 +200,7 @@ fn a_look_at_an_empty_disk_in_memory_leaves_it_to_whoever_opens_it_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_folder_is_looked_into_without_a_write_and_opened_twice_in_one_process() {
+async fn a_folder_is_inspected_read_only_and_opened_twice_in_one_process() {
     let data = tempfile::tempdir().unwrap();
     let folder = Folder::new(data.path());
     let environment = world(Arc::new(folder.clone()));
@@ -261,10 +262,10 @@ fn a_folder_that_is_gone_is_waited_for_and_none_is_made_in_its_place() {
     let gone = folder.open(1, 8).err().unwrap();
     assert!(matches!(gone, OpenError::Gone { .. }) && gone.passes(), "{gone}");
     assert!(gone.to_string().contains("mount or move it back") && !path.exists(), "{gone}");
-    // Another one lies there.
+    // A different folder is at that path.
     drop(Folder::new(&path).open(1, 9).unwrap());
     assert!(matches!(folder.open(1, 8), Err(OpenError::Gone { .. })));
-    // That nothing can be written there says nothing of the folder that is waited for.
+    // A write failure there is irrelevant to the folder that is being waited for.
     std::fs::create_dir(path.join("probe")).unwrap();
     folder.probe(0).unwrap();
     std::fs::remove_dir_all(&path).unwrap();

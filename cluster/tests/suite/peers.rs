@@ -47,7 +47,7 @@ async fn three_nodes_write_and_read_anywhere_and_a_restart_of_all_brings_everyth
             let text = format!("{round}-{number}");
             let writer = &clusters[number % 3];
             let (position, _) = writer.propose(entry(&text)).await.unwrap();
-            // Whoever wrote here reads here.
+            // Read-your-writes on the same node.
             assert!(*writer.applied().borrow() >= position);
             assert_eq!(held(writer).last(), Some(&text));
             written.push(text);
@@ -101,7 +101,7 @@ async fn without_its_leader_a_cluster_goes_on_and_the_leader_that_comes_back_fol
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_not_heard_and_one_that_hears_nobody_both_give_way() {
+async fn a_leader_that_cannot_send_or_cannot_receive_is_replaced() {
     for deaf in [false, true] {
         let net = Net::default();
         let (_machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -119,7 +119,7 @@ async fn a_leader_that_is_not_heard_and_one_that_hears_nobody_both_give_way() {
             rest.iter().any(|cluster| cluster.health().leads && cluster.health().node != old)
         })
         .await;
-        // One that is heard and hears nothing may disturb for a while: it asks again until it is through.
+        // A node that can send but not receive may disrupt elections for a while, so retry.
         let mut tries = 0;
         while rest[0].propose(entry("meanwhile")).await.is_err() {
             tries += 1;
@@ -172,7 +172,7 @@ async fn a_learner_far_behind_gets_the_snapshot_is_promoted_and_members_leave() 
     second.propose(entry("two")).await.unwrap();
     third.change(&Change::Remove(1)).await.unwrap();
 
-    // What would leave nobody to decide is refused, with names.
+    // A change that would leave no quorum is rejected, naming the nodes.
     lead(&second, &second).await;
     net.isolate(3, [1, 2]);
     eventually("silence", || member(&second.health(), 3).unwrap().heard_ms_ago > Some(2_000)).await;
@@ -237,14 +237,14 @@ async fn leadership_is_handed_over_on_demand_and_at_an_end_and_a_voter_is_replac
     .await;
     fourth.propose(entry("by the fourth")).await.unwrap();
 
-    // Whoever ends as the leader is followed at once.
+    // A leader that shuts down gets a successor at once.
     let rest = [&clusters[0], &clusters[2], &fourth];
     let old = leader(&rest).await;
     let leading = rest.iter().find(|cluster| cluster.health().node == old).unwrap();
     let others: Vec<_> = rest.iter().copied().filter(|cluster| cluster.health().node != old).collect();
     leading.shutdown().await;
     assert!(others.iter().any(|cluster| cluster.health().leader.is_some_and(|leader| leader != old)));
-    // The other one hears of it a moment later; what it forwards until then may be unknown.
+    // The other node learns of it slightly later; what it forwards until then may have an unknown outcome.
     assert_ne!(leader(&others).await, old);
     others[0].propose(entry("last")).await.unwrap();
 }
@@ -268,7 +268,7 @@ async fn an_emptied_disk_a_taken_number_and_another_cluster_are_refused() {
     })
     .await;
     assert!(emptied.health().members.is_empty() && emptied.health().cluster == 0);
-    // The way out that it names.
+    // Apply the suggested fix.
     clusters[1].change(&Change::Remove(3)).await.unwrap();
     emptied.ready(20_000).await.unwrap();
     promote(&clusters[0], 3).await;
@@ -320,7 +320,7 @@ async fn nodes_that_all_wait_become_a_cluster_when_one_is_told_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn facts_taken_by_any_node_are_answered_one_by_one_and_ticks_come_from_the_leader_alone() {
+async fn events_sent_to_any_node_get_their_own_replies_and_only_the_leader_ticks() {
     let net = Net::default();
     let (_machines, clusters) = voters::<Toy>(&net, 3).await;
     leader(&clusters.iter().collect::<Vec<_>>()).await;
@@ -356,7 +356,7 @@ async fn a_leader_whose_clock_runs_ahead_stamps_no_more_than_five_seconds_beyond
         machine.clock.ahead_ms.store(ahead_ms, Ordering::SeqCst);
     }
     clusters[1].shutdown().await;
-    // Its clock is wrong from its start on, so that nothing in itself says so.
+    // Its clock is wrong from startup, so it cannot detect that locally.
     let wrong: Cluster<Toy> = machines[1].start(&[1]).await;
     wrong.ready(10_000).await.unwrap();
     eventually("it is heard", || {
@@ -482,7 +482,8 @@ async fn a_follower_whose_disk_fails_goes_on_reading_is_opened_again_and_catches
     }
 }
 
-/// The product's own fold behind a follower whose answers get lost: what is repeated under its name counts once.
+/// The real state machine behind a follower whose replies get lost: a retry with the same id takes effect
+/// once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_whose_answer_was_lost_and_is_repeated_under_its_id_takes_effect_once() {
     use featureops_proto::log::{self, Entry, Initialize, ReceiptKey, reply};

@@ -1,4 +1,5 @@
-//! Who is believed: members by their proof, newcomers by a token, and nobody by their word once there is a key.
+//! Peer authentication: members by proof, new nodes by token, and no unauthenticated caller once there is a
+//! key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +25,7 @@ use sha2::{Digest, Sha256};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// Whoever is on the network and speaks the protocol.
+/// An unauthenticated client that speaks the peer protocol.
 async fn stranger(net: &Net, to: u64) -> PeerServiceClient<Channel> {
     let transport = Machine::new(net, 77).environment().transport;
     let address = address_of(to).to_string();
@@ -42,7 +43,7 @@ fn as_caller<T>(caller: &Caller, message: T) -> Request<T> {
     request
 }
 
-/// What a member says of itself, by what anybody on the network can learn.
+/// A member's claimed identity, built from public information.
 fn in_the_name_of(from: &Cluster<Toy>, to: &Cluster<Toy>) -> Caller {
     let (from, to) = (from.health(), to.health());
     Caller {
@@ -63,7 +64,7 @@ fn refused(status: Result<impl std::fmt::Debug, Status>, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_nothing() {
+async fn an_impersonator_without_the_key_cannot_vote_write_or_read() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
     let id = machines[0].key.id().unwrap();
@@ -105,7 +106,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
             let entrust = EntrustRequest { peer_key: vec![9; 32] };
             refused(client.entrust(as_caller(&caller, entrust)).await, "has peer key");
         }
-        // Who is there is told to anybody; the key only by its name.
+        // Anyone can learn a node's identity, but only the id of its key.
         let said = client.hello(as_caller(&bare, HelloRequest {})).await.unwrap().into_inner();
         assert_eq!(said.peer_key_id, id);
         assert!(client.hello(Request::new(HelloRequest {})).await.unwrap_err().message().contains(METADATA));
@@ -115,7 +116,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
         assert_eq!(cluster.read(|toy| toy.entries.len()), 1);
         assert_eq!(cluster.health().members.len(), 3);
     }
-    // Nobody moves a member, the leader among them, to an address of their own, by its number and incarnation alone.
+    // A number and an incarnation are not enough to move a member, even the leader, to another address.
     let leads = leader(&[&clusters[0], &clusters[1], &clusters[2]]).await;
     for node in 1..=3_u64 {
         let health = clusters[node as usize - 1].health();
@@ -139,7 +140,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
         let known = member(&clusters[leads as usize - 1].health(), node).unwrap().address.clone();
         assert_eq!(known, address_of(node).to_string());
     }
-    // Who was removed has the key still, and writes nothing with it.
+    // A removed node still has the key, but cannot write with it.
     let gone = if leads == 3 { 2 } else { 3_u64 };
     clusters[leads as usize - 1].change(&Change::Remove(gone)).await.unwrap();
     let to = &clusters[leads as usize - 1];
@@ -163,7 +164,7 @@ async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_ba
     }
     clusters[2].shutdown().await;
     let key = machines[2].key.0.lock().take();
-    // Where tokens are asked for nobody is entrusted with it again; the toy asks for none, so it is.
+    // If tokens are required, the key is not resent. The test state machine requires none, so it is.
     let third: Cluster<Toy> = machines[2].start(&[1, 2]).await;
     eventually("the key is back", || machines[2].key.id() == machines[0].key.id()).await;
     third.propose(entry("again")).await.unwrap();
@@ -187,7 +188,7 @@ async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_ba
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by .ci/long"]
-async fn a_cluster_of_before_there_were_keys_goes_on_and_gets_one_when_all_are_there() {
+async fn a_cluster_that_predates_keys_keeps_working_and_gets_one_when_all_are_up() {
     let net = Net::default();
     let machines: Vec<Machine> = (1..=3).map(|node| Machine::new(&net, node)).collect();
     let before = async |machine: &Machine, join: &[u64]| {
@@ -206,7 +207,7 @@ async fn a_cluster_of_before_there_were_keys_goes_on_and_gets_one_when_all_are_t
     for cluster in &old {
         cluster.shutdown().await;
     }
-    // Two of three: they go on as they were, and nothing is made behind the third one's back.
+    // With two of three up, they keep working and create no key without the third.
     let mut clusters: Vec<Cluster<Toy>> = Vec::new();
     for machine in &machines[..2] {
         clusters.push(machine.start(&[1, 2, 3]).await);
@@ -294,7 +295,7 @@ fn waits(cluster: &Cluster<State>, part: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_other() {
+async fn with_tokens_only_a_join_token_admits_a_node() {
     let net = Net::default();
     let first = Machine::new(&net, 1);
     let cluster = founded(&first).await;
@@ -324,7 +325,7 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
         number += 1;
     }
 
-    // In somebody else's name nobody asks, whatever they show.
+    // No token allows asking in another node's name.
     let mut client = stranger(&net, 1).await;
     let caller = Caller { node: 40, incarnation: 4, level: 2, ..Caller::default() };
     let admit =
@@ -348,7 +349,7 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
         })
     })
     .await;
-    // What it forwards is taken by its proof, and what no door makes is not.
+    // Its forwarded entries are accepted by its proof, but invalid ones are not.
     eventually("the state", || joined.read(State::is_initialized)).await;
     let reply = does(&joined, entry::Command::SetMetric(log::SetMetric::default())).await;
     assert!(matches!(reply.result, Some(reply::Result::Refusal(_))), "{reply:?}");
@@ -371,7 +372,7 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_is_handed_over_on_one_machine_or_behind_tls_and_a_token_that_cannot_be_read_is_said() {
+async fn a_key_is_sent_only_over_loopback_or_tls_and_an_unreadable_token_is_reported() {
     let net = Net::default();
     let first = Machine::new(&net, 1);
     let _cluster: Cluster<Toy> = first.start(&[]).await;
@@ -426,7 +427,7 @@ fn a_store_that_cannot_be_read_ends_the_start_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founding_that_broke_off_before_the_first_entry_is_begun_anew_or_given_up_for_another_cluster() {
+async fn an_interrupted_bootstrap_is_repeated_or_abandoned_for_another_cluster() {
     use featureops_cluster::environment::Environment;
     use featureops_cluster::storage::Mark;
     let net = Net::default();
@@ -468,7 +469,7 @@ async fn a_founding_that_broke_off_before_the_first_entry_is_begun_anew_or_given
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_node_that_made_a_cluster_of_its_own_hears_from_its_peers_that_it_is_another() {
+async fn a_wiped_node_that_bootstrapped_its_own_cluster_learns_of_it_from_its_peers() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
     clusters[0].shutdown().await;

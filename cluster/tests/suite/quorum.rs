@@ -1,4 +1,5 @@
-//! Without a majority a write is refused soon, and says who is missing; a short election refuses nothing. And elections settle over slow links.
+//! Without a quorum, a write fails quickly and names the missing voters, but a short election fails nothing.
+//! Elections also settle over slow links.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_mis
     for node in 1..=3 {
         net.isolate(node, (1..=3).filter(|other| *other != node));
     }
-    // What was sent before anybody noticed has no answer; what comes after has one.
+    // A request sent before the outage is noticed has an unknown outcome; later ones get a clear error.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     for (at, cluster) in clusters.iter().enumerate() {
         let own = cluster.health().node;
@@ -34,7 +35,8 @@ async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_mis
         let (write, read, facts) =
             tokio::join!(cluster.propose(entry("no")), cluster.linearizable(), cluster.ingest(batch));
         let took = begin.elapsed();
-        // An election may be under way for two seconds and a half after the last leader; whoever asks later waits for nothing.
+        // An election may be in progress for two and a half seconds after the last leader. Later requests
+        // fail at once.
         let longest = Duration::from_millis(if at == 0 { 2_800 } else { 500 });
         assert!(took < longest, "node {own}, leader {old}: {took:?}");
         for refused in [write.map(drop).unwrap_err(), read.map(drop).unwrap_err()] {
@@ -83,7 +85,7 @@ async fn a_short_election_refuses_nothing() {
 
 /// The others hold an entry, and so it is committed, before the leader's slow disk has it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_applies_what_its_own_log_holds_and_waits_for_no_disk_that_stands_still() {
+async fn a_leader_applies_what_its_own_log_holds_but_does_not_wait_for_a_stalled_disk() {
     let (net, sync_ms) = (Net::default(), Arc::new(AtomicU64::new(0)));
     let mut machines: Vec<_> = (1..=3).map(|node| Machine::new(&net, node)).collect();
     let delay = Arc::clone(&sync_ms);
@@ -105,7 +107,7 @@ async fn a_leader_applies_what_its_own_log_holds_and_waits_for_no_disk_that_stan
     kept().await;
     sync_ms.store(3_000, Ordering::Relaxed);
     let mut last = 0;
-    // Patience for each of them would add up to the disk's three seconds.
+    // Waiting for each of them would add up to the disk's three seconds.
     for round in 0..40 {
         (last, _) = clusters[0].propose(entry(&round.to_string())).await.unwrap();
     }
@@ -135,7 +137,7 @@ async fn begin_promotion_of_3(machine: &Machine) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_of_the_voters_that_its_leader_did_not_live_to_finish_is_finished_by_the_next() {
+async fn the_next_leader_completes_an_interrupted_voter_change() {
     let net = Net::default();
     let machines: Vec<_> = (1..=3).map(|node| Machine::new(&net, node)).collect();
     let mut clusters = voters_on::<Toy>(&machines[..2]).await;
@@ -156,7 +158,7 @@ async fn a_change_of_the_voters_that_its_leader_did_not_live_to_finish_is_finish
     // Done already, and so it says once the first promotion is whole.
     clusters[0].change(&Change::Promote(3)).await.unwrap();
     clusters.remove(1).shutdown().await;
-    // With the voters 1 and 2 still asked, nobody could lead any more.
+    // If the old voters 1 and 2 were still required, no leader could be elected.
     for cluster in &clusters {
         cluster.propose(entry("after")).await.unwrap();
     }

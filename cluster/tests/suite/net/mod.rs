@@ -1,4 +1,4 @@
-//! A network in memory whose links can be cut, each way by itself, and nodes on it.
+//! An in-memory network whose links can be cut in each direction, and the nodes on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,10 +26,10 @@ use tokio::time::Instant;
 #[derive(Default)]
 struct Wires {
     doors: BTreeMap<String, mpsc::UnboundedSender<(BoxStream, SocketAddr)>>,
-    /// Ways on which nothing arrives.
+    /// The directions that are cut.
     cut: BTreeSet<(u64, u64)>,
     wakers: Vec<Waker>,
-    /// Streams made between two epochs of a way are dead.
+    /// Streams from an earlier epoch are dead.
     epoch: u64,
     broken: BTreeMap<u64, u64>,
     /// Time of every byte on new streams, one way.
@@ -167,7 +167,7 @@ impl AsyncWrite for End {
     }
 }
 
-/// One node's way to the network.
+/// One node's network interface.
 pub struct Card {
     net: Net,
     node: u64,
@@ -204,7 +204,7 @@ impl Transport for Card {
         Box::pin(async move {
             let to = address.rsplit(':').next().unwrap().parse::<u64>().unwrap() - 9_000;
             let delay = self.net.0.lock().delay;
-            // A greeting there and back.
+            // One round trip for the handshake.
             tokio::time::sleep(delay * 2).await;
             let (here, there) = wire(delay);
             let epoch = {
@@ -373,7 +373,7 @@ pub fn member(health: &Health, node: u64) -> Option<MemberHealth> {
     health.members.iter().find(|member| member.node == node).cloned()
 }
 
-/// Promotes, as soon as the learner has caught up.
+/// Promotes a non-voting node as soon as it has caught up.
 pub async fn promote<F: Fold>(cluster: &Cluster<F>, node: u64) {
     change_when_accepted(cluster, &Change::Promote(node)).await;
 }
@@ -390,7 +390,7 @@ pub async fn change_when_accepted<F: Fold>(cluster: &Cluster<F>, change: &Change
     panic!("{change:?} was never accepted");
 }
 
-/// A cluster of so many voters, the first of them its founder.
+/// A cluster of `count` voters, bootstrapped by the first.
 pub async fn voters<F: Fold + Default>(net: &Net, count: u64) -> (Vec<Machine>, Vec<Cluster<F>>) {
     let machines: Vec<Machine> = (1..=count).map(|node| Machine::new(net, node)).collect();
     let clusters = voters_on(&machines).await;
@@ -410,7 +410,7 @@ pub async fn voters_on<F: Fold + Default>(machines: &[Machine]) -> Vec<Cluster<F
     clusters
 }
 
-/// The node that leads by the word of a majority of `clusters`.
+/// The leader that a majority of `clusters` reports.
 pub async fn leader<F: Fold>(clusters: &[&Cluster<F>]) -> u64 {
     for _ in 0..3_000 {
         let leading = clusters.iter().map(|cluster| cluster.health()).find(|health| health.leads);

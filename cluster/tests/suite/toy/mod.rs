@@ -1,4 +1,4 @@
-//! A small fold for tests: a list of entries. `violate` breaks an invariant, `panic` panics.
+//! A small state machine for tests: a list of entries. `violate` breaks an invariant, and `panic` panics.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use prost::Message;
 pub struct Toy {
     pub entries: Arc<Vec<(u64, Vec<u8>)>>,
     pub ticks: Vec<(i64, bool)>,
-    /// Ticks that had been applied when the first facts came.
+    /// Ticks that had been applied when the first events arrived.
     pub ticks_before_facts: Option<usize>,
 }
 
