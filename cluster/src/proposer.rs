@@ -417,7 +417,7 @@ impl<F: Fold> Proposer<F> {
 
     fn forward(&self, forward: &ForwardToLeader<Types>) -> Refused {
         match (forward.leader_id, forward.reason) {
-            // Elected, and its lease not yet confirmed; or nobody is elected yet.
+            // A leader's lease is not confirmed yet, or there is no leader.
             (leader, ForwardReason::LeaseExpired) => Refused::Retry(leader),
             (None, _) => Refused::Retry(None),
             (Some(leader), _) if leader == self.0.options.node => Refused::Retry(Some(leader)),

@@ -73,8 +73,8 @@ where
     true
 }
 
-/// Retries an idempotent request until it is answered, and returns the number of attempts too. If a run is
-/// passed, each attempt may be duplicated.
+/// Retries an idempotent request until it is answered, and also returns the number of attempts. With `late`,
+/// each attempt may get a delayed duplicate.
 pub async fn until_answered<Q, A, F, R>(
     late: Option<&World>,
     caller: &mut Caller,

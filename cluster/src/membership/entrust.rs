@@ -30,7 +30,7 @@ const LOOK_MS: u64 = 1_000;
 /// Timeout for a member to store the key, including its disk sync, in milliseconds.
 const KEEP_MS_MAX: u64 = 3_000;
 
-/// After so many rounds every member is asked again: a file may have been lost.
+/// Every member is asked again after this many rounds, in case a key file was lost.
 const AGAIN_ROUNDS: u64 = 30;
 
 /// State carried between rounds.

@@ -39,7 +39,7 @@ pub struct Filter {
 
 impl Filter {
     /// # Errors
-    /// A condition is invalid, or asks about a segment.
+    /// A condition is invalid, or references a segment.
     pub fn new(given: &[Condition], path: &str) -> Result<Self, CompileError> {
         if given.iter().any(|own| matches!(own.operator(), Operator::InSegment | Operator::NotInSegment)) {
             return refused(

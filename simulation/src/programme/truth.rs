@@ -17,7 +17,7 @@ const PAYING: f64 = 0.2;
 pub enum Drift {
     /// Not at all.
     Steady,
-    /// Novelty: it halves every so many hours.
+    /// A novelty effect that decays with a half-life.
     Fades {
         /// Half-life, in hours.
         half: f64,

@@ -151,7 +151,7 @@ impl core::fmt::Display for SearchError {
 impl std::error::Error for SearchError {}
 
 /// Linearizes a ratio of sums in place: each numerator becomes (above - ratio * below) / mean of below (delta
-/// method; Deng, Knoblich & Lu 2018, section 2). Does nothing if the denominator sums to zero.
+/// method; Deng, Knoblich & Lu 2018, section 2). Does nothing unless the denominator's sum is positive.
 pub fn linearise(above: &mut [f64], below: &[f64]) {
     let (all_above, all_below) = (above.iter().sum::<f64>(), below.iter().sum::<f64>());
     if all_below > 0.0 {

@@ -240,7 +240,7 @@ impl Entropy for Counter {
     }
 }
 
-/// The system's clock, ahead by so many milliseconds.
+/// The system clock plus an offset in milliseconds.
 pub struct Watch {
     clock: SystemClock,
     pub ahead_ms: AtomicI64,

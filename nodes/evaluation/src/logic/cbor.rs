@@ -54,7 +54,7 @@ pub(crate) fn text(sink: &mut impl Sink, text: &str) {
     sink.put(text.as_bytes());
 }
 
-/// The head of a text of so many bytes, which follow.
+/// Writes the head of a string of this many bytes.
 pub(crate) fn text_head(sink: &mut impl Sink, bytes: usize) {
     head(sink, TEXT, bytes as u64);
 }

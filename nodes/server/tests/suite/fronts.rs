@@ -416,7 +416,7 @@ async fn an_answer_is_sent_again_only_when_it_differs() {
     // Another context has another answer, whatever the configuration's tag would say.
     let (status, text) = ask(json!({"country": "FR"}), &known, "").await;
     assert!(status == 200 && header(&text, "etag") != Some(&tag));
-    // The client was told of a configuration that is not here.
+    // The client names a configuration that this node does not have.
     for query in ["?flagConfigEtag=other", "?flagConfigLastModified=99999999999"] {
         assert_eq!(ask(json!({"country": "DE"}), &known, query).await.0, 200, "{query}");
     }

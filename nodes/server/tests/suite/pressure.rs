@@ -181,7 +181,7 @@ async fn unread_responses_are_bounded_and_dropped() {
         let mut ended = [0; 2];
         for stream in &mut streams {
             let body = timeout(PATIENCE, stream.head()).await.unwrap().unwrap().into_body();
-            // Nothing is taken: the head says nothing of the rest.
+            // Read nothing. The headers do not reveal how the response ends.
             match timeout(PATIENCE, last_word(body)).await.expect("in time") {
                 None => ended[0] += 1,
                 Some(8) => ended[1] += 1,
