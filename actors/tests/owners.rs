@@ -1,4 +1,5 @@
-//! The shells against ports made of tables: crashes, thousands of owners, two nodes in one process, bounded notices.
+//! Tests the owner actors against in-memory ports: crashes, thousands of owners, two nodes in one process,
+//! bounded notices.
 
 #![allow(
     clippy::unwrap_used,
@@ -25,7 +26,7 @@ use featureops_decision::owner::{Action, Event, FrozenView};
 use featureops_proto::{log, v1};
 use parking_lot::Mutex;
 
-/// A log of one decision per sequence, with the fence that apply has.
+/// A fake log with one decision per sequence and the state machine's fencing.
 #[derive(Default)]
 struct Table {
     views: Mutex<BTreeMap<u32, OwnerView>>,
@@ -89,7 +90,7 @@ impl Clock for Stopped {
     }
 }
 
-/// Decides at every look, and panics as often as it is told to.
+/// Decision logic that decides on every view, and panics a set number of times.
 struct Simple {
     panics: Arc<AtomicU64>,
     waiting: Option<log::OwnerStamp>,
@@ -141,7 +142,7 @@ fn ports(table: &Arc<Table>, minds: &SimpleMinds) -> Ports {
     }
 }
 
-/// Simulated time passes until it is so, or a minute has.
+/// Advances simulated time until the condition holds, for at most a minute.
 async fn until(so: impl Fn() -> bool) {
     for _ in 0..6_000 {
         if so() {
@@ -153,7 +154,7 @@ async fn until(so: impl Fn() -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mind_that_panics_is_started_again_from_the_view_and_goes_on() {
+async fn decision_logic_that_panics_restarts_from_the_view_and_continues() {
     let table = Table::with(1..=1);
     let minds = SimpleMinds::default();
     let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
@@ -231,7 +232,7 @@ async fn two_nodes_in_one_process_own_the_same_experiments_without_a_collision()
 }
 
 #[tokio::test(start_paused = true)]
-async fn notices_are_coalesced_to_one_under_way_and_the_newest_view_is_read() {
+async fn notices_are_coalesced_to_one_in_flight_and_the_newest_view_is_read() {
     let table = Table::with(1..=1);
     let minds = SimpleMinds::default();
     let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
@@ -287,7 +288,7 @@ async fn the_directory_has_a_bound_and_says_so() {
 }
 
 #[test]
-fn chance_is_a_function_of_seed_epoch_and_sequence_and_of_nothing_else() {
+fn the_rng_depends_only_on_seed_epoch_and_sequence() {
     let draw = |seed, epoch, sequence| chance_of(seed, epoch, sequence).bits();
     assert_eq!(draw(1, 2, 3), draw(1, 2, 3));
     let others = [draw(2, 2, 3), draw(1, 3, 3), draw(1, 2, 4), draw(3, 2, 1), draw(1, 3, 2)];
