@@ -1,20 +1,22 @@
-//! Facts to a node: exposures and outcomes, in batches, each event counted once or said not to be.
+//! Sends exposures and outcomes to a node in batches. Each event counts at most once, and its result is
+//! reported.
 //!
 //! ```text
 //!   Facts::send ── never waits ──> [bounded queue] ──> gather: by size, by time ──> batch n ──> node
-//!        │ full: the event is handed back                   unanswered: the same n again, later ──┘
-//!        v                                                  answered: every event's fate, to the callback
+//!        │ full: the event is returned                      unanswered: the same n again, later ──┘
+//!        v                                                  answered: each event's result, to the callback
 //! ```
 //!
-//! A batch is named by its producer and a sequence that rises by one. One without an answer may have counted or not; sent
-//! again under its name it counts once. So a producer is one life of one [`Facts`]: its name ends with chance, and nothing of
-//! it needs to be kept over a restart. What a process had not been told of when it ended is lost or counted, never doubled.
+//! A batch is identified by its producer and a consecutive sequence number. An unanswered batch may or may
+//! not have counted, and resending it with the same id counts it once. Each [`Facts`] is its own producer,
+//! with a random suffix in its name, so nothing needs to persist across restarts. Events that are unanswered
+//! when the process ends are lost or counted, but never counted twice.
 //!
 //! # Compatibility
 //!
-//! The types in [`v1`] are generated from the API's `.proto` files. A compatible release may add fields to a message, and variants
-//! to an enum or a `oneof`. To keep compiling, build messages with `..Default::default()`, destructure them with `..`, and give
-//! every `match` on an enum a wildcard arm:
+//! The types in [`v1`] are generated from the API's `.proto` files. A compatible release may add fields to a
+//! message, and variants to an enum or a `oneof`. To keep compiling, build messages with
+//! `..Default::default()`, destructure them with `..`, and give every `match` on an enum a wildcard arm:
 //!
 //! ```
 //! use featureops_client::v1::{Outcome, Verdict};
@@ -57,23 +59,23 @@ mod rpc {
     tonic::include_proto!("featureops.v1");
 }
 
-/// Most events of a batch that a node takes.
+/// The most events that a node accepts in one batch.
 pub const BATCH_EVENTS_MAX: usize = 4_096;
 
-/// How facts are sent. The defaults suit a service.
+/// How events are sent. The defaults suit a service.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The node, as `http://127.0.0.1:7400`.
     pub url: String,
     /// The environment's id, as `production`.
     pub environment: String,
-    /// Who sends; chance is added to it.
+    /// The producer's name. A random suffix is added.
     pub producer: String,
     /// Events of a batch, 1 to 4,096.
     pub batch_events: usize,
     /// Encoded bytes of a batch, at most; a single longer event is a batch of its own.
     pub batch_bytes: usize,
-    /// Longest wait of an event for others.
+    /// The longest that an event waits for a batch to fill.
     pub linger: Duration,
     /// Events that wait, beyond those in flight.
     pub queue_events: usize,
@@ -83,15 +85,15 @@ pub struct Settings {
     pub timeout: Duration,
     /// First and longest pause before an unanswered batch is sent again.
     pub backoff: (Duration, Duration),
-    /// Shown with every batch, where the node asks for one: of the role `track`.
+    /// The access token, if the node requires one. It needs the role `track`.
     pub token: Option<Token>,
-    /// Sends the token even over `http` to another machine, where everybody on the way can read it.
+    /// Sends the token even over plain `http` to another machine, where it can be intercepted.
     pub insecure_token: bool,
-    /// PEM text of the authority that an `https` node's certificate is of.
+    /// The PEM certificate of the authority that signed an `https` node's certificate.
     pub ca_certificate: Option<String>,
 }
 
-/// A token. It does not print itself.
+/// An access token. `Debug` does not print it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(String);
 
@@ -108,7 +110,7 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    /// As it is sent; `None`: it cannot be.
+    /// The authorization header's value; `None` if the token is not a valid header.
     fn bearer(&self) -> Option<MetadataValue<Ascii>> {
         let mut value: MetadataValue<Ascii> = format!("Bearer {}", self.0).parse().ok()?;
         value.set_sensitive(true);
@@ -138,7 +140,7 @@ impl Settings {
     }
 }
 
-/// Whether what is sent there goes over a network in plain text.
+/// Whether requests to this URI cross a network unencrypted.
 fn is_open_way(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -146,12 +148,12 @@ fn is_open_way(uri: &Uri) -> bool {
     uri.scheme_str() != Some("https") && !is_near
 }
 
-/// One fact.
+/// One event.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// Somebody was shown an arm. A single evaluation implies its own; only bulk evaluations need one.
+    /// A user was shown an arm. A single evaluation implies its own exposure; only bulk evaluations need one.
     Exposure(Exposure),
-    /// Something came of it.
+    /// A metric event.
     Outcome(Outcome),
 }
 
@@ -169,36 +171,36 @@ impl Event {
     }
 }
 
-/// What became of an event that was taken.
+/// The result of an accepted event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
     /// The node answered.
     Told {
         /// `COUNTED`, or why not.
         verdict: Verdict,
-        /// More than the verdict.
+        /// Details about the verdict.
         detail: String,
     },
-    /// The node refused the batch for good: nothing of it counted.
+    /// The node rejected the batch permanently, and none of it counted.
     Refused(String),
-    /// The client ended before the batch was answered: it counted or not.
+    /// The client closed before the batch was answered, so it may or may not have counted.
     Unanswered,
 }
 
-/// Told once of every event that was taken, from the sending task: be short. One that panics is told of the next event all the same,
-/// and counted in [`Counts::unheard`].
+/// A callback with each accepted event's result. It runs on the sending task, so keep it short. A panic is
+/// counted in [`Counts::unheard`] and does not affect later events.
 pub type Hear = Box<dyn Fn(&Event, &Fate) + Send + Sync>;
 
-/// Why an event was not taken; it is handed back.
+/// Why an event was not accepted. The event is returned.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NotTaken {
-    /// The queue is at its bound: the node is slower than the events, or away.
+    /// The queue is full, because the node is slow or unreachable.
     Full(Box<Event>),
     /// The client was closed.
     Closed(Box<Event>),
 }
 
-/// Why a client was not made.
+/// Why a client could not be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadSettings(String);
 
@@ -222,10 +224,10 @@ struct Counters {
     unheard: AtomicU64,
 }
 
-/// What was counted of a client's work. `taken` is the sum of the four fates and of what is still under way.
+/// A client's counters. `taken` is the sum of the four results and the events still pending.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Events that were taken.
+    /// Events that were accepted.
     pub taken: u64,
     /// Events that were handed back because the queue was full.
     pub dropped: u64,
@@ -237,9 +239,9 @@ pub struct Counts {
     pub refused: u64,
     /// Events without an answer when the client ended.
     pub unanswered: u64,
-    /// Attempts that were made again.
+    /// Retries.
     pub repeats: u64,
-    /// Events at whose fate the caller's own [`Hear`] panicked.
+    /// Events for which the [`Hear`] callback panicked.
     pub unheard: u64,
 }
 
@@ -263,8 +265,8 @@ impl Counters {
     }
 }
 
-/// Sends facts from a task of its own. Dropped without [`Facts::close`], what it took goes on being sent for as long as the
-/// runtime runs.
+/// Sends events from a background task. If it is dropped without [`Facts::close`], accepted events are still
+/// sent while the runtime runs.
 pub struct Facts {
     queue: mpsc::Sender<Item>,
     counters: Arc<Counters>,
@@ -273,10 +275,11 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Starts sending, on the runtime it is called in. The node need not be there yet. `hear` is told what became of events.
+    /// Starts sending on the current runtime. The node need not be running yet. `hear` gets each event's
+    /// result.
     ///
     /// # Errors
-    /// A setting is out of its bounds, or the operating system gives no chance for the producer's name.
+    /// A setting is out of range, or the operating system provides no randomness for the producer's name.
     pub fn start(settings: Settings, hear: Hear) -> Result<Self, BadSettings> {
         let bad = |what: &str, value: String, way_out: &str| {
             Err(BadSettings(format!("{what}: '{value}' {way_out}")))
@@ -308,10 +311,10 @@ impl Facts {
         Ok(Self { queue, counters, ending, sending })
     }
 
-    /// Takes an event; never waits.
+    /// Queues an event without waiting.
     ///
     /// # Errors
-    /// It was not taken, and is handed back.
+    /// It was not accepted, and is returned.
     pub fn send(&self, event: Event) -> Result<(), NotTaken> {
         match self.queue.try_send(Item::Event(event)) {
             Ok(()) => {
@@ -330,10 +333,10 @@ impl Facts {
         }
     }
 
-    /// Takes an event, and waits for room: for whoever would rather be slow than lose it.
+    /// Queues an event, waiting for space instead of dropping it.
     ///
     /// # Errors
-    /// The client was closed; the event is handed back.
+    /// The client was closed; the event is returned.
     pub async fn send_when_room(&self, event: Event) -> Result<(), NotTaken> {
         match self.queue.reserve().await {
             Ok(place) => {
@@ -345,7 +348,7 @@ impl Facts {
         }
     }
 
-    /// Waits until every event that was taken before has its fate; false when the time was over first.
+    /// Waits until every event accepted so far has a result. Returns false on timeout.
     pub async fn flush(&self, patience: Duration) -> bool {
         let flushed = async {
             let (done, answer) = oneshot::channel();
@@ -360,19 +363,19 @@ impl Facts {
         self.counters.read()
     }
 
-    /// Takes nothing more, waits for the answers of what was taken, and ends. What has none when the time is over is
+    /// Stops accepting events and waits for the pending results. Events without one at the timeout are
     /// [`Fate::Unanswered`].
     pub async fn close(self, patience: Duration) -> Counts {
         let Self { queue, counters, ending, sending } = self;
         let (done, answer) = oneshot::channel();
         let closing = tokio::time::timeout(patience, async {
-            // Behind everything that was taken.
+            // Queued behind all accepted events.
             if queue.send(Item::Flush(done)).await.is_ok() {
                 let _ = answer.await;
             }
         });
         let _ = closing.await;
-        // Whatever is in flight or waits is told its fate, and without senders the task ends.
+        // Pending events get their result, and the task ends once it has no senders.
         ending.send_replace(true);
         drop(queue);
         let _ = sending.await;
@@ -380,7 +383,7 @@ impl Facts {
     }
 }
 
-/// Chance for one life.
+/// A random number from the operating system.
 fn chance() -> Result<u64, String> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes)

@@ -1,4 +1,5 @@
-//! The sending task: gathers events into batches, sends them, and repeats under its own name what got no answer.
+//! The sending task: gathers events into batches, sends them, and retries unanswered ones with the same
+//! sequence number.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::{Counters, Event, Fate, Hear, Settings};
 /// What comes through the queue.
 pub(crate) enum Item {
     Event(Event),
-    /// Answered when everything before has its fate.
+    /// Completes when all earlier events have a result.
     Flush(oneshot::Sender<()>),
 }
 
@@ -39,7 +40,7 @@ struct Shared {
     producer: String,
     hear: Hear,
     counters: Arc<Counters>,
-    /// True when nobody waits for answers any more.
+    /// True once the client has stopped waiting for responses.
     ending: Arc<watch::Sender<bool>>,
 }
 
@@ -63,7 +64,7 @@ impl Sender {
         Self { shared: Arc::new(shared), sequence: 0, in_flight: JoinSet::new() }
     }
 
-    /// Sends until the queue has no senders; what has no answer then is told so.
+    /// Sends until the queue has no senders, then reports the remaining events as unanswered.
     pub(crate) async fn run(mut self, mut items: mpsc::Receiver<Item>) {
         let (mut exposures, mut outcomes) = (Gathered::default(), Gathered::default());
         loop {
@@ -102,7 +103,7 @@ impl Sender {
                 Some(Item::Flush(mut done)) => {
                     self.send(&mut exposures).await;
                     self.send(&mut outcomes).await;
-                    // Nobody who waits for it: no answer is waited for either.
+                    // Stop waiting for responses if the flush is abandoned.
                     tokio::select! {
                         () = done.closed() => {}
                         () = async { while self.in_flight.join_next().await.is_some() {} } => {
@@ -120,7 +121,7 @@ impl Sender {
         while self.in_flight.join_next().await.is_some() {}
     }
 
-    /// Sends what was gathered, once there is a place among those in flight.
+    /// Sends the gathered events once an in-flight slot is free.
     async fn send(&mut self, gathered: &mut Gathered) {
         let Gathered { events, .. } = std::mem::take(gathered);
         if events.is_empty() {
@@ -136,7 +137,7 @@ impl Sender {
 }
 
 impl Shared {
-    /// Sends one batch until it is answered, refused for good, or nobody waits any more.
+    /// Sends one batch until it is answered or permanently rejected, or the client closes.
     async fn deliver(&self, sequence: u64, events: Vec<Event>) {
         let (first, longest) = self.settings.backoff;
         let mut pause = first;
@@ -155,7 +156,7 @@ impl Shared {
                 }
                 Err(_) => Counters::add(&self.counters.repeats, 1),
             }
-            // Without chance a pause of three quarters does, too.
+            // Without randomness, use three quarters of the pause.
             let chance = crate::chance().unwrap_or(512);
             tokio::select! {
                 biased;
@@ -212,7 +213,7 @@ impl Shared {
         });
     }
 
-    /// Tells the fate of each event, by its index.
+    /// Reports each event's result, by its index.
     fn tell(&self, events: &[Event], mut fate: impl FnMut(usize) -> Fate) {
         for (index, event) in events.iter().enumerate() {
             let fate = fate(index);
@@ -223,7 +224,7 @@ impl Shared {
                 Fate::Unanswered => &self.counters.unanswered,
             };
             Counters::add(counter, 1);
-            // It is the caller's code, and what it does must not end this task: all that comes later would be lost.
+            // A panic in the caller's callback must not end this task, or all later events would be lost.
             let heard = std::panic::catch_unwind(AssertUnwindSafe(|| (self.hear)(event, &fate)));
             if heard.is_err() {
                 Counters::add(&self.counters.unheard, 1);
@@ -232,7 +233,7 @@ impl Shared {
     }
 }
 
-/// Whether a batch will never be taken as it is. Everything else passes: the node is away, or full, or starting.
+/// Whether an error is permanent. Others are transient: the node is down, overloaded or starting.
 fn is_final(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -252,7 +253,7 @@ async fn until(due: Option<Instant>) {
     }
 }
 
-/// Half of the pause to all of it, so that clients of a node that was away do not come back at one moment.
+/// Between half and all of the pause, so that clients do not all reconnect at once.
 fn jittered(pause: Duration, chance: u64) -> Duration {
     let half = pause / 2;
     let part = u32::try_from(chance % 1_024).unwrap_or(0);
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_hearer_that_panics_ends_nothing() {
+    async fn a_panicking_callback_does_not_stop_the_sender() {
         let heard = Arc::new(std::sync::atomic::AtomicU64::new(0));
         let hears = Arc::clone(&heard);
         let shared = Shared {
