@@ -1,8 +1,9 @@
-//! Changes of what one client sees: latest wins, at most one a second, none missed.
+//! Change notifications for one client: the latest state wins, at most one message a second, and no change is
+//! missed.
 //!
-//! A follower holds the publication it last told about and compares it with the newest one. Nothing is queued for it, so
-//! nothing can be lost: however many changes came in between, the difference is there. Publications share what did not
-//! change, so a comparison costs a look at each block of flags, and holding an old one costs what has changed since.
+//! A follower keeps the last publication that it reported and diffs it against the newest. Nothing is queued,
+//! so nothing can be lost. Publications share unchanged data, so a diff costs one check per block of flags,
+//! and keeping an old one costs only what has changed since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::host::Host;
 
 /// Shortest time between two messages about changes on one stream.
 const PACE: Duration = Duration::from_secs(1);
-/// Clients keep STATIC answers over a lost connection, so whoever connects hears what changed in this time, wherever it was.
+/// Clients keep STATIC results across a lost connection, so a new stream first reports the changes of this
+/// period.
 const RECENT_MS: i64 = 24 * 60 * 60 * 1_000;
 
 /// What happened to a flag, as clients see it.
@@ -26,7 +28,7 @@ const RECENT_MS: i64 = 24 * 60 * 60 * 1_000;
 pub enum Change {
     /// It is new, or back from the archive.
     Write,
-    /// It may answer otherwise.
+    /// Its results may have changed.
     Update,
     /// It is gone.
     Delete,
@@ -49,7 +51,7 @@ pub struct Follower {
     host: Arc<Host>,
     scope: Scope,
     positions: watch::Receiver<u64>,
-    /// What the client knows.
+    /// The publication that the client last heard of.
     told: Arc<Published>,
     told_at: Option<Instant>,
 }
@@ -63,7 +65,7 @@ impl Follower {
         Self { host, scope, positions, told, told_at: None }
     }
 
-    /// What the client knows.
+    /// The publication that the client last heard of.
     #[must_use]
     pub const fn told(&self) -> &Arc<Published> {
         &self.told
@@ -75,7 +77,8 @@ impl Follower {
         &self.scope
     }
 
-    /// Flags that changed lately, archived ones too: what a client may hold an old answer of that connects again.
+    /// Recently changed flags, including archived ones, for which a reconnecting client may have stale
+    /// results.
     #[must_use]
     pub fn recent(&self) -> BTreeMap<String, Change> {
         let now_ms = self.told.snapshot.log_time_ms();
@@ -93,7 +96,7 @@ impl Follower {
             .collect()
     }
 
-    /// The next changes: all since the last ones, at the earliest a second after them. May be dropped and asked again.
+    /// Waits for all changes since the last call, at least a second after it. Cancel-safe.
     pub async fn next(&mut self) -> BTreeMap<String, Change> {
         if let Some(told_at) = self.told_at {
             tokio::time::sleep_until(told_at + PACE).await;
@@ -123,7 +126,7 @@ pub fn between(scope: &Scope, before: &Published, now: &Published) -> BTreeMap<S
     }
     let (old, new) = (scope.select(before), scope.select(now));
     if old.environments() != new.environments() {
-        // The view itself is another: an environment came, or goes by another name.
+        // The view itself changed: an environment was added or renamed.
         let (old_flags, new_flags) = (old.flags(), new.flags());
         let keys = old_flags.keys().chain(new_flags.keys()).copied();
         return keys.filter_map(|key| change(&old, &new, key)).collect();
@@ -138,7 +141,7 @@ pub fn between(scope: &Scope, before: &Published, now: &Published) -> BTreeMap<S
 fn change(old: &Selection<'_>, new: &Selection<'_>, key: &str) -> Option<(String, Change)> {
     let change = match (old.find(key), new.find(key)) {
         (None, None) => return None,
-        // A flag under another environment's, or changed in nothing that clients see.
+        // The flag is shadowed by another environment's, or its change is invisible to clients.
         (Some(old), Some(new)) if std::ptr::eq(old, new) || same_face(old, new) => return None,
         (Some(_), Some(_)) => Change::Update,
         (None, Some(_)) => Change::Write,
@@ -147,8 +150,8 @@ fn change(old: &Selection<'_>, new: &Selection<'_>, key: &str) -> Option<(String
     Some((key.to_owned(), change))
 }
 
-/// Whether it had one face from the older publication to the newer. One that changed and changed back was served as both, and
-/// a client may hold the other.
+/// Whether the flag's fingerprint stayed the same throughout. If it changed and changed back, a client may
+/// have cached the intermediate result.
 fn same_face(old: &CompiledFlag, new: &CompiledFlag) -> bool {
     old.face() != 0 && old.face() == new.face() && old.face_position() == new.face_position()
 }

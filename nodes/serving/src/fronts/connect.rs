@@ -1,4 +1,4 @@
-//! flagd's evaluation services as Connect says them in JSON: one question, one answer, over plain HTTP.
+//! flagd's unary evaluation over the Connect protocol, as JSON over plain HTTP.
 //!
 //! ```text
 //!   POST /flagd.evaluation.v1.Service/ResolveBoolean    {"flagKey": "banner", "context": {"targetingKey": "ada"}}
@@ -6,8 +6,8 @@
 //!   404  {"code": "not_found", "message": "Flag not found"}
 //! ```
 //!
-//! What is not set is written all the same, as flagd writes it, but for what v2 leaves unset on purpose; 64-bit integers are
-//! texts, as in every JSON of a proto. Fields that are not known are passed over. The services are the same as by gRPC.
+//! As in flagd, unset fields are written too, except those that v2 deliberately leaves unset. 64-bit integers
+//! are strings, as in all protobuf JSON, and unknown fields are ignored. The same services handle gRPC.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ use featureops_api::flagd::evaluation::{v1, v2};
 const V1: &str = <ServerV1<EvaluationV1> as NamedService>::NAME;
 const V2: &str = <ServerV2<EvaluationV2> as NamedService>::NAME;
 
-/// Whether a request is one of these.
+/// Whether a request is a Connect JSON evaluation.
 pub fn is_asked<B>(request: &Request<B>) -> bool {
     reply::is_json(request.headers()) && is_method(request)
 }
@@ -43,13 +43,13 @@ fn is_method<B>(request: &Request<B>) -> bool {
     request.method() == Method::POST && method(request.uri().path()).is_some()
 }
 
-/// Whether a request would be one of these, if its body were said to be JSON; what speaks gRPC or gRPC-web is none.
+/// Whether a request is for one of these methods, but is neither JSON, gRPC nor gRPC-web.
 pub fn is_of_other_type<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     is_method(request) && !reply::is_json(headers) && !reply::is_grpc(headers)
 }
 
-/// The answer to such a one.
+/// The response to such a request.
 pub fn other_type() -> Response {
     let body = json!({ "code": "invalid_argument", "message": reply::SEND_JSON });
     let mut response = reply::json(StatusCode::UNSUPPORTED_MEDIA_TYPE, &body);
@@ -196,7 +196,7 @@ fn written(value: Option<&Struct>) -> Json {
     serde_json::to_value(Object(value)).unwrap_or_default()
 }
 
-/// A question that was read.
+/// A parsed request.
 struct Asked {
     path: String,
     metadata: MetadataMap,
@@ -218,7 +218,7 @@ impl Asked {
         let Ok(Json::Object(mut fields)) = serde_json::from_slice(&body) else {
             return Err(invalid("the body is not a JSON object"));
         };
-        // Both spellings are read of every proto in JSON.
+        // Protobuf JSON accepts both spellings.
         let flag_key = match fields.remove("flagKey").or_else(|| fields.remove("flag_key")) {
             None | Some(Json::Null) => String::new(),
             Some(Json::String(key)) => key,
@@ -240,7 +240,7 @@ impl Asked {
     }
 }
 
-/// A code as Connect says it, and its status of HTTP.
+/// A code's HTTP status and Connect name.
 pub const fn said(code: Code) -> (StatusCode, &'static str) {
     match code {
         Code::Ok | Code::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),

@@ -1,14 +1,14 @@
-//! The context an evaluation sees: the caller's, then the node's static values, then what headers say. The later wins, so
-//! that no caller can pretend to another region than the node or a proxy before it says.
+//! Builds an evaluation's context from the caller's values, then the node's static values, then header
+//! values. Later sources win, so a caller cannot override a region that the node or a proxy sets.
 //!
-//! `$flagd` is the engine's own to write, whatever a caller puts there; `featureopsReceipt` is a caller's to send.
+//! Only the engine writes `$flagd`, whatever a caller sends. `featureopsReceipt` comes from the caller.
 
 use axum::http::{HeaderMap, HeaderName};
 use prost_types::{Struct, Value};
 
 use crate::fronts::settings::Settings;
 
-/// What is laid over every caller's context.
+/// The values that override every caller's context.
 pub struct Overlay {
     values: Struct,
     headers: Box<[(HeaderName, String)]>,
@@ -25,7 +25,7 @@ impl Overlay {
         Self { values: Struct { fields }, headers: headers.collect() }
     }
 
-    /// The static values, as in-process clients are told them.
+    /// The static values, which are also sent to in-process clients.
     #[must_use]
     pub const fn values(&self) -> &Struct {
         &self.values
@@ -40,7 +40,7 @@ impl Overlay {
         }
         for (header, key) in &self.headers {
             if let Some(value) = headers.get(header) {
-                // What is not UTF-8 is still what the header said, as far as a text can say it.
+                // Keep as much as possible of a header that is not UTF-8.
                 let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
                 context.fields.insert(key.clone(), Value::from(value));
             }

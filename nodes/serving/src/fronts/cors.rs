@@ -13,20 +13,20 @@ use tonic::body::Body;
 const REPORT: &str = "/featureops.v1.FactService/Report";
 const TRACK: &str = "/featureops.v1.TrackingService/";
 
-/// What these clients send beside what a browser always may.
+/// The request headers that these clients need beyond the CORS-safelisted ones.
 const ALLOWED: HeaderValue = HeaderValue::from_static(
     "authorization, cache-control, connect-protocol-version, connect-timeout-ms, content-type, flagd-selector, grpc-timeout, \
      if-none-match, last-event-id, traceparent, tracestate, x-api-key, x-grpc-web, x-user-agent",
 );
-/// What these clients read beside what a page always may.
+/// The response headers that these clients need beyond the CORS-safelisted ones.
 const EXPOSED: HeaderValue =
     HeaderValue::from_static("etag, grpc-message, grpc-status, grpc-status-details-bin, retry-after");
 const METHODS: HeaderValue = HeaderValue::from_static("GET, POST");
-/// Seconds for which a browser need not ask again: as long as any keeps it.
+/// Seconds for which a browser may cache a preflight: the most that any does.
 const MAX_AGE_S: HeaderValue = HeaderValue::from_static("7200");
 const ANY: HeaderValue = HeaderValue::from_static("*");
 
-/// The origin that a page's request is answered to, if it is one of those named here.
+/// The request's origin, if it is allowed.
 pub fn admitted<B>(origins: &[String], request: &Request<B>) -> Option<HeaderValue> {
     if !varies(origins, request.uri().path()) {
         return None;
@@ -61,12 +61,12 @@ pub(crate) fn check_origin<B>(
     Err(refusal::permission_denied("FOREIGN_ORIGIN", message))
 }
 
-/// Whether answers of a path depend on the page that asks.
+/// Whether a path's responses vary by origin.
 pub fn varies(origins: &[String], path: &str) -> bool {
     !origins.is_empty() && is_open(path)
 }
 
-/// Whether a path is one that pages may be let in to.
+/// Whether a path can be called cross-origin.
 fn is_open(path: &str) -> bool {
     [
         "/ofrep/v1/",
@@ -81,13 +81,13 @@ fn is_open(path: &str) -> bool {
         || is_segment(path)
 }
 
-/// Whether a browser asks what a page may do before it lets it.
+/// Whether a request is a CORS preflight.
 pub fn is_preflight<B>(request: &Request<B>) -> bool {
     request.method() == Method::OPTIONS
         && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
-/// What such a page may do.
+/// The preflight response.
 pub fn preflight() -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;

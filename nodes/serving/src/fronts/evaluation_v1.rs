@@ -1,5 +1,5 @@
-//! `flagd.evaluation.v1`: one flag a question, or all. It knows no answer without a value: where v2 leaves it unset, this
-//! one says NOT_FOUND, and for a disabled flag the type's zero with an empty variant.
+//! `flagd.evaluation.v1`: evaluates one flag or all. It has no response without a value. Where v2 leaves the
+//! value unset, it returns NOT_FOUND, or for a disabled flag the type's zero value with an empty variant.
 
 use std::sync::Arc;
 
@@ -119,7 +119,8 @@ impl Service for EvaluationV1 {
     }
 }
 
-/// A flag among all. What has no value is left out: there is no way to say so here. An error has its reason and no value.
+/// One flag of a bulk response. A flag without a value is omitted, because v1 cannot express that. An error
+/// has a reason and no value.
 fn any_flag(flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<Struct>) -> Option<AnyFlag> {
     let (variant, value) = match Outcome::of(evaluation) {
         Outcome::Served(variant, value) => (variant, Some(any_value(value)?)),

@@ -1,4 +1,5 @@
-//! `flagd.evaluation.v2`: one flag a question. `value` and `variant` are unset together: then the code default is used.
+//! `flagd.evaluation.v2`: evaluates one flag per request. If `value` and `variant` are both unset, the code
+//! default applies.
 
 use std::sync::Arc;
 

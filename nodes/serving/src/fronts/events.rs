@@ -1,15 +1,16 @@
-//! `EventStream`, of both versions: what clients wait for before they are ready, and by which they drop what they cached.
+//! `EventStream` for both protocol versions. Clients wait for it before they are ready, and use it to
+//! invalidate their caches.
 //!
 //! ```text
 //!   provider_ready             at once
 //!   configuration_change       what changed in the last day, then every change (see `changes`)
 //!   keep_alive                 after 20 s of silence
 //!   provider_shutdown          when the node drains
-//!   DEADLINE_EXCEEDED          when the stream has lasted as long as it may
+//!   DEADLINE_EXCEEDED          when the stream reaches its time limit
 //! ```
 //!
-//! A client that comes back cannot say what it last heard, and some keep STATIC answers over a lost connection: so every
-//! stream begins with what changed lately. To a new client that is a hint to look again, no more.
+//! A reconnecting client cannot say what it last received, and some keep STATIC results across a lost
+//! connection. So every stream starts with the recent changes, which are harmless for a new client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,12 +30,12 @@ use crate::fronts::changes::{Change, Follower};
 use crate::fronts::outcome::bad_selector;
 use crate::host::Host;
 
-/// Silence after which a sign of life is sent.
+/// Idle time after which a keepalive is sent.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
-/// One message of the stream, before a version writes it.
+/// One stream message, independent of the protocol version.
 pub struct Event {
-    /// flagd's word for it.
+    /// flagd's name for the event.
     pub name: &'static str,
     /// Only of `configuration_change`.
     pub data: Option<Struct>,
@@ -73,7 +74,7 @@ pub fn stream<T: From<Event> + Send + Unpin + 'static>(
 ) -> Result<Streamed<T>, Status> {
     let scope = host.fronts.scope(headers, extensions, "").map_err(|fault| bad_selector(&fault))?;
     let follower = Follower::new(Arc::clone(host), scope);
-    // Of one: what is not taken waits in the follower, as a difference.
+    // A capacity of one suffices, because unsent changes accumulate in the follower's diff.
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(run(follower, sender, host.fronts.settings.stream_deadline));
     let last = T::from(Event::bare("provider_shutdown"));
@@ -107,7 +108,7 @@ async fn run<T: From<Event>>(
     }
 }
 
-/// Comes when the stream has lasted as long as it may; never without a deadline.
+/// Completes at the stream's deadline; never without one.
 pub async fn expiry(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
@@ -115,7 +116,7 @@ pub async fn expiry(deadline: Option<Instant>) {
     }
 }
 
-/// What the client is told then.
+/// The status sent at the deadline.
 #[must_use]
 pub fn expired() -> Status {
     Status::deadline_exceeded("stream closed due to server-side timeout")

@@ -1,4 +1,4 @@
-//! The fronts: flagd's protocols and OFREP, by which every existing OpenFeature client works against a node unchanged.
+//! Protocol adapters for flagd and OFREP, so that existing OpenFeature clients work against a node unchanged.
 //!
 //! ```text
 //!                       connect (JSON)
@@ -8,7 +8,7 @@
 //!                                       └─ selector, context, View (receipts, exposures)
 //! ```
 //!
-//! A front turns one protocol into an evaluation and back. What an evaluation is, is not decided here.
+//! An adapter only translates between its protocol and an evaluation.
 
 pub mod changes;
 pub mod connect;
@@ -49,23 +49,23 @@ use crate::host::Host;
 use crate::spans::EvaluationSpan;
 use crate::transport::slice::Walk;
 
-/// In the metadata of a tripped flag's answer: why it is what it is.
+/// The metadata key that explains a tripped flag's result.
 const REASON_ATTRIBUTE: &str = "featureopsReason";
 
-/// What the fronts of one node share.
+/// The state that a node's protocol adapters share.
 pub struct Fronts {
-    /// As they are set.
+    /// Their settings.
     pub settings: Settings,
     /// Who sees what.
     pub views: Views,
     /// What is added to every context.
     pub overlay: Overlay,
-    /// Documents for clients that evaluate by themselves.
+    /// Documents for locally evaluating clients.
     pub documents: Documents,
 }
 
 impl Fronts {
-    /// As they are set.
+    /// Creates the shared state from the settings.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         Self {
@@ -89,19 +89,19 @@ impl Fronts {
     }
 }
 
-/// An answer to one question, before a protocol writes it.
+/// An evaluation's result, independent of the protocol.
 pub struct Resolved<T> {
     /// Value and variant; absent: the code default.
     pub served: Option<(T, String)>,
-    /// In OpenFeature's words.
+    /// The OpenFeature reason.
     pub reason: &'static str,
-    /// The flag is off; v1 answers so, and otherwise knows no code default.
+    /// The flag is disabled. v1 reports this case, but has no other code default.
     pub disabled: bool,
-    /// What clients are told beside the answer; absent: nothing.
+    /// The result's metadata, if any.
     pub metadata: Option<Struct>,
 }
 
-/// Evaluates one flag for a client. `read` takes the value out, or says that it is of another type.
+/// Evaluates one flag for a client. `read` extracts the value or reports a type mismatch.
 pub fn resolve<T>(
     host: &Host,
     scope: &Scope,
@@ -227,8 +227,8 @@ async fn resolve_each(
     Ok(())
 }
 
-/// The selector, over it the environment's and the flag's metadata, over them what only this node knows: an experiment's
-/// receipt, a trip. A flag without any of these has none.
+/// A result's metadata, with later sources winning: the selector, the environment, the flag, and then the
+/// receipt or trip. `None` if all are empty.
 fn metadata(
     host: &Host,
     selector: &Selector,

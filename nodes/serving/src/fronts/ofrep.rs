@@ -1,13 +1,14 @@
-//! OFREP 0.3: one flag or all over HTTP, and how a client learns of changes.
+//! OFREP 0.3: single and bulk evaluation over HTTP, and change notifications.
 //!
 //! ```text
-//!   POST /ofrep/v1/evaluate/flags/{key}[/]    one answer, or its error with the status of the outcome table
-//!   POST /ofrep/v1/evaluate/flags[/]          all, by key; ETag over the answers, 304 for who has them
+//!   POST /ofrep/v1/evaluate/flags/{key}[/]    one result, or its error with the status from the outcome table
+//!   POST /ofrep/v1/evaluate/flags[/]          all flags by key; ETag over the results, 304 if unchanged
 //!   GET  /ofrep/v1/events[?selector=..]       server-sent events: see `sse`
 //! ```
 //!
-//! The tag covers the answer, not the configuration: the same flags answer another context otherwise, and a 304 would keep
-//! the former user's values. A client that was told of a configuration this node does not have (yet) gets no 304 either.
+//! The ETag covers the results, not the configuration. The same flags give another context different results,
+//! so a 304 would otherwise keep the previous user's values. A client that names a configuration this node
+//! does not have yet gets no 304 either.
 
 mod answer;
 mod request;
@@ -41,7 +42,7 @@ use crate::fronts::{Resolved, resolve_each, resolve_of_flag};
 use crate::host::Host;
 use crate::transport::reply::{self, json};
 
-/// Seconds after which a client that was turned away may come again.
+/// Seconds after which a rejected client may retry.
 const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 /// Bytes of a key that is looked up.
 const KEY_BYTES_MAX: usize = 1_024;
@@ -76,14 +77,14 @@ struct EventStream {
     inactivity_delay_sec: u64,
 }
 
-/// Without an origin: the one that the client already speaks to.
+/// Has no origin, so the client uses its current one.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Endpoint {
     request_uri: String,
 }
 
-/// A request that was read.
+/// A parsed request.
 struct Asked {
     scope: Scope,
     attributes: Struct,
@@ -227,7 +228,7 @@ const fn is_present(value: &Value) -> bool {
     !matches!(value.kind, None | Some(Kind::NullValue(_)))
 }
 
-/// Whether the client has the answer of this tag already.
+/// Whether the client already has the response with this ETag.
 #[must_use]
 pub fn has(headers: &HeaderMap, tag: &str) -> bool {
     let listed = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
@@ -247,7 +248,7 @@ fn decoded(text: &str) -> String {
     percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
-/// Why a request was turned down.
+/// Why a request was rejected.
 pub struct Refusal {
     status: StatusCode,
     code: Option<&'static str>,
@@ -265,7 +266,7 @@ impl Refusal {
         Self { status: StatusCode::BAD_REQUEST, code: Some("INVALID_CONTEXT"), details: details.to_owned() }
     }
 
-    /// As gRPC says it.
+    /// Converts it to a gRPC status.
     pub(super) fn status(self) -> tonic::Status {
         match self.status {
             StatusCode::TOO_MANY_REQUESTS | StatusCode::PAYLOAD_TOO_LARGE => {
@@ -288,7 +289,7 @@ impl Refusal {
     }
 }
 
-/// A caller that may not evaluate here, or not so often.
+/// The response for an unauthorized or rate-limited caller.
 #[must_use]
 pub fn turned_away(status: &tonic::Status) -> Response {
     let http = match status.code() {
@@ -315,8 +316,8 @@ async fn asked(host: &Host, parts: &Parts, body: Body, key: Option<&str>) -> Res
     Ok(Asked { scope, attributes })
 }
 
-/// An evaluation may imply an exposure. A web page cannot send JSON to another site without asking first, so that no page
-/// makes a visitor's browser report some; what no browser sends may come without a type.
+/// An evaluation may imply an exposure. Requiring JSON forces a CORS preflight, so that no page can make a
+/// visitor's browser report exposures. A request that no browser would send may omit the type.
 fn check_type(headers: &HeaderMap) -> Result<(), Refusal> {
     let is_said = headers.contains_key(header::CONTENT_TYPE);
     if reply::is_json(headers) || !is_said && !headers.contains_key(header::ORIGIN) {
@@ -368,10 +369,10 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
     Ok(bytes)
 }
 
-/// The context in a body. No body is none, and neither is null. serde_json bounds the depth at 128 levels.
+/// The context in a body; `None` for an empty body or null. serde_json limits the depth to 128 levels.
 ///
 /// # Errors
-/// It is no JSON object, or its context is none.
+/// The body or its context is not a JSON object.
 pub fn context(body: &[u8]) -> Result<Option<Struct>, Refusal> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);

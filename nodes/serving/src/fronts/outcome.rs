@@ -1,4 +1,4 @@
-//! The outcome table: the one place where an evaluation becomes each protocol's answer.
+//! The outcome table, which maps an evaluation to each protocol's response.
 //!
 //! ```text
 //!                          flagd v2            flagd v1             OFREP
@@ -12,8 +12,8 @@
 //!   unreadable selector    INVALID_ARGUMENT    INVALID_ARGUMENT     400 GENERAL
 //! ```
 //!
-//! flagd says UNKNOWN where this says INTERNAL, and clients then try again for seconds before they give the same answer.
-//! Whoever needs the very code sets `flagd_strict_errors`.
+//! flagd returns UNKNOWN where this returns INTERNAL, which makes clients retry for seconds with the same
+//! result. `flagd_strict_errors` restores flagd's code.
 
 use axum::http::StatusCode;
 use featureops_evaluation::Evaluation;
@@ -24,14 +24,14 @@ use tonic::{Code, Status};
 /// Characters of a key that an error shows back.
 const SHOWN_CHARACTERS: usize = 128;
 
-/// What an evaluation came to.
+/// An evaluation's outcome.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Outcome<'s> {
     /// A variant is served.
     Served(&'s str, &'s Value),
     /// The caller's code default is used.
     CodeDefault,
-    /// So it is too, for the flag is off.
+    /// The flag is disabled, so the code default is used.
     Disabled,
     /// There is no answer.
     Failed(Failure),
@@ -51,7 +51,7 @@ pub enum Failure {
 }
 
 impl<'s> Outcome<'s> {
-    /// What the evaluation came to.
+    /// Classifies an evaluation.
     #[must_use]
     pub const fn of(evaluation: &Evaluation<'s>) -> Self {
         match (evaluation.error, evaluation.variant, evaluation.value) {
@@ -63,8 +63,8 @@ impl<'s> Outcome<'s> {
     }
 }
 
-/// The reason as OpenFeature's clients know it; some refuse any other word. A tripped flag serves a value that was set
-/// beforehand, which is what DEFAULT means; its metadata says the rest.
+/// The OpenFeature reason; some clients reject any other value. A tripped flag serves a preconfigured value,
+/// so its reason is DEFAULT, with details in the metadata.
 #[must_use]
 pub const fn reason(reason: Reason) -> &'static str {
     match reason {
@@ -91,7 +91,7 @@ impl Failure {
         }
     }
 
-    /// As gRPC says it, in both versions.
+    /// The gRPC status, for both versions.
     #[must_use]
     pub fn status(self, strict: bool) -> Status {
         let (code, message) = match self {
@@ -104,7 +104,7 @@ impl Failure {
         Status::new(code, message)
     }
 
-    /// As OFREP says it: status, error code, details.
+    /// The OFREP status, error code and details.
     #[must_use]
     pub fn ofrep(self, key: &str) -> (StatusCode, &'static str, String) {
         let key: String = key.chars().take(SHOWN_CHARACTERS).collect();
@@ -122,13 +122,13 @@ impl Failure {
     }
 }
 
-/// A selector that cannot be read, in gRPC. OFREP says the same words.
+/// The gRPC status for an invalid selector. OFREP uses the same message.
 #[must_use]
 pub fn bad_selector(fault: &str) -> Status {
     Status::invalid_argument(selector_fault(fault))
 }
 
-/// The words.
+/// The message for an invalid selector.
 #[must_use]
 pub fn selector_fault(fault: &str) -> String {
     format!("invalid selector: {fault}")

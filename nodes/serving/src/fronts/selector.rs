@@ -1,15 +1,16 @@
-//! Which flags a client sees: by the name it called, by its selector, and by the node's own view.
+//! Determines which flags a client sees, from its certificate, the host name it called, its selector and the
+//! node's default view.
 //!
 //! ```text
-//!   certificate ─> its environments, and no others           (setting flagd_certificates)
-//!   :authority ──> the same by the name that was called      (setting flagd_authorities)
+//!   certificate ─> only its environments                     (setting flagd_certificates)
+//!   :authority ──> only the host name's environments         (setting flagd_authorities)
 //!   else       ──> the view: flagd_environments, in order
-//!   selector   ──> source=x    the environments whose source (else id) is x, of all that this name may reach
-//!                  flagSetId=x of the above the flags whose metadata says so; empty: that say nothing
+//!   selector   ──> source=x    the reachable environments whose source (else id) is x
+//!                  flagSetId=x of those, the flags with this metadata; if empty, those without it
 //! ```
 //!
-//! Of flags with the same key the later environment's is seen. `flagSetId` looks into the view alone: another environment
-//! that holds a set of the same name must not answer for this one.
+//! For equal keys, the later environment's flag wins. `flagSetId` searches only the view, so a set with the
+//! same name in another environment cannot answer for it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ impl Selector {
         self.source.is_none() && self.flag_set_id.is_none()
     }
 
-    /// What an answer says of the selector that was used.
+    /// Adds the selector to a response's metadata.
     pub fn describe(&self, fields: &mut BTreeMap<String, Value>) {
         for (key, value) in [(FLAG_SET_ID, &self.flag_set_id), (SOURCE, &self.source)] {
             if let Some(value) = value.as_deref().filter(|value| !value.is_empty()) {
@@ -91,12 +92,11 @@ impl Selector {
     }
 }
 
-/// The environments of the certificate that a client showed or of the name that it called, put into a request's extensions where these
-/// choose.
+/// The environments selected by a client's certificate or host name, stored in the request's extensions.
 #[derive(Debug, Clone)]
 pub struct Called(pub Arc<[String]>);
 
-/// The node's own view, and by which names there are others.
+/// The node's default view, and the views by host name and certificate.
 pub struct Views {
     own: Arc<[String]>,
     authorities: BTreeMap<String, Arc<[String]>>,
@@ -130,8 +130,8 @@ impl Views {
         self.authorities.get(&name).or_else(host).map(|environments| Called(Arc::clone(environments)))
     }
 
-    /// The environments of whoever showed a certificate of these names, all of its entries together; nothing where none is named.
-    /// `None`: certificates choose nothing here.
+    /// All environments of a certificate with these names; empty if none is configured. `None` if
+    /// certificates do not select environments here.
     #[must_use]
     pub fn certified(&self, names: &[String]) -> Option<Called> {
         if self.certificates.is_empty() {
@@ -169,8 +169,8 @@ impl Views {
         })
     }
 
-    /// The environments that a caller sees without a selector: those of the view that it was granted; where it was granted none of
-    /// them, and called no name that has its own, a token's environments are its view.
+    /// The environments that a caller sees without a selector: the granted part of the view. If none of it is
+    /// granted and the host name has no view of its own, they are the token's environments.
     fn seen(&self, called: Option<&Called>, grant: Option<&Grant>) -> Arc<[String]> {
         let view = called.map_or(&self.own, |called| &called.0);
         let Some((grant, granted)) = grant.and_then(|grant| Some((grant, grant.environments()?))) else {
@@ -183,10 +183,10 @@ impl Views {
         seen.into()
     }
 
-    /// Refuses a caller who was granted none of what it could see here.
+    /// Rejects a caller that may see none of the view.
     ///
     /// # Errors
-    /// As the grant says it.
+    /// The grant's error.
     pub fn check(&self, called: Option<&Called>, grant: &Grant) -> Result<(), Status> {
         let view = called.map_or(&self.own, |called| &called.0);
         match view.first() {
@@ -200,12 +200,12 @@ impl Views {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope {
     environments: Arc<[String]>,
-    /// No source beyond these environments.
+    /// A selector cannot go beyond these environments.
     confined: bool,
     selector: Selector,
-    /// No source beyond these either; absent: all that there are.
+    /// Nor beyond the granted ones; `None` grants all.
     granted: Option<Vec<String>>,
-    /// No flag whose key begins otherwise.
+    /// The required prefix of flag keys.
     flag_prefix: String,
 }
 
@@ -226,7 +226,7 @@ impl Scope {
                 let granted =
                     |id: &&str| self.granted.as_ref().is_none_or(|own| own.iter().any(|own| own == id));
                 let known = published.snapshot.environments().filter(granted);
-                // The view's own last: of equal keys they win.
+                // The view's own environments go last, so they win on equal keys.
                 let others =
                     known.filter(|id| !self.confined && !self.environments.iter().any(|own| own == id));
                 others.chain(own).filter(|id| source_of(published, id) == source).map(str::to_owned).collect()
@@ -287,7 +287,8 @@ impl Selection<'_> {
         &self.environments
     }
 
-    /// What a set of answers says of itself: the selector that was used, over it what its environment says, if it is one.
+    /// A bulk response's metadata: the selector, overridden by the environment's metadata if there is only
+    /// one environment.
     #[must_use]
     pub fn metadata(&self, scope: &Scope) -> Option<Struct> {
         let mut fields = BTreeMap::new();

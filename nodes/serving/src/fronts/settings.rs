@@ -1,7 +1,7 @@
-//! What the flagd and OFREP fronts are told before a node starts, and how each setting is written.
+//! The settings of the flagd and OFREP endpoints, and their syntax.
 //!
-//! A list is written with commas, or, where an entry may hold one, with line breaks: `context_values = "region=eu,tier=2"`.
-//! A TOML array of texts is read the same.
+//! A list is separated by commas, or by line breaks if an entry may contain a comma:
+//! `context_values = "region=eu,tier=2"`. A TOML array of strings is equivalent.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,14 +12,14 @@ use axum::http::uri::Authority;
 use featureops_core::access::Anonymous;
 use featureops_proto::environment_of;
 
-/// The environment that a client sees without further word.
+/// The default environment for clients.
 pub const ENVIRONMENT_DEFAULT: &str = "production";
 /// Entries of one list.
 const ENTRIES_MAX: usize = 256;
 /// Bytes of one entry.
 const ENTRY_BYTES_MAX: usize = 4_096;
 
-/// The addresses at which flagd's clients look.
+/// The addresses where flagd's clients connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ports {
     /// `flagd.evaluation.v1` and `v2`; 8013 by default.
@@ -47,16 +47,16 @@ impl Ports {
     }
 }
 
-/// The settings of the fronts.
+/// The settings of the flagd and OFREP endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// flagd's usual ports beside the main one; absent: not opened.
     pub ports: Option<Ports>,
     /// What a client without a selector sees; of equal keys the later environment's flag.
     pub environments: Vec<String>,
-    /// By which name a client called, in small letters: then these environments and no others.
+    /// Restricts clients to these environments by the lowercase host name that they call.
     pub authorities: BTreeMap<String, Vec<String>>,
-    /// By a name in the certificate that a client shows: then these environments and no others, whatever name it called.
+    /// Restricts clients to these environments by a name in their certificate, regardless of the host name.
     pub certificates: BTreeMap<String, Vec<String>>,
     /// Added to every context, over the caller's own.
     pub context_values: BTreeMap<String, String>,
@@ -138,7 +138,7 @@ pub fn certificates(text: &str) -> Parsed<BTreeMap<String, Vec<String>>> {
     entries(text)?
         .into_iter()
         .map(|entry| {
-            // A URI may hold the sign itself, an environment's id never does.
+            // A URI may contain `=`, but an environment's id never does.
             let (name, environments) = match entry.rsplit_once('=') {
                 Some((name, environments)) if !name.trim().is_empty() => (name.trim(), environments.trim()),
                 _ => return Err(format!("'{}' is not of the form shop=production+eu", shown(entry))),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_with_the_way_out() {
+    fn invalid_settings_are_named_with_a_fix() {
         for (fault, part) in [
             (ports("8013").unwrap_err(), "127.0.0.1:8013"),
             (ports("127.0.0.1:1,127.0.0.1:2").unwrap_err(), "four addresses"),

@@ -1,4 +1,4 @@
-//! OFREP's event stream: tells a client to ask again, and nothing else.
+//! OFREP's event stream, which only tells a client to refetch.
 //!
 //! ```text
 //!   id: 4f..                                       the configuration's version; sent back as Last-Event-ID
@@ -8,8 +8,8 @@
 //!   : keep-alive                                   after 20 s of silence
 //! ```
 //!
-//! The id is a digest of what the client sees, the same on every node. So nothing has to be kept for a replay: a client
-//! that comes back with another version than this one is told to ask again at once, wherever it was before.
+//! The id is a digest of what the client sees, and is the same on every node. No replay buffer is needed: a
+//! client that reconnects to any node with another version is told to refetch at once.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -38,7 +38,7 @@ use crate::host::Host;
 
 /// Where the stream is.
 pub const EVENTS: &str = featureops_core::paths::OFREP_EVENTS;
-/// After so long a browser's page that nobody looks at may hang up.
+/// An inactive browser page may disconnect after this long.
 pub const INACTIVITY_DELAY_S: u64 = 120;
 /// What RFC 3986 leaves unreserved stays as it is.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -48,8 +48,8 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
     etag: String,
-    /// Unix seconds; 0 where nothing was ever written. Never goes back: what leaves a selection, by its archive, its metadata or
-    /// its environment's source, was written then.
+    /// Unix seconds; 0 if nothing was ever written. It never goes back, because a flag leaves a selection
+    /// only by a write: archiving it, or changing its metadata or its environment's source.
     last_modified: i64,
 }
 
@@ -79,18 +79,18 @@ impl Version {
         self.last_modified
     }
 
-    /// Whether a client that was told of this configuration finds it here: what it names is this version, or older by time.
+    /// Whether this node has the configuration that the client names: the same version, or an older time.
     #[must_use]
     pub fn satisfies(&self, query: &BTreeMap<String, String>) -> bool {
         let same = query.get("flagConfigEtag").is_none_or(|etag| etag.trim_matches('"') == self.etag);
         let modified = query.get("flagConfigLastModified");
-        // A time in words is not compared: the answer is sent then, which is never wrong.
+        // A non-numeric time is not compared, so the response is sent, which is always safe.
         let recent = |time: &String| time.parse::<i64>().is_ok_and(|time| time <= self.last_modified);
         same && modified.is_none_or(recent)
     }
 }
 
-/// The stream's address for what this client sees, to be resolved against the one it speaks to.
+/// The stream's relative URI for this client's scope.
 #[must_use]
 pub fn uri(scope: &Scope) -> String {
     let selector = scope.selector();

@@ -1,11 +1,12 @@
-//! A variant's value as the type that was asked for. Nothing is rounded or cut: what is of another type is said to be.
+//! Reads a variant's value as the requested type. Nothing is rounded or truncated; another type is a
+//! mismatch.
 
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
 pub use featureops_evaluation::{as_float, as_integer};
 
-/// The value as a truth.
+/// The value as a boolean.
 #[must_use]
 pub fn as_boolean(value: &Value) -> Option<bool> {
     match value.kind {
@@ -14,7 +15,7 @@ pub fn as_boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// The value as a text.
+/// The value as a string.
 #[must_use]
 pub fn as_text(value: &Value) -> Option<String> {
     match &value.kind {

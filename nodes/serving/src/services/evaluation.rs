@@ -1,12 +1,13 @@
-//! Evaluation: one load of the published snapshot, one pure walk, one message.
+//! The evaluation service: loads the published snapshot, evaluates it purely, and builds the response.
 //!
 //! ```text
 //!   request ── load() ──> evaluate(snapshot, context, now) ──> + receipt (sealed) ──> response
 //!                                      └─ an arm was shown: imply the exposure (never waits)
 //! ```
 //!
-//! Total: what cannot be evaluated is an answer with an error in it, so that the caller's code default serves. No lock,
-//! no actor and no raft stands in its way; a node that is cut off or whose fold stopped goes on answering.
+//! Evaluation always responds. A failure is reported inside the response, so that the caller's code default
+//! applies. It uses no lock, actor or Raft, so a partitioned node or one with a halted state machine keeps
+//! serving.
 
 use std::sync::Arc;
 
@@ -64,12 +65,13 @@ fn response(
     }
 }
 
-/// The flag's key as it was asked for: whole as long as it can be one, so that a client finds its question; else shortened.
+/// Echoes the requested key so that a client can match the response. It is truncated only if it is too long
+/// to be a key.
 fn echo(flag: &str) -> String {
     if flag.len() <= KEY_BYTES_MAX { flag.to_owned() } else { clip(flag) }
 }
 
-/// What an evaluation reads of a context is bounded by the context's size, so the size is.
+/// Limits the context's size, which bounds the work of an evaluation.
 fn bounded(context: Option<&Struct>) -> Result<(), Status> {
     let bytes = context.map_or(0, Struct::encoded_len);
     if bytes > MAX_CONTEXT_BYTES {

@@ -1,4 +1,4 @@
-//! Facts: exposures and outcomes, by batch or by stream.
+//! The event service: exposures and outcomes, by batch or by stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,8 @@ const REFUSED_MAX: usize = 100;
 pub struct Facts(pub Arc<Host>);
 
 impl Facts {
-    /// The batch as the log holds it, by what is published here; and how many values of covariates cannot be kept.
+    /// Validates a batch against the published definitions. Returns its log form and the number of unusable
+    /// covariate values.
     pub(crate) fn admit(&self, batch: &FactBatch, envelope: &Envelope) -> Result<(Batch, u64), Status> {
         let host = &self.0;
         let (published, unusable) = (host.publisher.load(), AtomicU64::new(0));
@@ -48,10 +49,10 @@ impl Facts {
         Ok((admitted, unusable.into_inner()))
     }
 
-    /// Takes a batch to its verdicts.
+    /// Ingests a batch and returns its verdicts.
     ///
     /// # Errors
-    /// The batch was refused as a whole, or there was no answer.
+    /// The whole batch was rejected, or there was no reply.
     pub async fn take(&self, batch: FactBatch) -> Result<ReportFactsResponse, Status> {
         self.take_events(batch, &Envelope::default(), None).await
     }
@@ -71,7 +72,7 @@ impl Facts {
             (batch.producer, batch.sequence) = ("anonymous".to_owned(), 1);
         }
         let (mut admitted, mut unusable) = self.admit(&batch, envelope)?;
-        // What this node does not know may have been set on another one a moment ago: no event is lost for that.
+        // An unknown name may have just been defined on another node, so catch up before dropping events.
         if names_unknown(&admitted) && Box::pin(freshness::publish(host)).await? {
             (admitted, unusable) = self.admit(&batch, envelope)?;
         }
@@ -86,8 +87,8 @@ impl Facts {
         if let Some(id) = id {
             (admitted.producer, admitted.sequence) = (String::new(), id | featureops_state::BATCH_ID_BIT);
         }
-        // A batch of nothing is answered here, so that whoever sends such under ever new names takes no place from others.
-        // One without a producer takes no such place, and belongs in the list of received events.
+        // Answer a batch without valid events here, so that such batches cannot fill the producer table. One
+        // without a producer uses no slot there, and belongs in the list of received events.
         let nothing = admitted.exposures.is_empty()
             && admitted.outcomes.is_empty()
             && !(is_anonymous && admitted.events.is_some());
@@ -130,7 +131,7 @@ impl Facts {
     }
 }
 
-/// Whether a batch names what is not known here, or shows a receipt that no key here opens.
+/// Whether a batch has an unknown name, or a receipt that no known key opens.
 fn names_unknown(admitted: &Batch) -> bool {
     let unknown = [Verdict::UnknownExperiment, Verdict::UnknownVariant, Verdict::UnknownMetric];
     admitted.door.iter().any(|door| unknown.contains(&door.verdict()))
@@ -158,7 +159,8 @@ impl FactService for Facts {
         check(granted(&extensions), &request.environment, "")?;
         let ReportOutcomesRequest { environment, producer, sequence, outcomes } = request;
         if outcomes.is_empty() {
-            // Named here: of an empty batch the door cannot say which kind was meant.
+            // Check this here, because validation cannot tell which kind of event an empty batch was meant
+            // for.
             return Err(refusal::invalid("outcomes", "", "is empty: send 1 to 4096 events"));
         }
         let batch = FactBatch { environment, producer, sequence, exposures: Vec::new(), outcomes };
@@ -180,7 +182,7 @@ impl FactService for Facts {
         loop {
             let next = tokio::select! {
                 biased;
-                // What is in hand gets its answer from the log; what the client had yet to send it sends elsewhere.
+                // Finish the batches in flight. The client sends the rest to another node.
                 () = drained.as_mut() => {
                     total.unknown = Some(refusal::draining());
                     break;
@@ -188,7 +190,8 @@ impl FactService for Facts {
                 next = batches.next() => next,
             };
             let Some(batch) = next else { break };
-            // A broken stream has no answer: its batches are unknown, and dropping the set cancels only the waiting.
+            // A broken stream gets no response. Its batches have unknown outcomes, and dropping the set
+            // cancels only the waiting.
             let batch = batch?;
             while in_flight.len() >= STREAM_IN_FLIGHT_MAX {
                 total.join(in_flight.join_next().await);
@@ -222,7 +225,7 @@ impl FactService for Facts {
         while let Some(joined) = in_flight.join_next().await {
             total.join(Some(joined));
         }
-        // One batch without an answer makes the whole stream's answer a lie; the client repeats what it has not seen.
+        // If any batch is unanswered, the totals would be wrong, so fail and let the client resend.
         match total.unknown {
             Some(status) => Err(status),
             None => Ok(Response::new(total.response())),
@@ -232,7 +235,7 @@ impl FactService for Facts {
 
 type Joined = Result<(String, u64, Result<ReportFactsResponse, Status>), tokio::task::JoinError>;
 
-/// What a stream came to.
+/// A stream's totals.
 #[derive(Default)]
 struct Total {
     position: String,

@@ -1,13 +1,14 @@
-//! The budget of request bytes: what all requests together may hold in memory.
+//! The memory budget for requests.
 //!
 //! ```text
 //!   Budget ── all requests ──────────────── max
-//!     ├─ facts and imports together ─────── three quarters: evaluation and control find room beside them
-//!     └─ Connection ── all its requests ─── one half: no peer takes it all
-//!          └─ Account ── one request: what came of it (see `meter`), and what its answer still has to send (`outgoing`)
+//!     ├─ events and imports together ────── three quarters, leaving room for evaluation and administration
+//!     └─ Connection ── all its requests ─── one half, so that no client takes it all
+//!          └─ Account ── one request: its received bytes (see `meter`) and unsent response bytes (`outgoing`)
 //! ```
 //!
-//! A message's bound alone does not help: connections times streams times 4 MiB is more than any machine has.
+//! A per-message limit is not enough, because connections times streams times 4 MiB exceeds any machine's
+//! memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
@@ -17,11 +18,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Bytes that may be held, and are.
+/// The limit and current usage, in bytes.
 pub struct Budget {
     max: usize,
     held: AtomicUsize,
-    /// What facts and imports hold of it.
+    /// The usage of events and imports.
     bulk: AtomicUsize,
 }
 
@@ -30,7 +31,7 @@ pub struct Budget {
 pub enum Full {
     /// That of all requests, in bytes.
     All(usize),
-    /// That of facts and imports.
+    /// That of events and imports.
     Bulk(usize),
     /// That of one connection.
     Connection(usize),
@@ -65,24 +66,24 @@ impl Budget {
 pub struct Connection {
     budget: Arc<Budget>,
     held: AtomicUsize,
-    /// The request that was called last, until its stream is run.
+    /// The most recent request, until its stream's task starts.
     called: Mutex<Option<Arc<Account>>>,
-    /// Pieces of answers in the hands of HTTP, by the epoch in which they last moved.
+    /// Response pieces held by the HTTP layer, by the epoch of their last progress.
     pieces: [AtomicUsize; EPOCHS],
     epoch: AtomicUsize,
-    /// Requests that are not answered to the last byte.
+    /// Requests whose response is not fully sent.
     open: AtomicUsize,
-    /// Those of them whose answer is worth nothing unless it is whole.
+    /// Those whose response is useless unless complete.
     kept: AtomicUsize,
     idle_since: Mutex<Instant>,
-    /// It has a spare place, for a moment.
+    /// It has a temporary spare slot.
     spare: AtomicBool,
     /// It was asked to make room.
     asked: AtomicBool,
     leave: Notify,
 }
 
-/// Epochs that are told apart: this one, two that may still move, and one that is too old.
+/// Tracked epochs: the current one, two in which progress is still allowed, and one that is too old.
 const EPOCHS: usize = 4;
 
 impl Connection {
@@ -104,18 +105,18 @@ impl Connection {
         })
     }
 
-    /// Since when it has had nothing to do; none while it has, and once it was asked to leave.
+    /// When it became idle; `None` while it is busy or after it was asked to leave.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let is_idle = self.open.load(Ordering::Relaxed) == 0 && !self.asked.load(Ordering::Relaxed);
         is_idle.then(|| *self.idle_since.lock())
     }
 
-    /// It got a spare place.
+    /// Marks it as having a spare slot.
     pub(crate) fn set_spare(&self) {
         self.spare.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it has one: there no stream may stay.
+    /// Whether it has a spare slot, where streams are not allowed.
     pub(crate) fn is_spare(&self) -> bool {
         self.spare.load(Ordering::Relaxed)
     }
@@ -125,7 +126,7 @@ impl Connection {
         self.open.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether it has an answer under way that is worth nothing unless it is whole.
+    /// Whether it is sending a response that is useless unless complete.
     pub(crate) fn keeps(&self) -> bool {
         self.kept.load(Ordering::Relaxed) > 0
     }
@@ -141,7 +142,8 @@ impl Connection {
         self.leave.notified().await;
     }
 
-    /// A request was called, whose stream is run next. Only HTTP/2 runs streams: what nobody takes would be held for ever.
+    /// Registers a request whose stream task starts next. Only HTTP/2 has such tasks; an untaken request
+    /// would be held forever.
     pub(crate) fn call(&self, account: Arc<Account>) {
         *self.called.lock() = Some(account);
     }
@@ -151,7 +153,8 @@ impl Connection {
         self.called.lock().take()
     }
 
-    /// Begins the next epoch. True when a piece of an answer has not moved for more than two whole ones.
+    /// Starts the next epoch. Returns true if a response piece has made no progress for more than two full
+    /// epochs.
     pub(crate) fn tick(&self) -> bool {
         let epoch = self.epoch.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         self.pieces_of(epoch.wrapping_add(1)).is_some_and(|oldest| oldest.load(Ordering::Relaxed) > 0)
@@ -219,7 +222,7 @@ fn add(counter: &AtomicUsize, bytes: usize, max: usize) -> bool {
     fits
 }
 
-/// Who has a hand on what came of a request: its body, and whoever answers.
+/// The holders of a request's bytes: its body and its handler.
 const HANDS: u8 = 2;
 
 /// One request's account. All of it is given back at the latest when it is dropped.
@@ -233,14 +236,14 @@ pub struct Account {
     owed: AtomicUsize,
     /// How often bytes of it were sent.
     moves: AtomicUsize,
-    /// Its answer is worth nothing unless it is whole.
+    /// Its response is useless unless complete.
     kept: AtomicBool,
     /// The request usually completes without waiting.
     brief: AtomicBool,
 }
 
 impl Account {
-    /// An account that holds nothing yet; `bulk` for facts and imports.
+    /// An empty account. `bulk` is for events and imports.
     #[must_use]
     pub fn open(connection: &Arc<Connection>, bulk: bool) -> Arc<Self> {
         connection.open.fetch_add(1, Ordering::Relaxed);
@@ -256,7 +259,8 @@ impl Account {
         })
     }
 
-    /// Its answer is worth nothing unless it is whole: a person's drain does not cut its connection off.
+    /// Marks its response as useless unless complete, so that an operator's drain does not close its
+    /// connection.
     pub fn keep(&self) {
         if !self.kept.swap(true, Ordering::Relaxed) {
             self.connection.kept.fetch_add(1, Ordering::Relaxed);
@@ -318,7 +322,7 @@ impl Account {
         Ok(())
     }
 
-    /// Takes one of two hands off the request: after both, its bytes are given back.
+    /// Releases one of the two holders. After both, the request's bytes are freed.
     pub(crate) fn let_go(&self) {
         if self.hands.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.connection.give(self.came.swap(0, Ordering::Relaxed), self.bulk);
@@ -364,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_counts_until_it_is_let_go_by_both_hands() {
+    fn request_bytes_count_until_both_holders_release_them() {
         let budget = Budget::new(100);
         let account = Account::open(&Connection::new(&budget), false);
         account.grow(30).unwrap();
@@ -408,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_leave_a_quarter_and_a_connection_leaves_half() {
+    fn events_leave_a_quarter_and_a_connection_leaves_half() {
         let budget = Budget::new(100);
         let accounts = |bulk| [(); 3].map(|()| Account::open(&Connection::new(&budget), bulk));
         let [first, second, third] = accounts(true);

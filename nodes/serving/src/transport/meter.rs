@@ -1,12 +1,13 @@
-//! Request bodies, metered: frame by frame on the request's account, and a stream's message must not stay half sent.
+//! Meters request bodies: charges each frame to the request's account, and times out half-sent stream
+//! messages.
 //!
 //! ```text
-//!   body ── frame ──> Metered ── over a bound ────────────> RESOURCE_EXHAUSTED, this request alone
-//!                        │    └─ waits for the rest of a message longer than its patience ──> DEADLINE_EXCEEDED
-//!                        └─ held until the request is answered; of a stream, the message that is half here
+//!   body ── frame ──> Metered ── over a limit ────────────> RESOURCE_EXHAUSTED, for this request only
+//!                        │    └─ the rest of a message does not arrive in time ──> DEADLINE_EXCEEDED
+//!                        └─ charged until the request is answered; for a stream, only the incomplete message
 //! ```
 //!
-//! Only the time in which the peer is waited for counts: a node that reads slowly is not the peer's fault.
+//! Only time spent waiting for the client counts, so a slow node does not cause timeouts.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,11 +24,11 @@ use crate::transport::budget::Account;
 /// How a request's body is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// One message; whoever answers bounds the time of it all.
+    /// One message, whose timeout the handler enforces.
     Whole,
-    /// gRPC's messages one after the other, each with this much time to come.
+    /// A stream of gRPC messages, each with this timeout.
     Messages(Duration),
-    /// One message that nobody else bounds in time.
+    /// One message with no other timeout.
     Slow(Duration),
 }
 
@@ -37,7 +38,7 @@ pub struct Metered<B> {
     account: Arc<Account>,
     /// Where one message of a stream ends and the next begins; absent: the body is one whole.
     messages: Option<Messages>,
-    /// Bytes are here that wait for others.
+    /// Part of a message has arrived.
     half: bool,
     wait: Option<Wait>,
 }
@@ -116,12 +117,12 @@ fn late(patience: Duration) -> Status {
     ))
 }
 
-/// How long the rest of a message is waited for. No timer before the first wait.
+/// The timeout for the rest of a message. The timer is created at the first wait.
 struct Wait {
     patience: Duration,
-    /// Of the patience with this message.
+    /// The time left for this message.
     left: Duration,
-    /// The peer is waited for.
+    /// When the current wait for the client began.
     since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }

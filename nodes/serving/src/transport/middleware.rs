@@ -1,9 +1,9 @@
-//! What every request passes before it is served: by which name, within which time, within which memory; and which way it goes.
+//! The middleware for every request: checks its host name, deadline and memory, and dispatches it.
 //!
 //! ```text
-//!   connection ── Front ──┬─ evaluation, as gRPC ──> its service, straight: a router would cost several times the evaluation
-//!                         │  (ours, and flagd's two; these also as JSON)
-//!                         └─ everything else ──────> the router (gRPC, gRPC-web, plain HTTP)
+//!   connection ── Front ──┬─ gRPC evaluation ──> its service directly: a router would cost several times the evaluation
+//!                         │  (ours and flagd's two; flagd's also as JSON)
+//!                         └─ everything else ──> the router (gRPC, gRPC-web, plain HTTP)
 //! ```
 
 mod single;
@@ -53,11 +53,11 @@ use crate::transport::tls::Tls;
 use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
 
-/// As much of a refused request's body is read, so long.
+/// Limits on the bytes and time spent draining a rejected request's body.
 const PASSED_OVER_MAX: usize = 64 << 10;
 const PASSED_OVER_WITHIN: Duration = Duration::from_secs(1);
 
-/// gRPC's codes in a response's headers, as flagd's clients know a request that is too large.
+/// gRPC codes as header values. flagd's clients expect RESOURCE_EXHAUSTED for an oversized request.
 const OUT_OF_RANGE: HeaderValue = HeaderValue::from_static("11");
 const RESOURCE_EXHAUSTED: HeaderValue = HeaderValue::from_static("8");
 const UNIMPLEMENTED: HeaderValue = HeaderValue::from_static("12");
@@ -73,33 +73,33 @@ pub struct Straight {
     pub v2: Option<v2::service_server::ServiceServer<EvaluationV2>>,
 }
 
-/// The way in, one clone a connection.
+/// The request entry point, cloned for each connection.
 #[derive(Clone)]
 pub struct Front {
     host: Arc<Host>,
     straight: Straight,
     router: Router,
     connection: Arc<Connection>,
-    /// Who connected.
+    /// The client's address.
     peer: Option<IpAddr>,
-    /// What their certificate lets them see, where certificates choose.
+    /// The environments that its certificate selects, if certificates are used for that.
     certified: Option<Called>,
 }
 
 impl Front {
-    /// What goes straight also stands in the router, for gRPC-web and HTTP/1.1.
+    /// The directly dispatched services are also in the router, for gRPC-web and HTTP/1.1.
     pub fn new(host: Arc<Host>, straight: Straight, router: Router) -> Self {
         let connection = Connection::new(&host.budget);
         Self { host, straight, router, connection, peer: None, certified: None }
     }
 
-    /// The way in of one more connection.
+    /// A clone for a new connection.
     #[must_use]
     pub fn connected(&self, peer: IpAddr) -> Self {
         Self { connection: Connection::new(&self.host.budget), peer: Some(peer), ..self.clone() }
     }
 
-    /// The same for whoever showed a certificate of these names; none: they showed none.
+    /// Sets the names of the client's certificate; empty if it presented none.
     #[must_use]
     pub fn certified(mut self, names: &[String]) -> Self {
         self.certified = self.host.fronts.views.certified(names);
@@ -120,7 +120,7 @@ impl Front {
         }
     }
 
-    /// The certificates of whoever listens here; absent: plain text.
+    /// The listener's certificates; `None` for plain text.
     #[must_use]
     pub fn tls(&self) -> Option<&Arc<Tls>> {
         self.host.tls.as_ref()
@@ -155,7 +155,7 @@ impl Front {
         let json = Call::begin(&mut request);
         let streams = streams(request.uri().path());
         let allowed = allowed(request.headers(), streams, self.host.limits.request_timeout);
-        // Of a stream the caller's deadline holds to its end; of all else the answer is made at once.
+        // A stream's deadline applies until it ends. Other responses are produced at once.
         let until = allowed.filter(|_| streams).and_then(|allowed| Instant::now().checked_add(allowed));
         let origins = &self.host.fronts.settings.cors_origins;
         let page = cors::admitted(origins, &request);
@@ -197,7 +197,7 @@ impl Front {
             response = Box::pin(call.json_response(response)).await;
         }
         if varies {
-            // Whoever asks: a cache must not hand one page what another one was told.
+            // Set this for every origin, so that a cache does not serve one origin's response to another.
             response.headers_mut().append(header::VARY, HeaderValue::from_static("origin"));
         }
         if let Some(origin) = page {
@@ -206,14 +206,14 @@ impl Front {
         Outgoing::of(response, account, until, lasts)
     }
 
-    /// Lets a request in, in whose name it comes put into its extensions; or says why not.
+    /// Authorizes a request and stores its grant in the extensions, or returns the rejection.
     fn admit<B>(
         &self,
         request: &mut Request<B>,
         json: Option<&Call>,
     ) -> Result<Option<Arc<Grant>>, Box<Response<Body>>> {
         let (uri, headers) = (request.uri(), request.headers());
-        // Before anybody is judged by tokens that are those of long ago.
+        // Check this first, so that no caller is authorized against outdated tokens.
         let is_blank = self.host.is_blank();
         let no_state = || {
             let status = refusal::no_state(self.host.replica.health().joins.as_deref());
@@ -222,12 +222,12 @@ impl Front {
         if is_blank && rests_on_state(uri.path()) {
             return Err(no_state());
         }
-        // Clients that were told of no flags would drop those that they have.
+        // Clients that received an empty flag set would drop their cached flags.
         if let Some(why) = self.host.emptied().filter(|_| evaluates(uri.path())) {
             return Err(Box::new(turned_away(&refusal::no_state(Some(&why)), uri.path(), headers)));
         }
         if self.connection.is_spare() && streams(uri.path()) && uri.path() != STREAM_BACKUP {
-            // Clients that try again and again would else hold every spare place for its whole time, ahead of the probes.
+            // Otherwise retrying clients would hold every spare slot for its full time, crowding out probes.
             self.connection.ask_to_leave();
             return Err(Box::new(turned_away(&refusal::no_place(), uri.path(), headers)));
         }
@@ -236,7 +236,7 @@ impl Front {
             Now { log_ms: self.host.token_time_ms(uri.path()), monotonic_ms: self.host.clock.monotonic_ms() };
         let admitted = self.host.access.admit(rule, uri, headers, self.peer, now);
         let grant = match admitted {
-            // By no token can it tell who asks; that is no fault of theirs.
+            // The node has no tokens to check against yet, which is not the caller's fault.
             Err(_) if is_blank => return Err(no_state()),
             Err(status) => {
                 self.host.observation.turned_away.fetch_add(1, Ordering::Relaxed);
@@ -255,7 +255,7 @@ impl Front {
             cors::check_origin(&self.host.fronts.settings.cors_origins, request, called(request))
                 .map_err(|status| Box::new(status.into_http()))?;
         }
-        // What no rule is for is not there, whoever asks.
+        // A path without an access rule does not exist, for any caller.
         if rule.is_none() && grant.is_some() {
             let path = request.uri().path();
             let gone = match is_grpc(request.headers()) || is_method(path) {
@@ -294,7 +294,7 @@ impl Front {
             return one_message_in_text(request.headers());
         }
         let (parts, body) = request.into_parts();
-        // Text has no frames that could be followed: what may come in it is one message.
+        // The text encoding has no frames to follow, so it may carry only one message.
         let form = match (streams, in_text || json.is_some()) {
             (false, _) => Form::Whole,
             (true, false) => Form::Messages(longest),
@@ -304,7 +304,7 @@ impl Front {
         let response = self.route(Request::from_parts(parts, body), json);
         let response = match allowed {
             None => response.await,
-            // It has passed, whatever could still be answered at once.
+            // The deadline has passed, even if the request could be answered at once.
             Some(Duration::ZERO) => late(Duration::ZERO, grpc),
             Some(allowed) => match tokio::time::timeout(allowed, response).await {
                 Ok(response) => response,
@@ -365,7 +365,7 @@ impl Front {
             return rejection;
         }
         let current = freshness::reach(&self.host, uri.path()).await;
-        // It was let in by the tokens that this node knew before.
+        // It was admitted by the tokens that this node knew before the barrier.
         let grant = request.extensions().get::<Arc<Grant>>().map(AsRef::as_ref);
         let admitted = self.host.access.still_admits(grant, rules::of(uri.path()), self.host.log_time_ms());
         if let Err(status) = admitted {
@@ -376,7 +376,7 @@ impl Front {
             let (name, value) = freshness::STALE;
             response.headers_mut().insert(name, value);
         }
-        // A service says no more of a method that it does not have.
+        // A service gives no details about an unknown method.
         let headers = response.headers();
         if headers.get("grpc-status").is_some_and(|code| *code == UNIMPLEMENTED)
             && headers.get("grpc-message").is_none_or(HeaderValue::is_empty)
@@ -386,8 +386,8 @@ impl Front {
         response.map(Body::new)
     }
 
-    /// Refuses names that are not loopback: a web page whose own name was made to lead here would otherwise speak to the
-    /// node as its visitor, where nobody needs a token that it lacked.
+    /// Rejects non-loopback host names. With DNS rebinding, a web page could otherwise call an open node
+    /// through its visitor's browser.
     fn foreign<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         // With tokens the console and Segment's API require one, so a proxy may serve them under any name.
         let signs_in_later =
@@ -397,10 +397,10 @@ impl Front {
         }
         let authority = request.uri().authority();
         let named = request.headers().get_all(header::HOST).iter().map(|host| host.to_str().unwrap_or("?"));
-        // A name that chooses environments was given to the node by whoever runs it.
+        // A host name that selects environments was configured by the operator.
         let views = &self.host.fronts.views;
         let is_own = |name: &Authority| is_loopback(name) || views.called(name.as_str()).is_some();
-        // No name at all comes from no browser.
+        // Browsers always send a host name.
         let foreign = match authority.filter(|authority| !is_own(authority)) {
             Some(authority) => authority.as_str(),
             None => named
@@ -422,7 +422,7 @@ impl hyper::service::Service<Request<Incoming>> for Front {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        // Asked for only when traces are exported: nobody else pays for it.
+        // Read only when traces are exported, to avoid the cost otherwise.
         let trace =
             if self.host.exports_traces { crate::spans::callers_trace(request.headers()) } else { None };
         let path = request.uri().path();
@@ -452,8 +452,8 @@ impl hyper::service::Service<Request<Incoming>> for Front {
     }
 }
 
-/// Reads a short body to its end. An answer before that ends the stream early, which some clients (curl 7.88 among them) take for a broken one
-/// and show nothing of it.
+/// Drains a short body. Responding earlier ends the stream prematurely, which some clients (including curl
+/// 7.88) treat as a failure and show nothing.
 async fn pass_over(mut body: axum::body::Body) {
     let read = async {
         let mut bytes = 0_usize;
@@ -466,7 +466,7 @@ async fn pass_over(mut body: axum::body::Body) {
     let _ = tokio::time::timeout(PASSED_OVER_WITHIN, read).await;
 }
 
-/// Ends with why once what was granted stands no more: a stream may last for days, a token's end must not wait for it.
+/// Resolves with an error when the grant is revoked or expires, since a stream can last for days.
 fn standing(host: &Arc<Host>, grant: Arc<Grant>) -> Lasting {
     let host = Arc::clone(host);
     Box::pin(async move {
@@ -475,7 +475,8 @@ fn standing(host: &Arc<Host>, grant: Arc<Grant>) -> Lasting {
     })
 }
 
-/// Ends with why once a caller without a token is not let in any more: whoever came before the first one was made must show one, too.
+/// Resolves with an error when anonymous access ends, so that streams opened before the first token was
+/// created need one too.
 fn open(host: &Arc<Host>, path: &str) -> Lasting {
     let (host, rule) = (Arc::clone(host), rules::of(path));
     Box::pin(async move {
@@ -484,7 +485,7 @@ fn open(host: &Arc<Host>, path: &str) -> Lasting {
     })
 }
 
-/// A refusal in the form that the caller speaks.
+/// A rejection in the caller's protocol.
 fn turned_away(status: &Status, path: &str, headers: &HeaderMap) -> Response<Body> {
     if is_grpc(headers) {
         return status.clone().into_http();
@@ -505,7 +506,7 @@ enum Plain {
 
 /// Evaluation over HTTP/2 as gRPC. gRPC-web names itself in the content type and goes through the router.
 fn plain_evaluation<B>(request: &Request<B>) -> Option<Plain> {
-    // What is not one of these goes through the router, which says so.
+    // Anything else goes through the router, which reports an unknown method.
     let resolves = |method: &str| method.starts_with("Resolve") || method == "EventStream";
     const OWN: &str = <EvaluationServiceServer<Evaluations> as NamedService>::NAME;
     const V1: &str = <v1::service_server::ServiceServer<EvaluationV1> as NamedService>::NAME;
@@ -547,7 +548,7 @@ fn is_web_text(headers: &HeaderMap) -> bool {
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc-web-text"))
 }
 
-/// A caller that would stream in base64, which gRPC-web does not know.
+/// Rejects client streaming in base64, which gRPC-web does not support.
 fn one_message_in_text(headers: &HeaderMap) -> Response<Body> {
     let message = "grpc-web-text cannot stream to the node: send application/grpc-web+proto or gRPC, or one message \
      per call";
@@ -593,7 +594,7 @@ fn is_loopback(authority: &Authority) -> bool {
         || address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// `8 digits at most, then H, M, S, m, u or n`, as gRPC says it.
+/// Parses a `grpc-timeout`: at most 8 digits, then H, M, S, m, u or n.
 fn timeout_of(value: &HeaderValue) -> Option<Duration> {
     let text = value.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;

@@ -1,15 +1,15 @@
-//! Response bodies: what was produced and is not sent counts like a request, and what nobody takes is ended.
+//! Response bodies: unsent bytes are charged like a request's, and stalled responses are ended.
 //!
 //! ```text
-//!   service ── frame ──> Outgoing ── pieces of 16 KiB ──> hyper ── as the peer's windows allow ──> socket
-//!                           │  counted on the request's account, piece by piece given back when it was sent
-//!                           └─ over a bound: RESOURCE_EXHAUSTED
-//!   Tasks ── each stream's task, and a look at its account: nothing sent for so long ──> the stream is reset
+//!   service ── frame ──> Outgoing ── pieces of 16 KiB ──> hyper ── as the client's windows allow ──> socket
+//!                           │  charged to the request's account, and released piece by piece when sent
+//!                           └─ over a limit: RESOURCE_EXHAUSTED
+//!   Tasks ── runs each stream and watches its account: no progress within the timeout ──> the stream is reset
 //! ```
 //!
-//! HTTP/2 takes a whole frame as soon as the peer's window is open by one byte, so frames are cut: what waits, waits here,
-//! where its task can still be dropped. What is left of an answer after its task (one piece at most) is seen by the
-//! connection (`Connection::tick`).
+//! HTTP/2 takes a whole frame as soon as the client's window opens by one byte. Frames are therefore split,
+//! so that data waits here, where its task can still be dropped. The connection watches what remains after
+//! the task, at most one piece (`Connection::tick`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -42,13 +42,13 @@ pub struct Outgoing {
     /// Set if the body is a stream of JSON messages.
     json: Option<Framing>,
     ended: bool,
-    /// When a stream's caller wants no more of it.
+    /// The stream's deadline.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Until when a stream's caller may have more of it.
+    /// Resolves when the caller's authorization ends.
     lasts: Option<Lasting>,
 }
 
-/// Ends with the reason.
+/// Resolves with the reason for ending a stream.
 pub type Lasting = Pin<Box<dyn Future<Output = Status> + Send>>;
 
 impl Outgoing {
@@ -79,7 +79,7 @@ impl Outgoing {
         Frame::data(Piece::new(bytes, Arc::clone(&self.account)))
     }
 
-    /// Ends in the middle: gRPC says why, whatever else is cut off.
+    /// Ends the body early. gRPC reports the status; other protocols are just cut off.
     fn end(&mut self, status: Status) -> Result<Frame<Piece>, Status> {
         self.ended = true;
         self.body = Body::empty();
@@ -152,7 +152,7 @@ impl Drop for Outgoing {
     }
 }
 
-/// Bytes in the hands of HTTP, counted until they were sent.
+/// Bytes held by the HTTP layer, charged until they are sent.
 pub struct Piece {
     bytes: Bytes,
     /// As they were counted.
@@ -194,12 +194,12 @@ impl Drop for Piece {
     }
 }
 
-/// Runs the streams of one HTTP/2 connection, each watched for an answer that is not taken.
+/// Runs the streams of one HTTP/2 connection, and watches each for a stalled response.
 #[derive(Clone)]
 pub struct Tasks {
     /// The connection.
     pub connection: Arc<Connection>,
-    /// How long an answer may lie still.
+    /// How long a response may make no progress.
     pub patience: Duration,
 }
 
@@ -208,7 +208,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, stream: F) {
-        // Hyper calls the service and hands over the stream in one breath.
+        // Hyper calls the service and spawns its stream back to back.
         match self.connection.called() {
             // Scheduling a task costs more than evaluating a flag, so the request gets one only if it has to wait.
             Some(account) if account.is_brief() => {
@@ -232,7 +232,8 @@ impl Tasks {
 }
 
 pin_project_lite::pin_project! {
-    /// A stream's task until its answer is handed over, or lies still for too long. No timer for an answer that is sent at once.
+    /// Runs a stream until its response is handed over or stalls. A response that is sent at once needs no
+    /// timer.
     struct Watched<F> {
         #[pin]
         stream: F,

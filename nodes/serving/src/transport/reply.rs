@@ -1,4 +1,4 @@
-//! Answers in the form that the caller speaks: gRPC's, or JSON.
+//! Responses in the caller's protocol: gRPC or JSON.
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -28,9 +28,9 @@ pub fn is_native_grpc(headers: &HeaderMap) -> bool {
     rest.is_some_and(|rest| !rest.starts_with(b"-web"))
 }
 
-/// Whether a body is said to be JSON: that media type and no other, its parameters and its letters' case aside.
+/// Whether the content type is exactly JSON, ignoring parameters and case.
 ///
-/// A web page cannot send this type to another site without asking first.
+/// A web page cannot send this type cross-origin without a preflight.
 #[must_use]
 pub fn is_json(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -38,7 +38,7 @@ pub fn is_json(headers: &HeaderMap) -> bool {
     kind.is_some_and(|kind| kind.trim_ascii().eq_ignore_ascii_case(b"application/json"))
 }
 
-/// What to say of any other type.
+/// The hint for any other content type.
 pub const SEND_JSON: &str = "send content-type: application/json";
 
 /// A method that no service has.

@@ -1,7 +1,7 @@
-//! A token's scope against what a request names: read from the message itself by the fields that the table gives, in one place for
-//! every method that is asked by one message. A handler that forgets nothing is not needed here.
+//! Checks a request against its token's scope. The names are read from the message by the fields in the
+//! access table, in one place for all single-message methods, so no handler can forget the check.
 //!
-//! Only a token that has a scope pays for it: its message is decoded twice.
+//! Only scoped tokens pay for this: their message is decoded twice.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,7 +21,7 @@ use featureops_core::access::rules::{self, At, Flags, Rule};
 /// Bytes before a message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
 
-/// Holds a request of gRPC against the scope of whoever asks, and passes it on.
+/// Checks a gRPC request against the caller's scope, and passes it on.
 pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) -> Response {
     let Some(grant) = granted(request.extensions()).filter(|grant| grant.is_scoped()).cloned() else {
         return next.run(request).await;
@@ -61,7 +61,7 @@ fn whole(grant: &Grant) -> Status {
 static MESSAGES: LazyLock<Option<DescriptorPool>> =
     LazyLock::new(|| DescriptorPool::decode(featureops_proto::COMPACT_DESCRIPTORS).ok());
 
-/// The one message of a request, by the API's own description.
+/// Decodes a request's single message using the API's descriptors.
 fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
     let unreadable = || refusal::invalid("request", "", "cannot be read: send one uncompressed message");
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
@@ -73,7 +73,7 @@ fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
         .ok_or_else(unreadable)?;
     let (head, message) = bytes.split_at_checked(HEAD_BYTES).ok_or_else(unreadable)?;
     let length = head.get(1..).and_then(|length| <[u8; 4]>::try_from(length).ok()).map(u32::from_be_bytes);
-    // One message and nothing after it: what is looked at here is what the handler reads.
+    // Require exactly one message, so that the handler reads what was checked.
     if head.first() != Some(&0)
         || length.and_then(|length| usize::try_from(length).ok()) != Some(message.len())
     {
@@ -99,7 +99,7 @@ fn fits(
             Flags::All => grant.check_all_flags()?,
             Flags::In(field) => grant.check_flag(&text(message, field))?,
             Flags::ByName if grant.flag_prefix().is_empty() => {}
-            // What is not there is nobody's: its handler says so.
+            // A missing resource has no flag; its handler reports that.
             Flags::ByName => {
                 if let Some(flag) = flag_of(host, &name) {
                     grant.check_flag(&flag)?;

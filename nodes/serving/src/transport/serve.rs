@@ -1,4 +1,5 @@
-//! Connections: taken one by one, bounded in number, each served until it ends, the node drains, or its place is wanted.
+//! Accepts a bounded number of connections, and serves each until it closes, the node drains, or its slot is
+//! needed.
 
 use std::io;
 use std::pin::Pin;
@@ -26,11 +27,11 @@ use crate::transport::outgoing::Tasks;
 use crate::transport::slots::{Places, SPARE_TIME};
 use crate::transport::tls::Tls;
 
-/// A connection is pinged after this time without traffic, and closed when the answer takes as long.
+/// The keepalive interval and timeout of an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// What HTTP/2 begins with. As long as nothing else came, no protocol is chosen and no other timeout runs.
+/// The HTTP/2 preface. Until other bytes arrive, no protocol is chosen and no other timeout runs.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Time for a connection that leaves to say goodbye, beside what it answers.
+/// Time for a leaving connection to close gracefully, in addition to its responses.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the operating system could not hand over a connection (out of file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -40,7 +41,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub struct Leaving {
     /// True once the process ends: nothing is taken any more.
     pub drain: watch::Receiver<bool>,
-    /// Asks those who are connected to go elsewhere.
+    /// Asks connected clients to move to another node.
     pub parting: Arc<Parting>,
 }
 
@@ -79,7 +80,7 @@ async fn accept(
         };
         match accepted {
             Ok((stream, peer)) => {
-                // Beyond the bound one waits here; all others in the kernel's backlog.
+                // Beyond the limit, one connection waits here and the rest in the kernel's backlog.
                 let place = tokio::select! {
                     biased;
                     () = drained(&mut drain) => break,
@@ -159,8 +160,8 @@ async fn connection(
     observation.connections.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// The stream as it is to be read, behind TLS where there is, and whose certificate was shown. `None`: they did not come to terms in
-/// time.
+/// Performs the TLS handshake, if configured, and returns the stream and the client certificate's names.
+/// `None` if it fails or times out.
 async fn greeted(
     stream: BoxStream,
     front: &Front,
@@ -188,7 +189,7 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
     let (held, patience) = (Arc::clone(front.connection()), limits.request_timeout);
     let builder = builder(&limits, Tasks { connection: Arc::clone(&held), patience });
     let mut served = std::pin::pin!(builder.serve_connection(io, front));
-    // An answer's last piece has no task any more that could be ended alone.
+    // A response's last piece no longer has a task that could be ended separately.
     let stuck = async {
         while !held.tick() {
             tokio::time::sleep(patience).await;
@@ -219,8 +220,8 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
     match interruption {
         Interruption::Stuck => tracing::debug!("closed a connection that was not reading responses"),
         Interruption::Leave => {
-            // As below, and not for longer than any request may take: streams end by themselves. A backup goes on, as long as
-            // somebody takes it.
+            // As below, but limited to the request timeout, since streams end by themselves. A backup
+            // continues while it is being read.
             served.as_mut().graceful_shutdown();
             let answers = if held.is_busy() { limits.request_timeout } else { Duration::ZERO };
             let patience = answers.saturating_add(LEAVE_TIMEOUT);
@@ -239,13 +240,13 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
 /// Why the node ends a connection.
 enum Interruption {
     Stuck,
-    /// It is to make room for another, or everybody is to go elsewhere.
+    /// Its slot is needed, or all clients are asked to move.
     Leave,
     Silence,
     Drain,
 }
 
-/// The drain has begun, or nobody is left to begin it.
+/// Waits until the drain begins or its sender is dropped.
 async fn drained(drain: &mut watch::Receiver<bool>) {
     let _ = drain.wait_for(|drains| *drains).await;
 }
@@ -256,7 +257,8 @@ fn note(outcome: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
     }
 }
 
-/// A stream that watches its first bytes: whether they are more, or other, than a part of HTTP/2's preface.
+/// A stream that detects when its first bytes are more than, or different from, a prefix of the HTTP/2
+/// preface.
 struct Opening {
     stream: BoxStream,
     /// Bytes of the preface that came so far.

@@ -1,7 +1,8 @@
-//! Long walks in slices: after so much work the others go first, and what was made meanwhile counts.
+//! Cooperative yielding for bulk evaluation, which also charges its results to the memory budget.
 //!
-//! An evaluation of one flag is bounded (see the evaluation crate's limits). One of all flags is as long as there are flags,
-//! and a walk that never yields keeps its thread: no deadline fires, and nobody else on it is served.
+//! One flag's evaluation is bounded (see the evaluation crate's limits), but a bulk evaluation grows with the
+//! number of flags. Without yielding it would block its thread, so no deadline would fire and no other
+//! request on it would be served.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use tonic::Status;
 
 use crate::transport::budget::{Account, Held};
 
-/// Work after which the others go first: conditions over small contexts, less than a millisecond of them.
+/// Work between yields, in conditions over small contexts: less than a millisecond.
 const WORK_MAX: usize = 4_096;
 /// Work of a flag without any condition.
 const FLAG_WORK: usize = 8;
@@ -43,10 +44,10 @@ impl Walk {
         }
     }
 
-    /// One flag was evaluated. Lets the others go first when it is time.
+    /// Records one evaluated flag, and yields when due.
     ///
     /// # Errors
-    /// There is no room for what the walk has made.
+    /// The results exceed the memory budget.
     pub async fn passed(&mut self, flag: &CompiledFlag, evaluation: &Evaluation<'_>) -> Result<(), Status> {
         self.work += FLAG_WORK.saturating_add(flag.conditions_count().saturating_mul(self.step));
         self.bytes += evaluation.value.map_or(0, prost::Message::encoded_len);
@@ -54,7 +55,7 @@ impl Walk {
             return Ok(());
         }
         self.work = 0;
-        // Only a walk that is left standing has something to hold; one of few flags goes through at once.
+        // Charge memory only when yielding; a short evaluation completes at once.
         if let Some(account) = &self.account {
             self.held.push(account.hold(std::mem::take(&mut self.bytes))?);
         }

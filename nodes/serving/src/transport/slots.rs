@@ -1,11 +1,11 @@
-//! Places for connections.
+//! Connection slots.
 //!
 //! ```text
-//!   a newcomer ── a free place? ── one that has been idle for long enough makes room ── a spare place, for a moment ── waits
+//!   new connection ── a free slot? ── evict a long-idle connection ── a temporary spare slot ── wait
 //! ```
 //!
-//! The spare places are for probes and for people at a command line: clients that hold all others with their streams must not make a
-//! healthy node look dead. So no stream may stay there but a backup's.
+//! Spare slots are for probes and the command line, so that clients holding all other slots with streams do
+//! not make a healthy node look dead. No stream may use one, except a backup.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,40 +16,40 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::transport::budget::Connection;
 
-/// So long a connection has one of them before it is asked to leave.
+/// How long a connection keeps a spare slot before it is asked to leave.
 pub const SPARE_TIME: Duration = Duration::from_secs(2);
-/// Time for an idle connection to make room, before a newcomer gets a spare place.
+/// Time for an idle connection to leave before a new one gets a spare slot.
 const MAKE_ROOM: Duration = Duration::from_millis(250);
-/// While there is no place at all, this often one is looked for.
+/// The retry interval while no slot is available.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// How often it is said that all places are taken.
+/// How often to log that all slots are taken.
 const SAY_AGAIN: Duration = Duration::from_secs(60);
 
-/// A connection's place, until it is dropped.
+/// A connection's slot, held until it is dropped.
 pub struct Place {
-    /// It is one of those that are had for a moment only.
+    /// It is a temporary spare slot.
     pub is_spare: bool,
     _held: OwnedSemaphorePermit,
 }
 
-/// All places.
+/// All slots.
 pub struct Places {
     bound: usize,
     free: Arc<Semaphore>,
     spare: Arc<Semaphore>,
-    /// From when on a connection without a request may have to leave.
+    /// The idle time after which a connection can be evicted.
     idle: Duration,
     said: Option<Instant>,
 }
 
 impl Places {
-    /// So many, and the spare ones.
+    /// `bound` slots, plus the spare ones.
     pub fn new(bound: usize, idle: Duration) -> Self {
         let (free, spare) = (Arc::new(Semaphore::new(bound)), Arc::new(Semaphore::new(SPARE_PLACES)));
         Self { bound, free, spare, idle, said: None }
     }
 
-    /// A place for one more connection beside those that are `seated`. `None`: there are none any more.
+    /// A slot for a new connection, given the existing `seated` ones. `None` if no slot can be had any more.
     pub async fn take(&mut self, seated: &[Weak<Connection>]) -> Option<Place> {
         loop {
             if let Ok(held) = Arc::clone(&self.free).try_acquire_owned() {

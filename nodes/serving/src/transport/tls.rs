@@ -1,11 +1,13 @@
-//! TLS of the listeners: certificates from files, read again when they change; and what of a certificate the doctor looks at.
+//! TLS for the listeners: loads certificates from files, reloads them when they change, and reports their
+//! status to `doctor`.
 //!
 //! ```text
-//!   tls.cert, tls.key, tls.client_ca ──> ServerConfig (ALPN h2, http/1.1) ──> swapped whole; connections keep what they began with
-//!                                          └─ a file that cannot be used: said in the log and by the doctor, the old one stays
+//!   tls.cert, tls.key, tls.client_ca ──> ServerConfig (ALPN h2, http/1.1) ──> swapped atomically; open connections keep theirs
+//!                                          └─ an unusable file is logged and reported by doctor, and the old one stays
 //! ```
 //!
-//! [`server_config`] and [`client_config`] take what was read and know nothing of listeners: whoever connects nodes uses the same.
+//! [`server_config`] and [`client_config`] are independent of listeners, and are also used for peer
+//! connections.
 
 mod der;
 pub mod peers;
@@ -29,7 +31,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 /// Largest PEM file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// How often the files are looked at.
+/// How often the files are checked.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// Protocols of every listener, the preferred first.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -41,7 +43,7 @@ pub struct Files {
     pub cert: Option<PathBuf>,
     /// Private key of the first.
     pub key: Option<PathBuf>,
-    /// Authorities of those who connect; absent: nobody is asked for a certificate.
+    /// The authorities of client certificates; if absent, none is requested.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -63,7 +65,7 @@ impl Identity {
         Ok(Self { chain, key })
     }
 
-    /// When its certificate ends, in unix milliseconds; `None`: that cannot be read.
+    /// When its certificate expires, in Unix milliseconds; `None` if that cannot be read.
     #[must_use]
     pub fn expires_ms(&self) -> Option<i64> {
         self.chain.first().and_then(|own| not_after_ms(own))
@@ -91,10 +93,10 @@ pub fn roots(pem: &[u8]) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-/// A listener's side. With `client_roots` whoever connects must show a certificate of one of them.
+/// A server configuration. With `client_roots`, clients must present a certificate from one of them.
 ///
 /// # Errors
-/// Chain and key do not fit together, or are of a kind that is not spoken.
+/// The chain and key do not match, or their type is unsupported.
 pub fn server_config(
     identity: &Identity,
     client_roots: Option<RootCertStore>,
@@ -119,7 +121,7 @@ pub fn server_config(
     Ok(config)
 }
 
-/// The side of whoever connects; with an identity it can be asked who it is.
+/// A client configuration, with an optional client certificate.
 ///
 /// # Errors
 /// As [`server_config`].
@@ -159,7 +161,7 @@ pub struct Tls {
     key: PathBuf,
     client_ca: Option<PathBuf>,
     loaded: ArcSwap<Loaded>,
-    /// Why the files as they lie there now are not used.
+    /// Why the current files are not in use.
     fault: Mutex<Option<String>>,
 }
 
@@ -181,10 +183,10 @@ impl Tls {
         Ok(Some(Self { cert, key, client_ca, loaded, fault: Mutex::default() }))
     }
 
-    /// Greets whoever connected.
+    /// Performs the TLS handshake.
     ///
     /// # Errors
-    /// They speak no TLS, or none that is spoken here, or show no certificate where one is asked for.
+    /// The client does not use a supported TLS version, or lacks a required certificate.
     pub async fn accept<S>(&self, stream: S) -> io::Result<TlsStream<S>>
     where
         S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
@@ -192,26 +194,26 @@ impl Tls {
         TlsAcceptor::from(Arc::clone(&self.loaded.load().config)).accept(stream).await
     }
 
-    /// Whose certificate was shown: nobody's where none is asked for.
+    /// The names in the client's certificate; empty if none is required.
     #[must_use]
     pub fn names_of<S>(stream: &TlsStream<S>) -> Vec<String> {
         let chain = stream.get_ref().1.peer_certificates();
         chain.and_then(<[_]>::first).map(|own| names(own)).unwrap_or_default()
     }
 
-    /// When the certificate in use ends, in unix milliseconds.
+    /// When the certificate in use expires, in Unix milliseconds.
     #[must_use]
     pub fn expires_ms(&self) -> Option<i64> {
         self.loaded.load().expires_ms
     }
 
-    /// Why the files as they lie there now are not used; none: they are.
+    /// Why the current files are not in use; `None` if they are.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         self.fault.lock().clone()
     }
 
-    /// Looks at the files, and uses them if they are others than those in use and fit. `now_ms` is the wall clock.
+    /// Reloads the files if they have changed and are valid. `now_ms` is the wall clock.
     pub fn look(&self, now_ms: i64) {
         let texts = read(&self.cert, &self.key, self.client_ca.as_deref());
         let fault = match texts {
@@ -234,7 +236,7 @@ impl Tls {
         *said = fault;
     }
 
-    /// Looks at the files every few seconds.
+    /// Checks the files every few seconds.
     pub async fn follow(self: Arc<Self>, compute: Arc<dyn Compute>, clock: Arc<dyn Clock>) {
         loop {
             supervisor::sleep(LOOK_INTERVAL).await;
@@ -244,7 +246,7 @@ impl Tls {
     }
 }
 
-/// Refuses a certificate that has ended already in place of one that has not.
+/// Refuses to replace a valid certificate with an expired one.
 pub(crate) fn outlasts(
     setting: &str,
     new_ms: Option<i64>,

@@ -1,4 +1,4 @@
-//! What the publisher and its followers make of a real state machine.
+//! Tests the publisher and its followers on a real state machine.
 
 mod segments;
 mod times;
@@ -56,7 +56,7 @@ fn a_position_is_claimed_only_with_its_changes() {
     };
     let effects = held.apply(3, Command::SetFlag(SetFlag { flag: Some(flag), etag: String::new() }));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::FlagChanged { .. })));
-    // Applied, and not noted yet: a publication in between must not claim it.
+    // Applied but not yet recorded, so a publication in between must not claim it.
     publisher.publish(&held);
     assert_eq!(publisher.load().snapshot.position(), 2);
     publisher.note(3, 1_800_000_000_000, &effects);
@@ -100,7 +100,7 @@ fn set(flag: Flag) -> Command {
     Command::SetFlag(SetFlag { flag: Some(flag), etag: String::new() })
 }
 
-/// What a client of this environment hears of, that knew `before`; afterwards it knows what is published.
+/// The changes reported to a client of this environment since `before`, which is then updated.
 fn told(publisher: &Publisher, before: &mut Arc<Published>) -> Vec<(String, &'static str)> {
     let scope = Views::new(&Settings { environments: vec!["p".into()], ..Settings::default() });
     let scope = scope.scope(&HeaderMap::new(), None, None, "").unwrap();
@@ -149,21 +149,21 @@ fn flags_are_compiled_against_their_environment_and_clients_hear_what_differs() 
     publisher.publish(&held);
     assert_eq!(told(&publisher, &mut known), []);
 
-    // There and back between two messages: who asked meanwhile holds what is no more.
+    // Changed and changed back between two messages, so a client may have cached the intermediate result.
     step(&held, &publisher, set(Flag { disabled: true, ..flag("a") }));
     step(&held, &publisher, set(flag("a")));
     assert_eq!(told(&publisher, &mut known), [("a".to_owned(), "update")]);
 }
 
 #[test]
-fn who_rests_on_a_flag_changes_with_it_however_far_up() {
+fn dependents_of_a_flag_change_with_it_transitively() {
     let (held, publisher, mut step) = furnished();
     let resting = |id: &str, other: &str| {
         let prerequisite =
             featureops_proto::v1::Prerequisite { flag: other.to_owned(), variants: vec!["on".to_owned()] };
         set(Flag { prerequisites: vec![prerequisite], ..flag(id) })
     };
-    // "c" rests on "b", which rests on "a".
+    // "c" depends on "b", which depends on "a".
     step(&held, &publisher, resting("b", "a"));
     step(&held, &publisher, resting("c", "b"));
     let mut known = Arc::clone(&publisher.load());

@@ -1,14 +1,15 @@
-//! TLS between the nodes of a cluster, both ways: who listens asks for a certificate of the authority, and who connects holds
-//! the name that it dials against the one that it is shown.
+//! Mutual TLS between cluster nodes. The listener requires a certificate from the authority, and the
+//! connector verifies the name that it dials.
 //!
 //! ```text
-//!   Environment.transport ──> Secured ── listen: greeted beside the others, refused ones said ──> streams
-//!                                    └── connect: name checked ── one byte: "you are let in" ──> stream
+//!   Environment.transport ──> Secured ── listen: concurrent handshakes, failures logged ──> streams
+//!                                    └── connect: name checked ── one byte: "accepted" ──> stream
 //! ```
 //!
-//! The cluster room knows nothing of it: it gets a transport. In TLS 1.3 whoever connects is done before it is known whether
-//! its certificate is taken, and would hear of a refusal in the middle of a call, of which nobody could say then whether it
-//! was heard. So the listener says one byte once it has taken it, and a refusal is a connection that was never made.
+//! The cluster crate only sees a transport. In TLS 1.3 a client finishes its handshake before it knows
+//! whether its certificate was accepted, so a rejection would surface in the middle of a call with an unknown
+//! outcome. The listener therefore sends one byte after accepting the certificate, and a rejection is simply
+//! a failed connection.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,13 +35,13 @@ use super::{
     Identity, LOOK_INTERVAL, certificates, client_config, not_after_ms, outlasts, roots, server_config, text,
 };
 
-/// Spoken by nodes with nodes only: a client that took the port for another is told so by TLS itself.
+/// A peer-only protocol name, so that TLS itself rejects a client that dialed the wrong port.
 const ALPN: &[u8] = b"featureops-peer/1";
-/// What the listener says once it has taken a certificate.
+/// The byte that the listener sends after accepting a certificate.
 const TAKEN: u8 = 1;
-/// Longest greeting.
+/// The handshake timeout.
 const GREETING_MAX: Duration = Duration::from_secs(5);
-/// The same reason of the same address is said once in this time, in milliseconds.
+/// The same error from the same address is logged once in this many milliseconds.
 const SAY_AGAIN_MS: u64 = 30_000;
 /// Addresses and reasons that are remembered.
 const SAID_MAX: usize = 256;
@@ -67,9 +68,9 @@ struct Loaded {
 pub struct PeerTls {
     files: [PathBuf; 3],
     loaded: ArcSwap<Loaded>,
-    /// Why the files as they lie there now are not used.
+    /// Why the current files are not in use.
     fault: Mutex<Option<String>>,
-    /// When the certificates end that were shown at the addresses that were dialed, in unix milliseconds.
+    /// The expiry of each dialed address's certificate, in Unix milliseconds.
     shown: Mutex<BTreeMap<String, i64>>,
 }
 
@@ -97,25 +98,26 @@ impl PeerTls {
         Ok(Some(Self { files, loaded, fault: Mutex::default(), shown: Mutex::default() }))
     }
 
-    /// When this node's own certificate ends, in unix milliseconds.
+    /// When this node's own certificate expires, in Unix milliseconds.
     #[must_use]
     pub fn expires_ms(&self) -> Option<i64> {
         self.loaded.load().expires_ms
     }
 
-    /// When the certificates end that were last shown at the addresses of other nodes, in unix milliseconds.
+    /// The expiry of the certificate last seen at each peer address, in Unix milliseconds.
     #[must_use]
     pub fn shown(&self) -> BTreeMap<String, i64> {
         self.shown.lock().clone()
     }
 
-    /// Why the files as they lie there now are not used; none: they are.
+    /// Why the current files are not in use; `None` if they are.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         self.fault.lock().clone()
     }
 
-    /// The host of `address`, if this node's own certificate is not of it: who dials the node there does not believe it.
+    /// The host of `address` if this node's certificate does not cover it, so that peers dialing it would
+    /// reject it.
     #[must_use]
     pub fn lacks_name(&self, address: &str) -> Option<String> {
         let loaded = self.loaded.load();
@@ -127,7 +129,7 @@ impl PeerTls {
         (!is_of).then(|| host.to_owned())
     }
 
-    /// Looks at the files, and uses them if they are others than those in use and fit. `now_ms` is the wall clock.
+    /// Reloads the files if they have changed and are valid. `now_ms` is the wall clock.
     pub fn look(&self, now_ms: i64) {
         let fault = match read(&self.files) {
             Ok(texts) if self.loaded.load().texts == texts => None,
@@ -149,7 +151,7 @@ impl PeerTls {
         *said = fault;
     }
 
-    /// Looks at the files every few seconds.
+    /// Checks the files every few seconds.
     pub async fn follow(self: Arc<Self>, compute: Arc<dyn Compute>, clock: Arc<dyn Clock>) {
         loop {
             supervisor::sleep(LOOK_INTERVAL).await;
@@ -178,11 +180,11 @@ fn load(texts: [Vec<u8>; 3]) -> Result<Loaded, String> {
 
 /// A transport whose streams are behind TLS.
 pub struct Secured {
-    /// What carries them.
+    /// The underlying transport.
     pub inner: Arc<dyn Transport>,
-    /// By which certificates.
+    /// The certificates.
     pub tls: Arc<PeerTls>,
-    /// When something was said last.
+    /// The clock for rate-limiting logs.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -195,18 +197,18 @@ struct SecuredListener {
     said: Mutex<BTreeMap<(IpAddr, String), u64>>,
 }
 
-/// Greetings that are not done yet, by whence they come.
+/// Unfinished handshakes by source address.
 #[derive(Clone, Default)]
 struct Unfinished(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
 
-/// One of them; it counts until it is let go of.
+/// One handshake, counted until it is dropped.
 struct Greeting {
     of: Unfinished,
     from: IpAddr,
 }
 
 impl Unfinished {
-    /// One more; `None`: there are enough from there.
+    /// Starts a handshake; `None` if this address is at its limit.
     fn begin(&self, from: IpAddr) -> Option<Greeting> {
         // One machine has very many addresses of a /64.
         let from = match from.to_canonical() {
@@ -245,7 +247,7 @@ impl SecuredListener {
         }
         let last = said.insert((from.ip(), why.clone()), now_ms);
         match last.filter(|last_ms| now_ms.saturating_sub(*last_ms) < SAY_AGAIN_MS) {
-            // Said lately; the time since then goes on.
+            // Logged recently; keep the original time.
             Some(last_ms) => drop(said.insert((from.ip(), why), last_ms)),
             None => tracing::warn!(%from, why, "a connection to the peer port was refused"),
         }
@@ -360,7 +362,7 @@ fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref().and_then(|inner| inner.downcast_ref::<Error>())
 }
 
-/// Why a listener did not take whoever connected, in words, with the way out.
+/// Describes why the listener rejected a connection, with the fix.
 fn refused_by_listener(error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::NoCertificatesPresented) => {
@@ -391,7 +393,7 @@ fn refused_by_listener(error: &io::Error) -> String {
     }
 }
 
-/// Why a connection was not made, in words, with the way out.
+/// Describes why a connection failed, with the fix.
 fn refused_by_connector(address: &str, error: &io::Error) -> io::Error {
     let why = match tls_error(error) {
         Some(Error::InvalidCertificate(why)) => {
@@ -463,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn no_address_holds_every_greeting_and_what_is_done_makes_room() {
+    fn no_address_takes_all_handshake_slots_and_finished_ones_are_freed() {
         let unfinished = Unfinished::default();
         let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
         let mut held: Vec<Greeting> =

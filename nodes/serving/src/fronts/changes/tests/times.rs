@@ -1,4 +1,4 @@
-//! The time that a client is told of: it moves with whatever changes an answer, and never goes back.
+//! The last-modified time that clients get advances with anything that changes a result, and never goes back.
 
 use featureops_proto::log::{ArchiveFlag, DeleteSegment, SetEnvironment, SetSegment, UpdateSegmentUnits};
 use featureops_proto::v1::{
@@ -32,7 +32,7 @@ fn told_of(publisher: &Publisher, environments: &[&str], selector: &str) -> i64 
 }
 
 #[test]
-fn it_moves_with_what_a_flag_rests_on_and_never_goes_back() {
+fn it_advances_with_a_flags_dependencies_and_never_goes_back() {
     let (held, publisher, mut step) = furnished();
     let units = |add: Vec<u64>| {
         let name = "environments/p/segments/inner".to_owned();
@@ -63,7 +63,7 @@ fn it_moves_with_what_a_flag_rests_on_and_never_goes_back() {
     };
     let (two, three) = (FractionalVersion::FractionalVersion2, FractionalVersion::FractionalVersion3);
     let archive = |id: &str| Command::ArchiveFlag(ArchiveFlag { name: flag(id).name, etag: String::new() });
-    // (what happens, whether the answers of "b" may be others, whether a client of the set is told of a later time)
+    // (the action, whether the results of "b" may change, whether the set's last-modified time advances)
     let steps = [
         ("inner", segment("inner", vec![]), false, false),
         ("outer", segment("outer", vec![asks("inner")]), false, false),
