@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use featureops_decision::analysis::running::baseline;
 use featureops_decision::confidence::planned;
-use featureops_decision::draft::{Draft, points, units_needed};
+use featureops_decision::draft::{Draft, points, units_needed, units_to_plan};
 use featureops_decision::follow_up;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{DecisionInputs, Experiment, ExperimentCheck, experiment};
 use featureops_state::State;
+use featureops_text::format::digits;
 
 use super::traffic::Traffic;
 
@@ -33,7 +34,7 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
     let measured =
         others.iter().filter(started).find_map(|other| Some((other, history(state, other, &own)?)));
     let shares = shares(&own);
-    let draft = Draft {
+    let mut draft = Draft {
         hypothesis: &own.hypothesis,
         metric: &own.primary_metric,
         guardrails: own.guardrails.len(),
@@ -43,6 +44,11 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
         alpha: ALPHA,
         history: measured.map(|(_, found)| found),
     };
+    // Without a planned size, the intervals are tuned to the traffic.
+    let is_unplanned = draft.planned == planned(0);
+    if is_unplanned {
+        draft.planned = units_to_plan(draft.clone()).unwrap_or(draft.planned);
+    }
     let needed = units_needed(&draft);
     let seen = others.iter().filter(started).find(|other| other.flag == own.flag);
     let duration = seen.zip(needed).and_then(|(seen, needed)| {
@@ -50,7 +56,12 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
         let view = state.experiment_view(environment, id)?;
         Traffic::of(state, environment, id, &view).days_of_all(needed)
     });
-    let found = points(&draft, needed, duration.as_ref().map(|left| left.days));
+    let mut found = points(&draft, needed, duration.as_ref().map(|left| left.days));
+    for (point, needed) in found.iter_mut().filter(|own| is_unplanned && own.id == "size").zip(needed) {
+        point.open = false;
+        point.text =
+            format!("a lift of {}% needs {} units for 80% power", digits(100.0 * lift, 6), needed.ceil());
+    }
     let mut check = ExperimentCheck {
         points: found
             .into_iter()
