@@ -286,7 +286,8 @@ impl Front {
     ) -> Response<Body> {
         self.select_environments(&mut request);
         let (grpc, longest) = (is_grpc(request.headers()), self.host.limits.request_timeout);
-        if HOLDING.contains(&request.uri().path()) {
+        if HOLDING.contains(&request.uri().path()) || featureops_core::paths::is_segment(request.uri().path())
+        {
             request.extensions_mut().insert(Arc::clone(account));
         }
         let in_text = streams && is_web_text(request.headers());
