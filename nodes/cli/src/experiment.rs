@@ -33,6 +33,7 @@ use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, share_text, word_of};
 use super::session::{Session, WriteArgs, progress, verb};
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_text::internal::result::planned_users;
 use featureops_text::span::{moment_text, span_text};
 
 #[derive(Debug, Subcommand)]
@@ -314,14 +315,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("sticky", if experiment.no_sticky { "no".to_owned() } else { String::new() }),
         ("shipped", experiment.shipped_variant.clone()),
         ("new-arm cap", share_text(ramp::cap(experiment))),
-        (
-            "planned units",
-            if experiment.planned_units == 0 {
-                String::new()
-            } else {
-                render::count_text(experiment.planned_units)
-            },
-        ),
+        ("planned units", planned_users(experiment).map(render::count_text).unwrap_or_default()),
         ("cool-down", span_text(experiment.cool_down_seconds.unwrap_or(300))),
         ("started", moment_text(experiment.start_time.as_ref())),
         (

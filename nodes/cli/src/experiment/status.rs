@@ -13,6 +13,7 @@ use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, digits, key_of, part_text, plural, share_text};
 use crate::session::Session;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_text::internal::result::says;
 use featureops_text::span::moment_text;
 
 pub async fn run(session: &Session, key: &str, watch: bool) -> Result<(), Failure> {
@@ -90,11 +91,8 @@ fn holds(page: &mut Page, status: &v1::ExperimentStatus, result: &v1::Experiment
     if !is_running(status) {
         return;
     }
-    let said = || result.warnings.iter().chain(&result.notes).map(|note| &note.text).chain([&result.action]);
     let reasons = status.blocked.iter().chain([&status.promotion]);
-    for (index, reason) in
-        reasons.filter(|own| !own.is_empty() && said().all(|text| text != *own)).enumerate()
-    {
+    for (index, reason) in reasons.filter(|own| !own.is_empty() && !says(result, own)).enumerate() {
         if index == 0 {
             page.heading("Automatic decisions");
         }
@@ -221,7 +219,7 @@ mod tests {
             arms: vec![arm("control", 44_700), arm("gate_40", 45_489)],
             exposed_units: 90_189,
             crossed_units: 902,
-            blocked: vec!["Mismatch.".into(), "freeze window".into()],
+            blocked: vec!["Headline.".into(), "Mismatch.".into(), "freeze window".into()],
             result: Some(result),
             ..v1::ExperimentStatus::default()
         };

@@ -33,9 +33,13 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
         );
     }
     crate::history::gaps(page, &result.gaps);
-    // The result message has its own notes, and one with the same id says the same.
-    let said = || result.result.iter().flat_map(|whole| whole.warnings.iter().chain(&whole.notes));
-    let notes: Vec<_> = result.notes.iter().filter(|note| said().all(|own| own.id != note.id)).collect();
+    // The result message says which users it counts, and a note of its own with the same id says the same.
+    let is_said = |id: &str| {
+        result.result.as_ref().is_some_and(|whole| {
+            id == "early" || whole.warnings.iter().chain(&whole.notes).any(|own| own.id == id)
+        })
+    };
+    let notes: Vec<_> = result.notes.iter().filter(|note| !is_said(&note.id)).collect();
     if !notes.is_empty() || result.agrees_with_ledger == Some(true) {
         page.blank();
     }

@@ -115,8 +115,7 @@ fn setup(caller: &Caller, own: &Experiment) -> Vec<String> {
             .into_iter()
             .filter_map(|(label, time)| Some(format!("{label}: {}", describe::ago(time?, caller.now())))),
     );
-    lines
-        .extend((own.planned_units > 0).then(|| format!("Planned users: {}", count_text(own.planned_units))));
+    lines.extend(result::planned_users(own).map(|users| format!("Planned users: {}", count_text(users))));
     lines.extend((!own.audience.is_empty()).then(|| format!("Audience: {}", own.audience)));
     lines.push(match own.layer.as_str() {
         "" => "Layer: none, so its users may be in other experiments too, assigned independently".to_owned(),

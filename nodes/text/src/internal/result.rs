@@ -3,7 +3,9 @@
 
 use featureops_proto::v1::experiment_result::{Reading, Source};
 use featureops_proto::v1::result_metric::{Form, Role};
-use featureops_proto::v1::{ExperimentResult, MetricCell, MetricResult, ResultMetric, VariantResult};
+use featureops_proto::v1::{
+    Experiment, ExperimentResult, MetricCell, MetricResult, ResultMetric, VariantResult,
+};
 use prost_types::Timestamp;
 
 use crate::format::{count_text, digits, plural};
@@ -15,6 +17,8 @@ pub const SEGMENTS: &str = "Notable segments (exploratory)";
 const MISSING: &str = "-";
 /// The significance level of every result.
 const ALPHA: f64 = 0.05;
+/// What a definition stores if nobody planned a size.
+const DEFAULT_PLANNED_USERS: u64 = 20_000;
 
 #[must_use]
 pub const fn reading_text(reading: Reading) -> &'static str {
@@ -172,6 +176,21 @@ pub fn row_of(metric: &MetricResult, variant: &str) -> Option<Row> {
 /// The treatments that the headline is not about.
 pub fn other_variants(result: &ExperimentResult) -> impl Iterator<Item = &VariantResult> {
     result.variants.iter().filter(|own| own.variant != result.variant && !own.text.is_empty())
+}
+
+/// Whether printing the result shows this sentence, so that a page need not repeat it.
+#[must_use]
+pub fn says(result: &ExperimentResult, sentence: &str) -> bool {
+    result.headline == sentence
+        || result.action == sentence
+        || result.variants.iter().any(|own| own.text == sentence)
+        || result.warnings.iter().chain(&result.notes).any(|note| note.text == sentence)
+}
+
+/// The sample size, if a person planned one.
+#[must_use]
+pub fn planned_users(experiment: &Experiment) -> Option<u64> {
+    Some(experiment.planned_units).filter(|users| !matches!(*users, 0 | DEFAULT_PLANNED_USERS))
 }
 
 /// One sentence for each time.
@@ -408,6 +427,12 @@ mod tests {
         assert_eq!(caution(&winner, "on"), None);
         winner.open_guardrails.push("refund".into());
         assert!(caution(&winner, "on").unwrap().lines[1].contains("guardrail refund is still open"));
+    }
+
+    #[test]
+    fn the_default_size_is_no_plan() {
+        let planned = |planned_units| planned_users(&Experiment { planned_units, ..Default::default() });
+        assert_eq!([0, 20_000, 5_000].map(planned), [None, None, Some(5_000)]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The form that creates an experiment or edits a draft: design the test and estimate its size.
 
 use featureops_text::draft::{remove_generated_arms, set_arms, set_policy};
+use featureops_text::internal::result::planned_users;
 use featureops_text::window::days_to_verdict;
 use v1::bandit_settings::Algorithm;
 use v1::experiment::Policy;
@@ -118,7 +119,7 @@ async fn form(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<M
         (card("Audience", audience))
         (card("Variants and traffic", traffic_fields(cx, flag, draft)))
         (card("Sample size", html! {
-            @if !is_new { p.muted { (text::plural(draft.planned_units, "user")) " are planned. Enter a baseline to replace that with a new estimate." } }
+            @if let Some(users) = planned_users(draft).filter(|_| !is_new) { p.muted { (text::plural(users, "user")) " are planned. Enter a baseline to replace that with a new estimate." } }
             div.fields {
                 (cx.field("baseline", "Baseline").kind("number").hint("Today's conversion rate in %, or the mean."))
                 (cx.field("standard_deviation", "Standard deviation").kind("number").hint("Per user. Leave empty for a conversion rate."))

@@ -58,13 +58,13 @@ fn metrics(all: &[v1::MetricResult]) -> Markup {
     let value = |row: &Row| ui::titled(&row.value, &row.counts);
     let mut rows = Vec::new();
     for metric in all {
-        let name = ui::titled(html! { strong { (format::metric_key(metric)) } }, format::marks(metric));
+        let name = html! { strong { (format::metric_key(metric)) } };
         let mut cells = format::rows(metric).enumerate();
         let Some((_, (_, control))) = cells.next() else { continue };
         rows.extend(cells.map(|(index, (cell, row))| {
             let tone = Tone::from(row.reading);
             row![
-                name,
+                html! { (name) @if index == 1 { small { (format::marks(metric)) } } },
                 chart::swatch(index, &cell.variant),
                 value(&control),
                 value(&row),

@@ -1,6 +1,7 @@
 //! An experiment's results: the result message, then its traffic over time.
 
 use featureops_text::internal::fallback;
+use featureops_text::internal::result::says;
 use v1::experiment::State;
 use v1::experiment_check::Point;
 use v1::experiment_result::Reading;
@@ -26,9 +27,6 @@ pub async fn show(
     });
     let result = fallback::of_analysis(analysis);
     let is_early = result.reading() == Reading::Early;
-    let is_said = |text: &String| {
-        *text == result.action || result.warnings.iter().chain(&result.notes).any(|note| note.text == *text)
-    };
     let waiting = current
         .blocked
         .iter()
@@ -45,7 +43,7 @@ pub async fn show(
         div.columns {
             (card("Variants", html! {
                 (table(&["Variant", "#Users", "#Traffic", if is_early { "Chance of being best, early reading" } else { "Chance of being best" }], arms, ""))
-                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !is_said(reason)))) } }
+                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason)))) } }
                 p { a href=(cx.url_with("decisions", &[("q", &experiment.flag)])) { "See all decisions on this flag" } }
             }))
             (enrollment)

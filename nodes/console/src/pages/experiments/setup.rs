@@ -1,5 +1,7 @@
 //! An experiment's design, with a checklist before it starts.
 
+use featureops_text::internal::result::planned_users;
+
 use crate::pages::prelude::*;
 
 pub fn show(
@@ -19,6 +21,8 @@ pub fn show(
         });
         checklist = card("Before you start", table(&["Check", "Status", "Details"], rows, ""));
     }
+    let tuned_users =
+        current.result.as_ref().filter(|_| experiment.start_time.is_some()).map_or(0, |own| own.tuned_users);
     let events =
         current.verdicts.iter().map(|(verdict, count)| row![text::label(verdict), text::count(*count)]);
     html! {
@@ -34,7 +38,8 @@ pub fn show(
             (fact("Policy", super::create::policy_label(experiment)))
             (fact("Autonomy", text::autonomy(current.autonomy.unwrap_or_default().growth)))
             (fact("Cap on new variants", experiment.new_arm_cap_basis_points.filter(|cap| *cap < 10_000).map(text::share).unwrap_or_default()))
-            @if experiment.planned_units > 0 { (fact("Planned users", text::count(experiment.planned_units))) }
+            @if let Some(users) = planned_users(experiment) { (fact("Planned users", text::count(users))) }
+            @else if tuned_users > 0 { (fact("Intervals tuned for", text::plural(tuned_users, "user"))) }
             (fact("Segment attributes", experiment.dimensions.join(", ")))
             (fact("Layer", &experiment.layer))
             (fact("Created", cx.time(experiment.create_time)))
