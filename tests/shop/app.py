@@ -1,4 +1,4 @@
-"""A small coffee shop with four feature flags."""
+"""A small coffee shop with five feature flags."""
 
 import hashlib
 import os
@@ -23,7 +23,12 @@ class Product:
     price: int
 
 
-PRODUCTS = {"coffee": Product("House blend, 1 kg", 18), "grinder": Product("Burr grinder", 140)}
+PRODUCTS = {
+    "coffee": Product("House blend, 1 kg", 18),
+    "grinder": Product("Burr grinder", 140),
+    "tea": Product("Sencha, 500 g", 54),
+    "tea-sample": Product("Sencha, 20 g", 4),
+}
 SHIPPING = 6
 CHECKOUTS = Counter("shop_checkouts", "Checkouts by HTTP status", ["code", "feature_flag_address_check"])
 
@@ -91,6 +96,8 @@ def product(item: str) -> str:
     if item not in PRODUCTS:
         abort(404)
     countdown = item == "grinder" and flags.get_boolean_value("countdown", False, visitor())
+    if item == "tea" and flags.get_boolean_value("tea-sample", False, visitor()):
+        item = "tea-sample"
     return render_template(
         "product.html", item=item, product=PRODUCTS[item], shipping=shipping([item], visitor()), countdown=countdown
     )

@@ -2,6 +2,7 @@
 
 Coffee sells at once and repeatedly, and far better with free shipping. Most people buy a grinder after
 thinking about it for days. A countdown makes them decide at once, and fewer of them buy.
+Three times as many buy tea if they are offered a sample instead, which brings in a sixth of the money.
 """
 
 import argparse
@@ -25,8 +26,10 @@ DEMAND = {
     ("coffee", "free shipping"): 0.8,
     ("grinder", "plain"): 0.85,
     ("grinder", "countdown"): 0.6,
+    ("tea", "plain"): 0.25,
+    ("tea", "sample"): 0.75,
 }
-OFFERS = {"Free shipping": "free shipping", "Offer ends": "countdown"}
+OFFERS = {"Free shipping": "free shipping", "Offer ends": "countdown", "Sencha, 20 g": "sample"}
 THINKING_DAYS = (5, 6)
 RETURN_DAYS = (2, 3, 4, 5, 6)
 RETURN_RATE = 0.25
@@ -102,10 +105,14 @@ class Traffic:
         group = self.group(product, offer)
         return sum(bool(one.order_days) for one in group) / max(len(group), 1)
 
+    def look(self, visitor: Visitor, product: str) -> str:
+        """The offer that a product's page makes to this visitor."""
+        page = self.load(visitor, f"/products/{product}")
+        return next((name for text, name in OFFERS.items() if text in page), "plain")
+
     def visit(self, visitor: Visitor, day: int) -> tuple[str, int]:
         """Returns what the visitor did, and in how many days they come back (0 for never)."""
-        page = self.load(visitor, f"/products/{visitor.product}")
-        offer = next((name for text, name in OFFERS.items() if text in page), "plain")
+        offer = self.look(visitor, visitor.product)
         is_new = not visitor.offers
         visitor.offers.append(offer)
         comes_back = visitor.product == "coffee" and visitor.rng.random() < RETURN_RATE
@@ -120,7 +127,7 @@ class Traffic:
         return "failed", 0
 
     def buy(self, visitor: Visitor) -> bool:
-        cart = self.load(visitor, "/cart", item=visitor.product)
+        cart = self.load(visitor, "/cart", item="tea-sample" if visitor.offers[-1] == "sample" else visitor.product)
         visitor.actions.append(Action("cart", visitor.signed_in))
         time.sleep(self.seconds_in_cart)
         visitor.had_to_sign_in |= "Please sign in" in cart
