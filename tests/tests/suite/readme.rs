@@ -14,7 +14,10 @@ use featureops_tests::{binary, runtime};
 const PATIENCE: Duration = Duration::from_secs(300);
 const README: &str = "README.md";
 const FLAGS: &str = "docs/guides/flags.md";
-const EXPERIMENTS: &str = "docs/guides/experiments.md";
+const AB_TEST: &str = "docs/guides/ab-test.md";
+const BANDITS: &str = "docs/guides/bandits.md";
+const CAMPAIGNS: &str = "docs/guides/campaigns.md";
+const EXPERIMENTS: &str = "docs/reference/experiments.md";
 const OPERATIONS: &str = "docs/operations/operations.md";
 
 fn read(page: &str) -> String {
@@ -58,7 +61,8 @@ fn what_is_not_run_starts_a_node_or_builds() {
         "featureops serve --data ./",
     ];
     // That section has its own test.
-    let pages = [README, FLAGS, EXPERIMENTS, OPERATIONS].map(|page| read(page).replace(&three_nodes(), ""));
+    let pages = [README, FLAGS, AB_TEST, BANDITS, CAMPAIGNS, EXPERIMENTS, OPERATIONS]
+        .map(|page| read(page).replace(&three_nodes(), ""));
     let plain: Vec<String> = pages
         .iter()
         .flat_map(|page| fences(page))
@@ -106,7 +110,7 @@ fn run(page: &str, commands_min: usize) {
 
 #[test]
 fn the_first_page() {
-    run(README, 11);
+    run(README, 8);
     run("docs/start/concepts.md", 5);
 }
 
@@ -143,8 +147,12 @@ fn the_guide_to_flags() {
 }
 
 #[test]
-fn the_guide_to_experiments() {
-    run(EXPERIMENTS, 25);
+fn the_guides_to_experiments() {
+    run(AB_TEST, 11);
+    run(BANDITS, 11);
+    run(CAMPAIGNS, 6);
+    run(EXPERIMENTS, 9);
+    run("docs/reference/data-files.md", 3);
 }
 
 #[test]
