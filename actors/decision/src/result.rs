@@ -40,6 +40,9 @@ const TUNED_USERS_MIN: u64 = 200;
 /// An automatic ship or kill needs sums that were stored at most this long ago.
 const FRESH_MS: i64 = 15_000;
 
+/// Standard errors from which a metric that looks worse delays an automatic promotion.
+const DOUBT_Z: f64 = 1.645;
+
 /// What a result needs to know besides a decision's inputs.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -58,6 +61,8 @@ pub struct Judgement {
     pub assessment: Assessment,
     /// When the last open guardrail's window will be complete for enough users, if that is known.
     pub guardrails_complete_ms: Option<i64>,
+    /// Metrics that look worse under the winner, though not significantly. An automatic promotion waits for them.
+    pub doubtful: Vec<String>,
     /// By variant: the other metrics that are significantly worse, also on an early reading.
     pub(crate) harmed: Vec<Vec<usize>>,
     board: Scorecard,
@@ -191,6 +196,24 @@ impl Scorecard {
         }
     }
 
+    /// The other metrics that look worse under a variant, among the users who count or among everyone, with their lifts.
+    /// A bandit may have starved control of the users who would prove the harm, and young users may delay but not decide.
+    fn doubtful(&self, sums: &[MetricSums], arm: usize) -> Vec<(String, Option<f64>)> {
+        let doubt = |row: &Row| {
+            let found = &row.of(arm)?.estimate;
+            let is_doubtful = found.has_enough_users() && found.z() * row.direction() <= -DOUBT_Z;
+            (is_doubtful && !row.is_within_limit(arm))
+                .then(|| (row.metric.metric.clone(), found.lift(&found.effect)))
+        };
+        let everyone = |own: &MetricSums| Row::new(&self.variants, own, users::least_minutes(own), self.test);
+        self.rows
+            .iter()
+            .zip(sums)
+            .skip(1)
+            .filter_map(|(row, own)| doubt(row).or_else(|| doubt(&everyone(own))))
+            .collect()
+    }
+
     fn is_early_for(&self, arm: usize) -> bool {
         let groups = followed(&self.primary, self.counted.minutes);
         let is_partial = users::users_of(&groups, arm) < users::users_of(&followed(&self.primary, 0), arm);
@@ -246,7 +269,10 @@ pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgem
     let (assessment, harmed) = verdicts::decide(&board, oversight, &mut result);
     let guardrails_complete_ms =
         running.zip(longest).and_then(|(own, minutes)| own.complete_ms(&enrolled, minutes));
-    Ok(Judgement { result, assessment, guardrails_complete_ms, harmed, board })
+    let doubtful = assessment.winner().map(|own| board.doubtful(&sums, own.arm)).unwrap_or_default();
+    result.notes.extend(text::doubt(&doubtful));
+    let doubtful = doubtful.into_iter().map(|(name, _)| name).collect();
+    Ok(Judgement { result, assessment, guardrails_complete_ms, doubtful, harmed, board })
 }
 
 /// A guardrail whose window too few users have completed, with the minutes that they need.

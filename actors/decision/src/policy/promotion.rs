@@ -92,6 +92,9 @@ impl Basis for Judged<'_> {
     }
 
     fn obstacle(&self) -> Option<String> {
+        if !self.found.doubtful.is_empty() {
+            return Some(format!("more users must show whether it harms {}", self.found.doubtful.join(", ")));
+        }
         let open = &self.found.result.open_guardrails;
         if open.is_empty() {
             return (!self.is_fresh).then(|| "the result is being refreshed".to_owned());
@@ -145,6 +148,11 @@ impl Basis for Judged<'_> {
                 format!("Too few users have completed the window of {open} to rule out harm."),
                 &[],
             ));
+        }
+        if !self.found.doubtful.is_empty() {
+            let text =
+                format!("It may harm {}, though that is not significant.", self.found.doubtful.join(", "));
+            narrative.push(sentence(text, &[]));
         }
         let threshold = self.found.assessment.ln_threshold;
         Ok(v1::Decision {

@@ -243,6 +243,23 @@ fn a_winner_that_harms_another_metric_is_mixed_and_does_not_ship() {
 }
 
 #[test]
+fn harm_that_only_younger_users_show_delays_an_automatic_promotion() {
+    let with_young = |converted| {
+        let mut renew =
+            rates(metric("renew", Role::Secondary, Form::Proportion), 2 * DAY, 5_000, [1_000, 990]);
+        let mut buy = winner();
+        renew.groups.push(group(0, 5, [&converting(2_000, 400), &converting(2_000, converted)]));
+        buy.groups.push(group(0, 5, [&converting(2_000, 200), &converting(2_000, 300)]));
+        // Conversions take the whole window, so the younger users do not count yet.
+        inputs(vec![buy, renew])
+    };
+    assert!(promotes(&with_young(400)));
+    let result = judge(&with_young(200)).unwrap().result;
+    assert_eq!((result.reading(), result.users), (Reading::Better, 10_000));
+    assert!(result.notes.iter().any(|own| own.id == "possible_harm") && !promotes(&with_young(200)));
+}
+
+#[test]
 fn one_of_many_metrics_needs_more_evidence() {
     let other = |at: usize| {
         let converted = if at == 0 { 870 } else { 1_000 };

@@ -186,6 +186,17 @@ pub(super) fn follow_up(board: &Scorecard) -> Option<String> {
     })
 }
 
+/// About metrics that look worse under the winner.
+pub(super) fn doubt(metrics: &[(String, Option<f64>)]) -> Option<ResultNote> {
+    let named = |(name, lift): &(String, Option<f64>)| match lift {
+        Some(lift) => format!("{name} ({})", percent(*lift)),
+        None => name.clone(),
+    };
+    let names = metrics.iter().map(named).collect::<Vec<_>>().join(", ");
+    let text = format!("The winner may harm {names}, though that is not significant.");
+    (!metrics.is_empty()).then(|| ResultNote { id: "possible_harm".to_owned(), text, blocks: false })
+}
+
 /// How to read the numbers.
 pub(super) fn notes(board: &Scorecard) -> Vec<ResultNote> {
     let mut notes = Vec::new();

@@ -243,7 +243,9 @@ pub(super) fn decide(
         });
         for row in &mut result.metrics {
             let is_guardrail = row.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
-            let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !is_guardrail);
+            let speaks = is_guardrail
+                && row.cells.get(arm).is_some_and(|cell| cell.reading() != Reading::Inconclusive);
+            let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !speaks);
             row.cells
                 .get_mut(arm)
                 .filter(|_| is_withheld)

@@ -201,6 +201,10 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (_, Reading::Worse) if result.variants.iter().all(|own| own.verdict == "kill") => {
             format!("End it with '{stop}'.")
         }
+        (_, Reading::Better) if !found.doubtful.is_empty() => format!(
+            "Keep it running until it is clear whether it harms {}. To ship it anyway, run '{ship}'.",
+            found.doubtful.join(", ")
+        ),
         (_, Reading::Better) if found.assessment.winner().is_some() => {
             let open = result.open_guardrails.join(", ");
             let until = found
