@@ -112,7 +112,7 @@ async fn form(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<M
             }
             (metrics)
             fieldset.choices {
-                legend { "Secondary metrics: shown, but decide nothing" }
+                legend { "Secondary metrics: harm to one makes the result mixed" }
                 @for key in secondary.clone().chain(unlisted) { (cx.checkbox("secondary", key, key, draft.secondary_metrics.iter().any(|own| own == key))) }
             }
         }))
