@@ -27,9 +27,9 @@ class LateExposures(test_results.OneNode):
         for node in (with_history, without):
             node.send([exposure(user, variant, seen, "pay") for user, variant in users])
 
-        result = with_history.read("experiment analyze pay")["result"]
-        self.assertEqual([cell(result, "pay", variant)["mean"] for variant in "ab"], [0.2, 0.2])
-        self.assertEqual((result["reading"], result.get("warnings")), ("INCONCLUSIVE", None))
         result = without.read("experiment analyze pay")["result"]
         self.assert_reads(result, "BLOCKED", "blocked")
         self.assertTrue(any(own.get("blocks") and "exposure" in own["text"] for own in result["warnings"]), result)
+        result = with_history.read("experiment analyze pay")["result"]
+        self.assertEqual([cell(result, "pay", variant)["mean"] for variant in "ab"], [0.2, 0.2])
+        self.assertEqual((result["reading"], result.get("warnings")), ("INCONCLUSIVE", None))
