@@ -121,7 +121,7 @@ def check(deployment: Deployment, seed: int) -> None:
     assert (shipped["reading"], shipped["variant"]) == ("BETTER", "on"), shipped
     print(f"PASS {WINNER} shipped unattended on day {day}")
 
-    run.run_day(day + 1, {"coffee": 400, "tea": 100})
+    run.run_day(day + 1, {"coffee": 400, "tea": 600})
     for later in (5, 9):
         run.run_day(day + later, {})
 
