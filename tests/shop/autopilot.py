@@ -125,17 +125,22 @@ def check(deployment: Deployment, seed: int) -> None:
     for later in (5, 9):
         run.run_day(day + later, {})
 
+    # The record visits every page, so the holdout is read before.
+    query = "holdout query year --metric purchase --metric purchase-revenue"
+    since_ship = deployment.read(query)["result"]
+    print(deployment.run(query))
     visitors = run.record()
     held_out = visitors[visitors["held_out"]]
     assert 0.12 < len(held_out) / len(visitors) < 0.18 and set(held_out["variant"]) == {"off"}, held_out.describe()
     for flag in PRODUCTS:
         compare_experiment(run, flag, visitors)
-    holdout = deployment.read("holdout query year --metric purchase --metric purchase-revenue")["result"]
+    holdout = deployment.read(f"{query} --phase 1")["result"]
     compare("holdout", holdout, visitors.assign(group=~visitors["held_out"]), is_fixed=True)
     # Those who came for coffee after the ship show the winner alone: 80% against 20%.
     after = visitors[(visitors["day"] > day) & (visitors["product"] == "coffee")].groupby("held_out")["purchase"].mean()
     assert holdout["metrics"][0]["cells"][1]["reading"] == "BETTER" and after[False] > 2 * after[True], (holdout, after)
-    print(deployment.run("holdout query year --metric purchase --metric purchase-revenue"))
+    shipped, whole = (own["metrics"][0]["cells"][1] for own in (since_ship, holdout))
+    assert shipped["reading"] == "BETTER" and int(shipped["users"]) < int(whole["users"]), (shipped, whole)
 
     mixed = run.result(MIXED)
     assert (mixed["reading"], mixed["variants"][0].get("harmedMetrics")) == ("MIXED", ["purchase-revenue"]), mixed

@@ -52,6 +52,11 @@ pub struct Harm {
 }
 
 impl Harm {
+    /// Whether it comes from the result, in which some metric is significantly worse, and not from a guardrail's test.
+    pub(crate) fn is_from_result(&self) -> bool {
+        self.ln_evidence == f64::NEG_INFINITY
+    }
+
     /// Whether the arm must be stopped.
     #[must_use]
     pub fn trips(&self) -> bool {

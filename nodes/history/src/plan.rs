@@ -41,6 +41,8 @@ pub struct Subject {
     pub span: GenerationRecord,
     /// Users' earlier events may then depend on their variant.
     pub has_earlier_phase: bool,
+    /// For a holdout: only users who met a shipped flag from then on count, from that meeting. 0: all do.
+    pub shipped_ms: i64,
     /// The weights follow the results.
     pub learns: bool,
     /// The allocation's last version in the phase, or an upper bound.

@@ -139,6 +139,11 @@ fn in_phase(subject: &Subject, row: &Row) -> bool {
     !subject.holdout.is_empty() || row.kind == i64::from(subject.phase)
 }
 
+fn is_counted(subject: &Subject, row: &Row) -> bool {
+    in_phase(subject, row)
+        && (subject.shipped_ms == 0 || (row.kind == 0 && row.event_time >= subject.shipped_ms))
+}
+
 /// Finds the subjects that a group of exposures or links belongs to.
 struct Owners<'a> {
     table: Table,
@@ -280,7 +285,7 @@ impl<'a> Loading<'a> {
     fn add_exposures(&mut self, key: &Key, columns: &Columns) {
         let (subject, expected) = (self.order.subject, self.expected(self.order.rows.units));
         let arm = arm_of(subject, key).unwrap_or(0);
-        for (at, row) in columns.rows().enumerate().filter(|(_, row)| in_phase(subject, row)) {
+        for (at, row) in columns.rows().enumerate().filter(|(_, row)| is_counted(subject, row)) {
             // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
             let (id, links) = (row.other, &self.population.links);
             let key = links.find(id).and_then(|at| links.get(at as usize)).map_or(id, |link| link.target);

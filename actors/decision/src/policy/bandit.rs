@@ -227,18 +227,22 @@ pub fn allocation(
     Ok(Some(Allocation { p_best, posteriors, unbounded, weights, moved }))
 }
 
-/// Weights for the shares that keep the floor and the cap, and give a held arm no more than it has.
-pub(super) fn bounded(
+/// Weights for the shares that keep the floor and the cap, and give a held arm no more than it has. One that harms
+/// another metric also gets no more than an even share.
+pub(crate) fn bounded(
     inputs: &v1::DecisionInputs,
     assessment: &Assessment,
     shares: &[f64],
 ) -> Result<Vec<u32>, InputError> {
     let mut weights = bounds_of(inputs)?.weights(shares)?;
+    let even = WHOLE / (weights.len() as u32).max(1);
     if let Some((control, treatments)) = weights.split_first_mut() {
         for (weight, (arm, before)) in treatments.iter_mut().zip(inputs.weights.iter().enumerate().skip(1)) {
-            if assessment.is_held(arm) && *weight > *before {
-                *control += *weight - *before;
-                *weight = *before;
+            let does_harm = assessment.harms.iter().any(|harm| harm.arm == arm && harm.is_from_result());
+            let most = if does_harm { even.min(*before) } else { *before };
+            if assessment.is_held(arm) && *weight > most {
+                *control += *weight - most;
+                *weight = most;
             }
         }
     }

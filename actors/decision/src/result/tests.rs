@@ -243,6 +243,22 @@ fn a_winner_that_harms_another_metric_is_mixed_and_does_not_ship() {
 }
 
 #[test]
+fn a_bandit_takes_a_harmful_leader_back_to_an_even_share() {
+    let weights = |renewals, followed| {
+        let buy = rates(metric("buy", Role::Primary, Form::Proportion), followed, 5_000, [500, 750]);
+        let renew =
+            rates(metric("renew", Role::Secondary, Form::Proportion), followed, 5_000, [1_000, renewals]);
+        let policy = v1::experiment::Policy::Thompson.into();
+        let inputs = v1::DecisionInputs { policy, weights: vec![500, 9_500], ..inputs(vec![buy, renew]) };
+        crate::policy::bandit::bounded(&inputs, &judge(&inputs).unwrap().assessment, &[0.1, 0.9]).unwrap()
+    };
+    assert_eq!(
+        [weights(1_000, DAY), weights(500, DAY), weights(500, 5)],
+        [[1_000, 9_000], [5_000; 2], [5_000; 2]]
+    );
+}
+
+#[test]
 fn harm_that_only_younger_users_show_delays_an_automatic_promotion() {
     let with_young = |converted| {
         let mut renew =

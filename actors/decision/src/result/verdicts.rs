@@ -53,6 +53,7 @@ pub(super) struct Oversight {
     /// A finished search's control and finalists.
     contenders: Option<Vec<usize>>,
     is_searching: bool,
+    is_contextual: bool,
     /// Two equally good treatments never separate, so from the planned size on the leading one will do.
     accepts_tie: bool,
     policy: Policy,
@@ -74,6 +75,7 @@ impl Oversight {
             contenders: search::contenders(inputs),
             is_searching: engine::configuration(inputs)
                 .is_some_and(|(own, state)| !search::is_finished(own, state)),
+            is_contextual: engine::configuration(inputs).is_some_and(|(own, _)| own.is_contextual()),
             accepts_tie: context.is_over || inputs.exposed_units >= planned(inputs.planned_units),
             policy: inputs.policy(),
             is_over: context.is_over,
@@ -82,6 +84,17 @@ impl Oversight {
 
     fn harm(&self, arm: usize) -> Option<&Harm> {
         self.harms.iter().find(|harm| harm.arm == arm)
+    }
+
+    /// Whether a variant that harms another metric is held. A bandit does not wait for the verdict. A person chose a ramp's steps,
+    /// and a contextual bandit's variants serve only as its baselines.
+    fn holds(&self, ruling: Ruling<'_>) -> bool {
+        let is_undecided = matches!(ruling, Ruling::Early | Ruling::Inconclusive);
+        match self.policy {
+            Policy::Thompson => !self.is_contextual && (is_undecided || ruling == Ruling::Mixed),
+            Policy::Ramp => false,
+            Policy::Fixed | Policy::Unspecified => ruling == Ruling::Mixed,
+        }
     }
 
     /// The ruling, as if the variant had no rivals.
@@ -252,17 +265,15 @@ pub(super) fn decide(
                 .into_iter()
                 .for_each(|cell| cell.set_reading(reading));
         }
-        // A mixed variant gains no traffic from a bandit. A ramp's steps were chosen by a person.
-        if let Some(row) =
-            told.first().filter(|_| ruling == Ruling::Mixed && oversight.policy != Policy::Ramp)
-        {
+        let harmed_row = harmed_rows(arm).next().and_then(|at| board.rows.get(at));
+        if let Some(row) = harmed_row.filter(|_| oversight.holds(ruling)) {
             let lift = row.result.cells.get(arm).map_or(0.0, |cell| cell.lift().abs());
             holds.push(Harm {
                 arm,
                 metric: row.metric.metric.clone(),
                 harm: lift,
                 limit: row.metric.limit,
-                ln_evidence: 0.0,
+                ln_evidence: f64::NEG_INFINITY,
                 ln_threshold: f64::INFINITY,
                 text: text::harm_text(&row.result, arm),
             });

@@ -186,7 +186,8 @@ fn check_caps(request: &QueryExperimentRequest) -> Result<(), Status> {
     }
 }
 
-fn of_holdout(state: &State, name: Name<'_>) -> Result<Subject, Status> {
+/// After a ship, a holdout measures what was shipped. `is_whole` also counts the time before.
+fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, Status> {
     let holdout = state.holdout(name.environment, name.id);
     let holdout = holdout.ok_or_else(|| {
         refusal::not_found("name", &Name::format(name.environment, Collection::Holdouts, name.id))
@@ -202,6 +203,12 @@ fn of_holdout(state: &State, name: Name<'_>) -> Result<Subject, Status> {
     let start_ms = start_ms
         .ok_or_else(|| unavailable(format!("no experiment has run with the holdout '{}' yet", name.id)))?;
     let mut subject = Subject::default();
+    let ships = experiments.iter().filter(|own| !own.shipped_variant.is_empty() && !is_whole);
+    if let Some(shipped_ms) = ships.filter_map(|own| own.end_time.as_ref().map(unix_ms)).max() {
+        experiments.retain(|own| !own.shipped_variant.is_empty());
+        // Being held out has already changed the users' past.
+        (subject.shipped_ms, subject.has_earlier_phase) = (shipped_ms, true);
+    }
     subject.experiments =
         experiments.iter().map(|own| id_of(&own.name, Collection::Experiments).to_owned()).collect();
     (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());
@@ -239,7 +246,7 @@ impl Question {
             Err(_) => {
                 let name =
                     Name::parse(&request.name, Collection::Holdouts).map_err(refusal::bad_name("name"))?;
-                (of_holdout(&state, name)?, None)
+                (of_holdout(&state, name, request.phase == 1)?, None)
             }
         };
         subject.after_stop = request.after_stop;
@@ -472,6 +479,14 @@ impl Question {
                  exposure, and one excluded user removes them all"
             );
             result.notes.push(note("whole_units", text));
+        }
+        if self.plan.subject.shipped_ms != 0 {
+            let text = format!(
+                "this measures what was shipped: users count from when they met a shipped flag after the last ship, at {}. \
+                 --phase 1 also counts the time of the experiments",
+                timestamp(self.plan.subject.shipped_ms / 1_000 * 1_000)
+            );
+            result.notes.push(note("since_ship", text));
         }
         self.check_holdout_share(&mut result);
         ledger::compare(self, &answer, &mut result);

@@ -209,7 +209,7 @@ impl Material {
     }
 
     fn outcome(&self) -> Result<Outcome, Status> {
-        Outcome::of(&self.view, self.findings(), &self.traffic)
+        Outcome::of(&self.view, self.findings())
     }
 
     /// Whether nothing more is to come.

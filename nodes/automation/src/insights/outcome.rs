@@ -1,4 +1,4 @@
-//! Completes an experiment's result with what only a node knows: its state, its traffic and the checks of its flag.
+//! Completes an experiment's result with what only a node knows: its state and the checks of its flag.
 
 use featureops_decision::analysis::winners_curse::corrected;
 use featureops_decision::hygiene::Finding;
@@ -8,13 +8,12 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{
     DecisionInputs, DetectableEffect, ExperimentResult, HygieneFinding, MetricCell, MetricResult, ResultNote,
+    Stratum,
 };
-use featureops_proto::{Collection, id_of, timestamp, unix_ms};
+use featureops_proto::{timestamp, unix_ms};
 use featureops_state::ExperimentView;
 use featureops_text::format::count_text;
 use tonic::Status;
-
-use super::traffic::Traffic;
 
 const DAY_MS: i64 = 86_400_000;
 /// The outlook is for the users so far, and for those of so many more days.
@@ -23,8 +22,8 @@ const OUTLOOK_DAYS: [i64; 3] = [0, 7, 28];
 const STALE_MS: i64 = 2 * 3_600_000;
 /// Findings that explain the numbers and ask for no action.
 const NOTES: [&str; 4] = ["diluted", "moved", "incomplete_windows", "outside_window"];
-/// Findings about events that only the ledger loses.
-const OF_LEDGER: [&str; 2] = ["late", "waiting_full"];
+/// Findings about when events reached the ledger; the history goes by their own times.
+const OF_LEDGER: [&str; 3] = ["late", "waiting_full", "ahead_of_exposure"];
 /// Shares of fewer events say nothing.
 const EVENTS_MIN: u64 = 100;
 
@@ -37,7 +36,7 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub fn of(view: &ExperimentView, findings: Vec<Finding>, traffic: &Traffic) -> Result<Self, Status> {
+    pub fn of(view: &ExperimentView, findings: Vec<Finding>) -> Result<Self, Status> {
         let inputs = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
         let mut context = Context::default();
         context.is_over = view.experiment.state() == Phase::Stopped;
@@ -58,7 +57,7 @@ impl Outcome {
         }
         found.result.name.clone_from(&view.experiment.name);
         found.result.action = action(view, &found);
-        found.result.outlook = outlook(view, &found, traffic);
+        found.result.outlook = outlook(view, &found);
         let result = &mut found.result;
         result.warnings.extend(stale(view, result));
         result.warnings.sort_by_key(|own| !own.blocks);
@@ -153,7 +152,18 @@ fn events_of_others(view: &ExperimentView) -> Option<ResultNote> {
     })
 }
 
-fn outlook(view: &ExperimentView, found: &Judgement, traffic: &Traffic) -> Vec<DetectableEffect> {
+/// New users over the last week, by their own times. `None` in the first hour.
+fn users_per_day(view: &ExperimentView) -> Option<f64> {
+    let now = view.inputs.log_time_ms / 60_000;
+    let users = |cohort: &Stratum| cohort.arms.iter().map(|arm| arm.units as f64).sum::<f64>();
+    let is_recent =
+        |own: &&Stratum| i64::from(own.start_minute + own.minutes) > now - 7 * 1_440 && users(own) > 0.0;
+    let minutes = now - i64::from(view.strata.iter().find(is_recent)?.start_minute);
+    let recent: f64 = view.strata.iter().filter(is_recent).map(users).sum();
+    (minutes >= 60).then(|| recent / view.kept * 1_440.0 / minutes as f64)
+}
+
+fn outlook(view: &ExperimentView, found: &Judgement) -> Vec<DetectableEffect> {
     let result = &found.result;
     if view.experiment.state() != Phase::Running
         || !matches!(result.reading(), Reading::Early | Reading::Inconclusive)
@@ -161,11 +171,7 @@ fn outlook(view: &ExperimentView, found: &Judgement, traffic: &Traffic) -> Vec<D
         return Vec::new();
     }
     let is_open = view.experiment.enrollment_close_time.is_none();
-    let per_day = traffic
-        .days_of_all(1.0)
-        .filter(|_| is_open)
-        .map(|left| 1.0 / left.days)
-        .filter(|own| own.is_finite());
+    let per_day = users_per_day(view).filter(|_| is_open);
     let complete_ms = view.inputs.log_time_ms + found.follow_up_ms();
     let step_ms = if found.follow_up_ms() < 3_600_000 { 60_000 } else { 3_600_000 };
     let point = |days: i64| {
@@ -178,33 +184,24 @@ fn outlook(view: &ExperimentView, found: &Judgement, traffic: &Traffic) -> Vec<D
     OUTLOOK_DAYS.into_iter().filter_map(point).collect()
 }
 
+/// Names no command, because the console shows it too.
 fn action(view: &ExperimentView, found: &Judgement) -> String {
-    let (result, id) = (&found.result, id_of(&view.experiment.name, Collection::Experiments));
-    let stop = format!("featureops experiment stop {id}");
-    let ship = format!("{stop} --ship {}", result.variant);
+    let result = &found.result;
     let is_automatic = view.inputs.optimizer.as_ref().is_some_and(|own| own.auto_promote);
     match (view.experiment.state(), result.reading()) {
-        (Phase::Draft, _) => format!("Start it with 'featureops experiment start {id}'."),
+        (Phase::Draft, _) => "Start the experiment.".to_owned(),
         (Phase::Stopped | Phase::Unspecified, _) => String::new(),
-        (Phase::Tripped, _) => {
-            format!(
-                "Fix the cause and run 'featureops resume {} --reason TEXT', or end it with '{stop}'.",
-                view.experiment.flag
-            )
-        }
+        (Phase::Tripped, _) => "Fix the cause and resume the flag, or stop the experiment.".to_owned(),
         (_, Reading::Blocked) => "Do not decide on these numbers. Fix the cause first.".to_owned(),
-        (_, Reading::Mixed) => format!(
-            "Decide whether the gain is worth the harm; it will not ship automatically. End it with '{stop}', and add \
-             '--ship {}' to ship anyway.",
-            result.variant
-        ),
-        (_, Reading::Worse) if result.variants.iter().all(|own| own.verdict == "kill") => {
-            format!("End it with '{stop}'.")
+        (_, Reading::Mixed) => {
+            "Decide whether the gain is worth the harm; it will not ship automatically.".to_owned()
         }
-        (_, Reading::Better) if !found.doubtful.is_empty() => format!(
-            "Keep it running until it is clear whether it harms {}. To ship it anyway, run '{ship}'.",
-            found.doubtful.join(", ")
-        ),
+        (_, Reading::Worse) if result.variants.iter().all(|own| own.verdict == "kill") => {
+            "Stop the experiment.".to_owned()
+        }
+        (_, Reading::Better) if !found.doubtful.is_empty() => {
+            format!("Keep it running until it is clear whether it harms {}.", found.doubtful.join(", "))
+        }
         (_, Reading::Better) if found.assessment.winner().is_some() => {
             let open = result.open_guardrails.join(", ");
             let until = found
@@ -216,13 +213,10 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
                 false => "later harm goes unseen without the event history",
             };
             match (open.is_empty(), is_automatic) {
-                (true, true) => {
-                    format!("It ships automatically after its confirmation. To ship it now, run '{ship}'.")
-                }
-                (true, false) => format!("Ship it with '{ship}'."),
+                (true, true) => "It ships automatically after its confirmation.".to_owned(),
+                (true, false) => format!("Ship '{}'.", result.variant),
                 (false, _) => format!(
-                    "{} for users to complete the window of the guardrail {open}{until}. If you ship sooner with \
-                     '{ship}', {afterwards}.",
+                    "{} for users to complete the window of the guardrail {open}{until}. If you ship sooner, {afterwards}.",
                     if is_automatic { "The automatic ship waits" } else { "Wait" }
                 ),
             }
@@ -232,7 +226,7 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
             None => "Keep it running.".to_owned(),
         },
         (_, Reading::Inconclusive) => {
-            "Keep it running, or end it if no change within the interval would matter.".to_owned()
+            "Keep it running, or stop it if no change within the interval would matter.".to_owned()
         }
         _ => "Keep it running.".to_owned(),
     }

@@ -9,7 +9,6 @@ use featureops_text::format::count_text;
 
 use super::outcome::Outcome;
 use super::status::arms;
-use super::traffic::Traffic;
 
 /// Parts of the hash space.
 const PARTS: f64 = 256.0;
@@ -40,7 +39,7 @@ fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<
         verdicts: Default::default(),
         ..current.clone()
     };
-    let outcome = Outcome::of(&view, Vec::new(), &Traffic::default()).ok()?;
+    let outcome = Outcome::of(&view, Vec::new()).ok()?;
     Some(PhaseResult {
         number,
         start_time: timestamp_if_set(phase.start_ms),

@@ -91,7 +91,8 @@ async fn run(automation: Arc<Automation>) {
         if phases.is_empty() {
             continue;
         }
-        let is_small = need == Need::Decision && automation.replica.read(|state| is_cheap(state, &phases));
+        // At a low priority, even a small scan could keep requests waiting on a busy machine.
+        let is_small = automation.replica.read(|state| is_cheap(state, &phases));
         Box::pin(refresh(&automation, phases, need, is_small)).await;
         let cost_ms = automation.clock.monotonic_ms().saturating_sub(start_ms).saturating_mul(threads);
         let rested_ms = rest_until_ms.max(start_ms).saturating_add(cost_ms.saturating_mul(BUDGET_DIVISOR));

@@ -2,6 +2,7 @@
 //!
 //! The state machine says what is due, so a new leader continues where the last one stopped.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use featureops_state::store::{put_record, record_name};
 use featureops_state::{DueSummary, State};
 use tonic::Status;
 
-use crate::insights::{Material, question};
+use crate::insights::{Material, question, result};
 use crate::results::is_settled;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -26,12 +27,16 @@ const SUMMARIES_PER_INTERVAL: usize = 64;
 /// Runs until it is dropped.
 pub async fn run<H: AsRef<Core>>(handle: Arc<H>) {
     let core = H::as_ref(&handle);
+    let mut seen = BTreeMap::new();
     loop {
         supervisor::sleep(INTERVAL).await;
         if !core.replica.health().leads || core.accepts_writes().is_err() {
             continue;
         }
-        for due in core.replica.read(|state| state.due_summaries(SUMMARIES_PER_INTERVAL)) {
+        let due = |state: &State| {
+            [state.due_summaries(SUMMARIES_PER_INTERVAL), outdated(state, &mut seen)].concat()
+        };
+        for due in core.replica.read(due) {
             let is_settled =
                 |state: &State| is_settled(state, &due.environment, &due.experiment, due.is_final);
             if !core.replica.read(is_settled) {
@@ -42,6 +47,33 @@ pub async fn run<H: AsRef<Core>>(handle: Arc<H>) {
             }
         }
     }
+}
+
+/// Provisional summaries whose result late events have changed. `seen` has the position of the sums that each was compared with.
+fn outdated(state: &State, seen: &mut BTreeMap<u32, u64>) -> Vec<DueSummary> {
+    let (before, mut due) = (std::mem::take(seen), Vec::new());
+    for phase in state.open_judged_phases().into_iter().filter(|own| own.is_last && own.closed_ms != 0) {
+        let Some((_, position)) = state.sums_stored_at(&phase) else { continue };
+        seen.insert(phase.number, position);
+        if before.get(&phase.number) == Some(&position) {
+            continue;
+        }
+        let summary = state.stored::<ExperimentSummary>(&phase.environment, &phase.experiment);
+        let Some(old) =
+            summary.map(|own| own.value).filter(|own| !own.archived).and_then(|own| own.analysis?.result)
+        else {
+            continue;
+        };
+        let new = result(state, &phase.environment, &phase.experiment);
+        if new.is_some_and(|new| (new.metrics, new.after_stop) != (old.metrics, old.after_stop)) {
+            due.push(DueSummary {
+                environment: phase.environment,
+                experiment: phase.experiment,
+                is_final: false,
+            });
+        }
+    }
+    due
 }
 
 async fn write(core: &Core, due: &DueSummary) -> Result<(), Status> {

@@ -156,6 +156,8 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
         }],
         dimensions: vec!["country".to_owned(), "platform".to_owned()],
         hypothesis: "A more visible buy button raises purchases".to_owned(),
+        // Control needs enough users for the winner to be proven.
+        control_floor_basis_points: 1_000,
         planned_units: 10_000,
         seed: 1,
         ..v1::Experiment::default()

@@ -33,6 +33,15 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
             page.line(tone, sentence);
         }
     }
+    let stop = format!("featureops experiment stop {}", crate::render::key_of(&result.name));
+    match result.reading() {
+        _ if result.action.is_empty() => {}
+        Reading::Better | Reading::Mixed => {
+            page.line(Tone::Plain, format!("To ship it: {stop} --ship {}", result.variant))
+        }
+        Reading::Worse => page.line(Tone::Plain, format!("To stop it: {stop}")),
+        _ => {}
+    }
     for warning in &result.warnings {
         page.line(if warning.blocks { Tone::Bad } else { Tone::Warn }, format!("warning: {}", warning.text));
     }

@@ -55,7 +55,7 @@ pub struct QueryArgs {
     /// Follow enrolled users beyond the stop, to the end of each metric's window. The verdict stays as it was.
     #[arg(long)]
     after_stop: bool,
-    /// An earlier phase of the experiment, from 1 [default: the latest].
+    /// An earlier phase of the experiment, from 1 [default: the latest]. For a holdout, 1 also counts the time before the last ship.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     phase: Option<u32>,
     /// With --randomize-by: report means per user instead of per randomized unit.

@@ -213,7 +213,7 @@ impl<'a> View<'a> {
         }
         self.link(context);
         if evaluation.reason == featureops_proto::v1::Reason::Default {
-            self.report_sides(flag.and_then(|flag| self.side_in_experiment(flag, context)), context);
+            self.report_sides(flag.and_then(|flag| self.side_in_experiment(flag, context)), false, context);
         }
     }
 
@@ -225,7 +225,11 @@ impl<'a> View<'a> {
             self.published.registry.experiment_by_number(number).is_some_and(|own| own.bulk_exposes)
         };
         if shipped_experiments(flag).any(exposes) {
-            self.report_sides(self.sides_after_ship(flag, context).filter(|side| exposes(side.0)), context);
+            self.report_sides(
+                self.sides_after_ship(flag, context).filter(|side| exposes(side.0)),
+                true,
+                context,
+            );
         }
         match flag.experiment() {
             Some(number) if exposes(number) => self.report_experiment(Some(flag), context, evaluation),
@@ -295,12 +299,18 @@ impl<'a> View<'a> {
         }
     }
 
-    fn report_sides<'f>(&self, sides: impl IntoIterator<Item = Side<'f>>, context: &Context<'_>) {
+    /// A user is reported again after the ship, because a holdout is measured from then on.
+    fn report_sides<'f>(
+        &self,
+        sides: impl IntoIterator<Item = Side<'f>>,
+        is_shipped: bool,
+        context: &Context<'_>,
+    ) {
         for side in sides {
             let Some(unit_hash) = self.user_hash(context) else { return };
             let exposed = Exposed { experiment: side.0, generation: 0, arm: 0, unit_hash };
             let row = || Implied::HeldOut(self.row_of(side, unit_hash, context));
-            self.core.exposures.imply_with(self.environment, exposed, 0, row);
+            self.core.exposures.imply_with(self.environment, exposed, is_shipped.into(), row);
         }
     }
 

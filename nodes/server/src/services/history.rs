@@ -71,7 +71,15 @@ async fn answer(
     progress: Arc<Progress>,
 ) -> Result<QueryResult, Status> {
     let is_plain = own.is_empty() && is_plain(&request);
-    let mut result = Box::pin(run(Arc::clone(&host), request, own, progress)).await?;
+    let is_holdout = Name::parse(&request.name, Collection::Holdouts).is_ok();
+    let whole = (is_holdout && request.phase == 0 && own.is_empty())
+        .then(|| QueryExperimentRequest { phase: 1, ..request.clone() });
+    let mut result = Box::pin(run(Arc::clone(&host), request, own, Arc::clone(&progress))).await;
+    // Until a user has met a shipped flag, a holdout has only the time of its experiments.
+    if let Some(whole) = whole.filter(|_| !result.as_ref().is_ok_and(|own| !own.rows.is_empty())) {
+        result = Box::pin(run(Arc::clone(&host), whole, OwnEvents::default(), progress)).await;
+    }
+    let mut result = result?;
     if is_plain {
         Box::pin(add_to_query(&host.automation, &mut result)).await;
     }
