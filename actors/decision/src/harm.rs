@@ -234,6 +234,24 @@ impl Guardrail<'_> {
 /// # Errors
 /// When the inputs are inconsistent.
 pub fn findings(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
+    let mut found = in_ledger(inputs)?;
+    let unseen = only_in_history(inputs, &found);
+    found.splice(0..0, unseen);
+    Ok(found)
+}
+
+/// Breaches of which the ledger shows no sign, because it drops events that come long before their exposure.
+fn only_in_history(inputs: &v1::DecisionInputs, in_ledger: &[Harm]) -> Vec<Harm> {
+    let mut found = crate::result::breaches(inputs, ALPHA);
+    found.retain(|harm| {
+        in_ledger.iter().all(|own| (own.arm, &own.metric) != (harm.arm, &harm.metric))
+            && !crate::policy::search::is_retired(inputs, harm.arm)
+            && Some(harm.arm) != crate::campaign::holdout::arm(inputs)
+    });
+    found
+}
+
+fn in_ledger(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
     let metrics = || inputs.metrics.iter().filter(|metric| metric.role() == v1::Role::Guardrail);
     let comparisons = (metrics().count() * inputs.arms.len().saturating_sub(1)).max(1);
     let judgements = guardrail::judge(inputs)?;
@@ -279,11 +297,20 @@ fn trusted(inputs: &v1::DecisionInputs) -> Option<v1::DecisionInputs> {
 /// The record of a trip, if the findings call for one. It needs approval unless trusted events alone show the harm.
 #[must_use]
 pub fn trip(inputs: &v1::DecisionInputs, findings: &[Harm]) -> Option<v1::Decision> {
-    let Some(trusted) = trusted(inputs) else { return trip_record(inputs, findings) };
-    trip_record(inputs, &self::findings(&trusted).unwrap_or_default()).or_else(|| {
-        let mut proposal = trip_record(inputs, findings)?;
-        let text = "It shows only with events from a browser's token, or from one that is limited to other flags, so a \
-                    person must approve the rollback. The guardrail option trust-browsers makes it automatic.";
+    let mut proposal = trip_record(inputs, findings)?;
+    let trusted = trusted(inputs);
+    if trusted.is_none() && !crate::result::is_from_history(inputs) {
+        return Some(proposal);
+    }
+    let own = in_ledger(trusted.as_ref().unwrap_or(inputs)).unwrap_or_default();
+    trip_record(inputs, &own).or_else(|| {
+        let text = if in_ledger(inputs).unwrap_or_default().iter().any(Harm::trips) {
+            "It shows only with events from a browser's token, or from one that is limited to other flags, so a \
+             person must approve the rollback. The guardrail option trust-browsers makes it automatic."
+        } else {
+            "Only the event history shows it, so a person must approve the rollback. Guardrails act alone when \
+             exposures arrive within a minute of their events."
+        };
         proposal.narrative.push(sentence(text.to_owned(), &["limit"]));
         Some(v1::Decision { needs_approval: true, ..proposal })
     })

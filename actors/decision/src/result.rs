@@ -31,6 +31,7 @@ use crate::analysis::running::Comparison;
 use crate::confidence::planned;
 use crate::error::InputError;
 use crate::estimator::{Estimate, Test, estimate};
+use crate::harm::Harm;
 use crate::moments::metric_of;
 use crate::verdict::Assessment;
 use users::{Counted, FollowUp, followed, users};
@@ -267,12 +268,43 @@ pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgem
     }
     let oversight = verdicts::Oversight::of(inputs, context, &result.warnings)?;
     let (assessment, harmed) = verdicts::decide(&board, oversight, &mut result);
+    result.warnings.extend(findings::contradiction(inputs, &assessment));
     let guardrails_complete_ms =
         running.zip(longest).and_then(|(own, minutes)| own.complete_ms(&enrolled, minutes));
     let doubtful = assessment.winner().map(|own| board.doubtful(&sums, own.arm)).unwrap_or_default();
     result.notes.extend(text::doubt(&doubtful));
     let doubtful = doubtful.into_iter().map(|(name, _)| name).collect();
     Ok(Judgement { result, assessment, guardrails_complete_ms, doubtful, harmed, board })
+}
+
+/// The guardrails that the history's sums show to be beyond their limit, at the error rate `alpha` over all of them.
+pub(crate) fn breaches(inputs: &v1::DecisionInputs, alpha: f64) -> Vec<Harm> {
+    let history = settings(inputs).and_then(|own| own.history.as_ref()).filter(|_| is_from_history(inputs));
+    let is_guardrail =
+        |own: &&MetricSums| own.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
+    let guardrails: Vec<_> = history.iter().flat_map(|own| &own.metrics).filter(is_guardrail).collect();
+    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    let test = Test { tuned_users: tuned_users(inputs) as f64, variants: variants.len(), unseen: 0.0 };
+    let ln_threshold = libm::log((guardrails.len() * variants.len().saturating_sub(1)).max(1) as f64 / alpha);
+    let mut found = Vec::new();
+    for sums in guardrails {
+        let row = Row::new(&variants, sums, users::least_minutes(sums), test);
+        found.extend((1..variants.len()).filter_map(|arm| {
+            let (cell, limit) = (row.result.cells.get(arm)?, row.metric.limit);
+            let least_harm = if row.metric.lower_is_better { cell.lift_lower? } else { -cell.lift_upper? };
+            let ln_evidence = -row.of(arm)?.tested?.ln_p;
+            (least_harm > limit && ln_evidence >= ln_threshold).then(|| Harm {
+                arm,
+                metric: row.metric.metric.clone(),
+                harm: cell.lift().abs(),
+                limit,
+                ln_evidence,
+                ln_threshold,
+                text: harm_text(&row.result, arm),
+            })
+        }));
+    }
+    found
 }
 
 /// A guardrail whose window too few users have completed, with the minutes that they need.
@@ -304,6 +336,14 @@ impl Judgement {
     /// Each metric with its estimates, for tests other than the default one.
     pub fn comparisons(&self) -> impl Iterator<Item = (&ResultMetric, Vec<Comparison>)> {
         self.board.rows.iter().map(|row| (&row.metric, row.comparisons()))
+    }
+
+    /// The metrics that only the history can compute, once a gap has made the ledger the source.
+    #[must_use]
+    pub fn lost_metrics(&self) -> Vec<&str> {
+        let has_gap = self.result.warnings.iter().any(|own| own.id == "history_gap");
+        let lost = self.board.rows.iter().filter(|row| has_gap && !row.result.unavailable.is_empty());
+        lost.map(|row| row.metric.metric.as_str()).collect()
     }
 
     /// The coefficients of a comparison's covariates. Empty if they are not used.

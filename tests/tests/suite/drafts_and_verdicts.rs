@@ -378,15 +378,27 @@ fn a_latency_that_users_fail_to_report_does_not_win() {
 }
 
 #[test]
-fn a_silent_guardrail_and_a_longer_window_are_named() {
+fn a_silent_guardrail_is_named() {
+    with_shop(async |shop| {
+        shop.run("metric set refund --kind proportion --direction lower");
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s --guardrail refund"));
+        shop.run("experiment start test");
+        shop.traffic([100, 200]).await;
+        let page = shop.run("experiment analyze test").split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(page.contains("guardrail refund has had no events"), "{page}");
+        assert!(!page.contains("all guardrails pass"), "{page}");
+    });
+}
+
+#[test]
+fn a_guardrail_with_a_longer_window_is_named() {
     with_shop(async |shop| {
         shop.run("metric set refund --kind proportion --direction lower --window 20d");
         shop.run(&format!("{CREATE} --policy fixed --min-duration 0s --guardrail refund"));
         shop.run("experiment start test");
         shop.traffic([100, 200]).await;
         let page = shop.run("experiment analyze test").split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(page.contains("guardrail refund has had no events"), "{page}");
-        assert!(page.contains("result for refund is an early reading"), "{page}");
+        assert!(page.contains("have not completed the longer window of refund"), "{page}");
         assert!(!page.contains("all guardrails pass"), "{page}");
     });
 }

@@ -220,11 +220,24 @@ pub fn allocation(
     };
     let sharp = || p_best.iter().map(|p| libm::pow(*p, SHARPNESS));
     let (sum, even) = (sharp().sum::<f64>(), exploration / p_best.len() as f64);
-    let shares: Vec<f64> = sharp().map(|share| (1.0 - exploration) * share / sum + even).collect();
+    let mut shares: Vec<f64> = sharp().map(|share| (1.0 - exploration) * share / sum + even).collect();
+    if is_contradicted(inputs, assessment) {
+        shares.fill(1.0 / p_best.len() as f64);
+    }
     let weights = bounded(inputs, assessment, &shares)?;
     let unbounded = Bounds::new(0, WHOLE, vec![true; p_best.len()])?.weights(&p_best)?;
     let moved = moved(&inputs.weights, &weights);
     Ok(Some(Allocation { p_best, posteriors, unbounded, weights, moved }))
+}
+
+/// Whether the ledger is all but sure of control, without having seen a change, although the history has a winner.
+pub(crate) fn is_contradicted(inputs: &v1::DecisionInputs, assessment: &Assessment) -> bool {
+    let favors_control = |own: &Beliefs| {
+        own.dropped == 0 && own.p_best.first().is_some_and(|p| *p >= crate::winner::P_BEST_MIN)
+    };
+    crate::result::is_from_history(inputs)
+        && assessment.winner().is_some()
+        && assessment.beliefs.as_ref().is_some_and(favors_control)
 }
 
 /// Weights for the shares that keep the floor and the cap, and give a held arm no more than it has. One that harms

@@ -92,6 +92,10 @@ impl Basis for Judged<'_> {
     }
 
     fn obstacle(&self) -> Option<String> {
+        let lost = self.found.lost_metrics();
+        if !lost.is_empty() {
+            return Some(format!("a person must ship it, because the result lacks {}", lost.join(", ")));
+        }
         if !self.found.doubtful.is_empty() {
             return Some(format!("more users must show whether it harms {}", self.found.doubtful.join(", ")));
         }

@@ -10,6 +10,7 @@ use super::{Context, is_from_history, settings};
 use crate::estimator::Accumulator;
 use crate::hygiene::{Finding, of_blocks};
 use crate::quality::{self, EVENTS_MIN};
+use crate::verdict::Assessment;
 
 /// A total is dominated if it is as uncertain as one from this many equal users.
 const DOMINANT_USERS: f64 = 10.0;
@@ -111,6 +112,18 @@ pub fn missed_events(inputs: &v1::DecisionInputs) -> Option<ResultNote> {
     );
     let is_material = most > quality::UNMATCHED_SHARE && (differs || total >= MISSED_MIN);
     is_material.then(|| ResultNote { id: "late_exposures".to_owned(), text, blocks: differs })
+}
+
+/// The bandit, which reads the ledger, prefers control to a winner.
+pub(super) fn contradiction(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Option<ResultNote> {
+    let text = "The bandit's live counts favor control, while the event history shows a winner, so traffic is split \
+                evenly. Check that exposures arrive in order and within a minute of their events.";
+    let is_bandit = inputs.policy() == v1::experiment::Policy::Thompson;
+    (is_bandit && crate::policy::bandit::is_contradicted(inputs, assessment)).then(|| ResultNote {
+        id: "ledger_differs".to_owned(),
+        text: text.to_owned(),
+        blocks: false,
+    })
 }
 
 /// A few users, such as bots or one chargeback, make up most of a variant's variance.

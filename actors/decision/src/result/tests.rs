@@ -259,6 +259,42 @@ fn a_bandit_takes_a_harmful_leader_back_to_an_even_share() {
 }
 
 #[test]
+fn a_bandit_splits_evenly_when_the_ledger_favors_control_over_the_historys_winner() {
+    let policy = v1::experiment::Policy::Thompson.into();
+    let inputs = v1::DecisionInputs { policy, weights: vec![9_500, 500], ..inputs(vec![winner()]) };
+    let mut assessment = judge(&inputs).unwrap().assessment;
+    let mut outcome = |p_best: [f64; 2], dropped| {
+        assessment.beliefs = Some(crate::policy::bandit::Beliefs {
+            p_best: p_best.into(),
+            leader: usize::from(p_best[1] > 0.5),
+            posteriors: Vec::new(),
+            exploration: 0.1,
+            cautious: false,
+            dropped,
+        });
+        let weights = crate::policy::bandit::allocation(&inputs, &assessment).unwrap().unwrap().weights;
+        (weights[1].cmp(&5_000), findings::contradiction(&inputs, &assessment).is_some())
+    };
+    use std::cmp::Ordering::{Equal, Greater, Less};
+    assert_eq!(outcome([1.0, 0.0], 0), (Equal, true));
+    assert_eq!(outcome([0.0, 1.0], 0), (Greater, false));
+    assert_eq!(outcome([1.0, 0.0], 3), (Less, false), "the ledger has seen the best variant change");
+}
+
+#[test]
+fn a_breach_that_only_the_history_shows_proposes_a_rollback() {
+    let trip = |errors| {
+        let metric =
+            ResultMetric { lower_is_better: true, ..metric("error", Role::Guardrail, Form::Proportion) };
+        let inputs = inputs(vec![winner(), rates(metric, 2 * DAY, 5_000, [250, errors])]);
+        let trip = crate::harm::trip(&inputs, &crate::harm::findings(&inputs).unwrap());
+        (judge(&inputs).unwrap().result.reading(), trip.map(|own| (own.variant, own.needs_approval)))
+    };
+    assert_eq!(trip(260), (Reading::Better, None));
+    assert_eq!(trip(900), (Reading::Worse, Some(("b".to_owned(), true))));
+}
+
+#[test]
 fn harm_that_only_younger_users_show_delays_an_automatic_promotion() {
     let with_young = |converted| {
         let mut renew =
@@ -332,6 +368,15 @@ fn a_lasting_gap_switches_to_the_ledger_with_a_warning() {
         (result.source(), result.users, result.warnings[0].id.as_str()),
         (Source::Ledger, 0, "history_gap")
     );
+}
+
+#[test]
+fn a_metric_that_a_gap_takes_away_is_reported_as_lost() {
+    let added = rates(metric("renew", Role::Secondary, Form::Proportion), DAY, 5_000, [1_000, 500]);
+    let mut switched = inputs(vec![winner(), added]);
+    assert!(judge(&switched).unwrap().lost_metrics().is_empty());
+    stored(&mut switched).history.as_mut().unwrap().gap = "the history was off".to_owned();
+    assert_eq!(judge(&switched).unwrap().lost_metrics(), ["renew"]);
 }
 
 #[test]

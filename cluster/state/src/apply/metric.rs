@@ -181,6 +181,11 @@ impl State {
     fn check_meaning(&self, record: &MetricRecord, next: &Metric) -> Result<(), Refusal> {
         let Some(now) = &record.definition else { return Ok(()) };
         // A draft has taken over what the metric means; an ended experiment counts until its windows close.
+        let is_judged = self.feature_level() >= crate::results::LEVEL;
+        let is_in_result = |own: &featureops_proto::v1::Experiment| {
+            is_judged
+                && own.added_metrics.iter().chain(&own.secondary_metrics).any(|key| *key == record.metric)
+        };
         let used = self.unarchived_experiments().any(|e| {
             e.environment == record.environment
                 && (e.end_ms == 0
@@ -191,7 +196,8 @@ impl State {
                         .flatten()
                         .any(|r| r.experiment == e.number))
                 && (e.slots.iter().any(|slot| slot.metric == record.number)
-                    || e.metrics.iter().any(|m| m.metric == record.metric))
+                    || e.metrics.iter().any(|m| m.metric == record.metric)
+                    || e.definition.as_ref().is_some_and(is_in_result))
         });
         let same = now.kind == next.kind
             && now.direction == next.direction

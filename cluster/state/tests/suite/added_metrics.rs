@@ -35,7 +35,11 @@ fn metrics_of_any_kind_are_added_and_only_a_person_removes_them() {
         assert_eq!(d.refused(change(add, remove)), code, "{add:?} {remove:?}");
     }
     assert_eq!(refusal(d.command_as(agent(), change(&[], &["p95"]))).code, "NOT_PERMITTED");
+    let median =
+        || set_metric("p95", |own| (own.aggregation, own.quantile) = (Aggregation::Quantile.into(), 0.5));
+    assert_eq!(d.refused(median()), "WRONG_STATE", "an added metric keeps its meaning");
     d.done(change(&[], &["p95"]));
+    d.done(median());
     assert_eq!(added(&d), ["revenue_per_click"]);
     for number in 0..15 {
         d.done(set_metric(&format!("m{number}"), |_| {}));

@@ -199,6 +199,10 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (_, Reading::Worse) if result.variants.iter().all(|own| own.verdict == "kill") => {
             "Stop the experiment.".to_owned()
         }
+        (_, Reading::Better) if !found.lost_metrics().is_empty() => {
+            let lost = found.lost_metrics().join(", ");
+            format!("Check {lost} yourself before you ship it; it will not ship automatically.")
+        }
         (_, Reading::Better) if !found.doubtful.is_empty() => {
             format!("Keep it running until it is clear whether it harms {}.", found.doubtful.join(", "))
         }

@@ -197,7 +197,7 @@ impl<'a> View<'a> {
         let flag = self.flag(flag);
         if let Some(flag) = flag {
             self.report_slots(flag, context);
-            self.report_sides(self.sides_after_ship(flag, context), context);
+            self.report_sides(self.sides_after_ship(flag, context), true, context);
         }
         self.report_experiment(flag, context, evaluation);
     }
