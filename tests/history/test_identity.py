@@ -121,6 +121,28 @@ class Identity(NodeTest):
         enrolled = sum(count for count, _ in node.live())
         self.assertEqual(counted(), [(100 - enrolled, 100 - enrolled), (enrolled, enrolled)])
 
+    def test_a_holdout_is_measured_from_the_ship(self):
+        node = self.node
+        node.run("holdout set quarter --share 30% --everywhere true")
+        node.start_experiment("--primary-metric orders")
+        users = [f"user-{n}" for n in range(100)]
+
+        def counted(options=""):
+            return totals(node.read(f"holdout query quarter --metric orders {options}"))
+
+        for user in users:
+            node.evaluate(user)
+        wait_for("the evaluations", lambda: sum(count for count, _ in counted()) == len(users))
+        node.send(events=[event(ORDER, user, time.time()) for user in users])
+        node.run("experiment stop test --ship b")
+        # An exposure's time is up to three seconds early.
+        time.sleep(4)
+        shipped = [user for user in users[:80] if node.evaluate(user) == "b"]
+        node.send(events=[event(ORDER, user) for user in shipped[:20]])
+        expected = [(80 - len(shipped), 0), (len(shipped), 20)]
+        wait_for("the users after the ship", lambda: counted() == expected)
+        self.assertEqual(sum(count for count, _ in counted("--phase 1")), len(users))
+
     def test_segments_official_libraries(self):
         node, url, errors = self.node, f"http://{self.node.address}", []
         node.run(f"metric set revenue --event '{ORDER}' --value total")
