@@ -260,25 +260,23 @@ fn a_bandit_takes_a_harmful_leader_back_to_an_even_share() {
 
 #[test]
 fn a_bandit_splits_evenly_when_the_ledger_favors_control_over_the_historys_winner() {
-    let policy = v1::experiment::Policy::Thompson.into();
-    let inputs = v1::DecisionInputs { policy, weights: vec![9_500, 500], ..inputs(vec![winner()]) };
-    let mut assessment = judge(&inputs).unwrap().assessment;
-    let mut outcome = |p_best: [f64; 2], dropped| {
-        assessment.beliefs = Some(crate::policy::bandit::Beliefs {
-            p_best: p_best.into(),
-            leader: usize::from(p_best[1] > 0.5),
-            posteriors: Vec::new(),
-            exploration: 0.1,
-            cautious: false,
-            dropped,
-        });
-        let weights = crate::policy::bandit::allocation(&inputs, &assessment).unwrap().unwrap().weights;
-        (weights[1].cmp(&5_000), findings::contradiction(&inputs, &assessment).is_some())
+    let outcome = |buyers: [u64; 2]| {
+        let arm = |buyers: u64| {
+            let sum = Some(v1::Int128::new(buyers.into()));
+            let slots = vec![v1::SlotMoments { sum, squares: sum, ..Default::default() }];
+            v1::ArmMoments { units: 5_000, primary_events: buyers, slots, ..Default::default() }
+        };
+        let inputs = v1::DecisionInputs {
+            policy: v1::experiment::Policy::Thompson.into(),
+            strata: vec![v1::Stratum { minutes: 60, arms: buyers.map(arm).into(), ..Default::default() }],
+            ..inputs(vec![winner()])
+        };
+        let found = judge(&inputs).unwrap();
+        let weights = crate::policy::bandit::allocation(&inputs, &found.assessment).unwrap().unwrap().weights;
+        (weights[1], found.result.warnings.iter().any(|own| own.id == "ledger_differs"))
     };
-    use std::cmp::Ordering::{Equal, Greater, Less};
-    assert_eq!(outcome([1.0, 0.0], 0), (Equal, true));
-    assert_eq!(outcome([0.0, 1.0], 0), (Greater, false));
-    assert_eq!(outcome([1.0, 0.0], 3), (Less, false), "the ledger has seen the best variant change");
+    assert_eq!(outcome([500, 20]), (5_000, true));
+    assert!(matches!(outcome([500, 750]), (8_000.., false)));
 }
 
 #[test]

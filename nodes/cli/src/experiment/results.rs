@@ -139,6 +139,7 @@ mod tests {
             ..Default::default()
         };
         let result = ExperimentResult {
+            name: "environments/production/experiments/test".into(),
             reading: Reading::Mixed.into(),
             variant: "on".into(),
             headline: "Headline.".into(),
@@ -168,6 +169,7 @@ mod tests {
 Result: mixed result
 Headline.
 Action.
+To ship it: featureops experiment stop test --ship on
 warning: Warning.
 
 METRIC    VARIANT   VALUE              COUNTS    LIFT  95% INTERVAL  P-VALUE  READING

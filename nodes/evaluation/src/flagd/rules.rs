@@ -144,9 +144,11 @@ fn replace_key(rule: &mut Json, unit: &Json) {
 /// Makes a rule read the anonymous id, else the targeting key, else `attribute` unless that is empty.
 fn by_first_id(mut rule: Json, attribute: &str) -> Json {
     let names = [crate::ANONYMOUS_ID_ATTRIBUTE, crate::TARGETING_KEY_ATTRIBUTE, attribute];
-    let ids: Vec<Json> =
-        names.iter().filter(|name| !name.is_empty()).map(|name| json!({ "var": name })).collect();
-    replace_key(&mut rule, &json!({ "or": ids }));
+    let ids = names.iter().filter(|name| !name.is_empty()).map(|name| json!({ "var": name }));
+    // An `or` would be shorter, but flagd's Node engine evaluates it wrongly inside a `cat`.
+    let mut branches: Vec<Json> = ids.flat_map(|id| [id.clone(), id]).collect();
+    branches.pop();
+    replace_key(&mut rule, &json!({ "if": branches }));
     rule
 }
 

@@ -119,7 +119,7 @@ async fn reported_exposures_bring_covariates_too_and_a_cap_bounds_a_units_sum() 
     world.facts().report_outcomes(outcomes("shop", 1, spent.to_vec())).await.unwrap();
     let shown = units_reach(&world, 4).await;
     assert_eq!(shown.covariates[0].missing_units, 2);
-    assert_eq!(shown.arms[1].metrics[0].total, 10.5 + 4.0 - 20.0, "one-sided");
+    assert_eq!(shown.arms[1].metrics[0].total, 10.5 + 4.0 - 10.5, "in both directions");
     assert_eq!(shown.capped_entries, 3);
     assert_eq!(world.metric("featureops_covariates_unusable_total").await, 1);
 

@@ -85,7 +85,12 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
     assert!(!text.contains("Keep running"), "nothing more will come: {text}");
 
     // What it measured sizes the next one.
-    world.create(Experiment { hypothesis: "a new button".into(), ..experiment("next", "checkout") }).await;
+    let draft = Experiment {
+        hypothesis: "a new button".into(),
+        planned_units: 10_000,
+        ..experiment("next", "checkout")
+    };
+    world.create(draft).await;
     let name = "environments/test/experiments/next".to_owned();
     let check = |minimum_effect| {
         let request = CheckExperimentRequest { name: name.clone(), minimum_effect };
