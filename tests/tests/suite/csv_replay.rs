@@ -72,20 +72,14 @@ fn compare(text: &str, arms: &[&str], columns: &[Column], status: &ExperimentSta
                 .iter()
                 .find(|held| held.variant == *arm && held.metric == column.0)
                 .unwrap_or_else(|| panic!("no contrast of {} for {arm}", column.0));
+            let held = match &held.adjustment {
+                Some(plain) => (plain.difference, plain.standard_error),
+                None => (held.difference, held.standard_error),
+            };
             let difference = mean(treated) - mean(&values[0]);
-            assert!(
-                close(held.difference, difference),
-                "{}: {} is not {difference}",
-                column.0,
-                held.difference
-            );
+            assert!(close(held.0, difference), "{}: {} is not {difference}", column.0, held.0);
             let error = (variance_of_mean(treated, column.2) + variance_of_mean(&values[0], column.2)).sqrt();
-            assert!(
-                close(held.standard_error, error),
-                "{}: {} is not {error}",
-                column.0,
-                held.standard_error
-            );
+            assert!(close(held.1, error), "{}: {} is not {error}", column.0, held.1);
         }
     }
 }
@@ -192,7 +186,12 @@ impl Replay<'_> {
         for (name, extra) in ways {
             let (experiment, status) = self.in_one_stratum(name, extra).await;
             compare(text, self.arms, self.columns, &status);
-            self.analyses_agree(&experiment);
+            // Later replays may be adjusted by the earlier ones' events, which a file's analysis lacks.
+            let is_adjusted = status.contrasts.iter().any(|own| own.adjustment.is_some());
+            assert!(!is_adjusted || *name != ways[0].0);
+            if !is_adjusted {
+                self.analyses_agree(&experiment);
+            }
             // The very same replay again counts nothing.
             let again = self.run(&experiment, &[*extra, &["--again"]].concat());
             assert!(again.status.success(), "again: {}", String::from_utf8_lossy(&again.stderr));

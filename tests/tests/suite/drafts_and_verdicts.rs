@@ -352,7 +352,7 @@ fn a_proposal_that_the_data_have_turned_against_cannot_be_approved() {
             (100..400).map(|user| json!({"metric": "purchase", "unit": format!("off-{user}")})).collect(),
         )
         .await;
-        shop.says(4, "on is worse", &format!("decision approve {number}"));
+        shop.says(4, "'on' is worse", &format!("decision approve {number}"));
         assert_eq!(shop.json("flag get cart")["defaultVariant"], "off");
     });
 }

@@ -26,6 +26,9 @@ const STEP_HOURS: u32 = 6;
 const VISITS_PER_STEP: u64 = 750;
 /// The share of new users that the best button must reach, in basis points.
 const CONVERGED: u32 = 8_000;
+/// Control's share during a confirmation.
+const HALF: u32 = 5_000;
+const PAUSE: Duration = Duration::from_secs(2);
 
 /// The shop's own record of its users, to compare with the node's counts.
 #[derive(Default)]
@@ -69,9 +72,7 @@ impl Users {
             ((self.exposed.len() as u64, within(last - 1)..=within(last)), Instant::now() + TIMEOUT);
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
-            let status =
-                reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)?;
+            let status = status(tour).await?;
             let bought: f64 = status.arms.iter().filter_map(|arm| arm.metrics.first()).map(|m| m.total).sum();
             let counted = (status.exposed_units, bought as u64);
             if (counted.0 == sent.0 && sent.1.contains(&counted.1)) || !is_running(&status) {
@@ -84,6 +85,22 @@ impl Users {
             }
         }
     }
+}
+
+async fn status(tour: &Tour) -> Result<ExperimentStatus, Failure> {
+    let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
+    reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)
+}
+
+async fn ends_within(tour: &Tour, time: Duration) -> Result<bool, Failure> {
+    let deadline = Instant::now() + time;
+    while is_running(&status(tour).await?) {
+        if Instant::now() > deadline {
+            return Ok(false);
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(true)
 }
 
 fn is_running(status: &ExperimentStatus) -> bool {
@@ -109,7 +126,13 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         }
         peak = peak.max(status.arms.get(BEST).map_or(0, |arm| arm.weight_basis_points));
         tour.screen.show(&status, hours);
+        // A promotion needs a result of the current time, which takes a moment to compute.
+        let is_confirming = status.arms.first().is_some_and(|control| control.weight_basis_points == HALF);
+        if is_confirming && hours % 24 == 0 && ends_within(tour, PAUSE).await? {
+            break;
+        }
     }
+    ends_within(tour, TIMEOUT).await?;
     let request = v1::ListDecisionsRequest { parent: PARENT.to_owned(), page_size: 1, ..Default::default() };
     for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions
     {

@@ -1,9 +1,7 @@
 //! Clients that evaluate an exported native flag locally serve the same as the server.
 //!
-//! Checked against explicit expected documents, and against the official in-process engines if they are
-//! available: `FEATUREOPS_PYTHON` names an interpreter with openfeature-flagd-core 2.0, and
-//! `FEATUREOPS_NODE_MODULES` a folder with @openfeature/flagd-core 4.0. Their test cases are kept in the
-//! target folder.
+//! The official engines run if `FEATUREOPS_PYTHON` names an interpreter with openfeature-flagd-core 2.0, and
+//! `FEATUREOPS_NODE_MODULES` a folder with @openfeature/flagd-core 4.0. Their cases stay in the target folder.
 
 use crate::generated;
 

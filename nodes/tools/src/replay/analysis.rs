@@ -129,14 +129,19 @@ impl Comparison {
                     continue;
                 }
                 let found = status.contrasts.iter().find(|c| &c.variant == arm && c.metric == outcome.metric);
+                // A file has no past, by which the node adjusts when it knows the users.
+                let found = found.map(|own| match &own.adjustment {
+                    Some(plain) => (plain.difference, plain.standard_error),
+                    None => (own.difference, own.standard_error),
+                });
                 let error =
                     (ours.variance_of_mean(outcome.kind) + control.variance_of_mean(outcome.kind)).sqrt();
                 // A mean's variance takes two units, and is only an estimate once the node has compacted the sums.
                 let spread =
                     outcome.kind == Kind::Proportion || (ours.units.min(control.units) > 1 && !status.folded);
                 for (what, node, file, known) in [
-                    ("difference", found.map(|c| c.difference), ours.mean - control.mean, true),
-                    ("standard error", found.map(|c| c.standard_error), error, spread),
+                    ("difference", found.map(|own| own.0), ours.mean - control.mean, true),
+                    ("standard error", found.map(|own| own.1), error, spread),
                 ] {
                     pairs.push(Pair {
                         metric: outcome.metric.clone(),
