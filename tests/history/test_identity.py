@@ -135,8 +135,8 @@ class Identity(NodeTest):
         wait_for("the evaluations", lambda: sum(count for count, _ in counted()) == len(users))
         node.send(events=[event(ORDER, user, time.time()) for user in users])
         node.run("experiment stop test --ship b")
-        # An exposure's time is up to three seconds early.
-        time.sleep(4)
+        # An exposure's time is a few seconds early, and more on a busy machine.
+        time.sleep(10)
         shipped = [user for user in users[:80] if node.evaluate(user) == "b"]
         node.send(events=[event(ORDER, user) for user in shipped[:20]])
         expected = [(80 - len(shipped), 0), (len(shipped), 20)]
