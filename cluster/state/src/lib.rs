@@ -48,6 +48,8 @@ mod ledger;
 mod ledger_view;
 mod levels;
 pub mod liveness;
+#[doc(hidden)]
+pub mod loads;
 mod members;
 mod memory;
 mod metrics;

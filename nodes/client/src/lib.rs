@@ -165,6 +165,7 @@ impl Event {
             metric: metric.to_owned(),
             unit: unit.to_owned(),
             receipt: receipt.to_owned(),
+            id: String::new(),
             value: Some(value),
             ..Outcome::default()
         })

@@ -22,6 +22,8 @@ pub const HELD_OUT: &str = "holdout:";
 pub(crate) const USER: &str = "user";
 pub(crate) const DEVICE: &str = "device";
 pub(crate) const SIGN_IN: &str = "sign-in";
+/// The kind of a link from an event's id to its user.
+pub(crate) const EVENT_ID: &str = "event-id";
 /// The source of a caller's events.
 pub(crate) const FILE: &str = "file";
 /// `has_time` of an event that counts whenever its user enrolled.
@@ -127,7 +129,7 @@ impl Tables<'_> {
         };
         // Taken out, so that a row needs no lookup.
         let mut own: Vec<Option<Columns>> = log.names.iter().map(|_| None).collect();
-        let mut end = 0;
+        let (mut end, mut ids) = (0, Vec::new());
         for (at, (name, user)) in log.name_of.iter().zip(&log.users).enumerate() {
             let start = end;
             end = properties.len().min(end + log.property_bytes.get(at).map_or(0, |bytes| *bytes as usize));
@@ -151,6 +153,14 @@ impl Tables<'_> {
                 log.values.get(at).copied().unwrap_or(f64::NAN),
                 json_cell(properties.slice(start..end)),
             );
+            if let Some(id) = log.ids.get(at).filter(|id| **id != 0) {
+                ids.push(Row {
+                    event_time: arrival.time,
+                    user: row.user,
+                    other: id.cast_signed(),
+                    ..arrival
+                });
+            }
             self.part.events += 1;
             self.part.min_event_ms = self.part.min_event_ms.min(row.event_time);
             self.part.max_event_ms = self.part.max_event_ms.max(row.event_time);
@@ -160,6 +170,11 @@ impl Tables<'_> {
             // Two long names may have been cut to the same one.
             let Some(earlier) = groups.insert(key(&name.name), columns) else { continue };
             groups.entry(key(&name.name)).or_default().append(&earlier);
+        }
+        if !ids.is_empty() {
+            let key = Key { tag: EVENT_ID.to_owned(), ..key("") };
+            let columns = self.groups.entry(Table::Links).or_default().entry(key).or_default();
+            ids.into_iter().for_each(|row| columns.push(row, f64::NAN, json_cell(Bytes::new())));
         }
     }
 

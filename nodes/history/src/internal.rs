@@ -54,6 +54,11 @@ impl Scorecard {
         let variant_bytes = plan.metrics.iter().map(cell_bytes).sum::<usize>() + 8 * AGE_BIN_MINUTES.len();
         let most = MAX_BYTES / (variant_bytes * plan.subject.variants.len().max(1) + 16 * plan.metrics.len());
         let mut needed: Vec<u32> = self.followed_minutes.iter().copied().chain(self.limit_minutes).collect();
+        // A loaded metric reaches each length later.
+        let lags = plan.metrics.iter().map(|metric| metric.lag_minutes(&plan.subject));
+        let later: Vec<u32> =
+            lags.flat_map(|lag| needed.iter().map(move |minutes| minutes.saturating_add(lag))).collect();
+        needed.extend(later);
         needed.sort_unstable();
         needed.dedup();
         let mut job = Job::new(plan, Purpose::Result { has_primary: self.has_primary, limit_minutes });
@@ -67,7 +72,13 @@ fn of_metric(job: &Job<'_>, metric: &MetricPlan, figures: &Figures) -> MetricSum
         let mut not_kept = tally.types.iter().map(|(name, [not_kept, ..])| (name, *not_kept));
         not_kept.find(|(_, events)| events * EVENTS_PER_LOSS > tally.joined)
     });
-    let Some((name, events)) = lost else { return figures.sums(job, metric, 0) };
+    let Some((name, events)) = lost else {
+        let (mut sums, lag) = (figures.sums(job, metric, 0), metric.lag_minutes(&job.plan.subject));
+        sums.groups
+            .iter_mut()
+            .for_each(|own| own.followed_minutes = own.followed_minutes.saturating_sub(lag));
+        return MetricSums { loaded_ms: metric.loaded_ms.unwrap_or(0), ..sums };
+    };
     MetricSums {
         metric: Some(metric.describe(false)),
         unavailable: format!("the history did not keep the property '{name}' of {}", plural(events, "event")),

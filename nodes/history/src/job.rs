@@ -170,7 +170,7 @@ impl<'a> Job<'a> {
     fn complete_ms(&self, metric: &MetricPlan) -> Option<i64> {
         let Purpose::Result { limit_minutes, .. } = self.purpose else { return None };
         let minutes = i64::from(metric.describe(false).window_minutes).min(limit_minutes);
-        (is_quantile(metric) && minutes > 0).then(|| self.plan.subject.end_ms() - minutes * MINUTE_MS)
+        (is_quantile(metric) && minutes > 0).then(|| metric.end_ms(&self.plan.subject) - minutes * MINUTE_MS)
     }
 
     pub fn begin(&mut self, stage: Stage) {

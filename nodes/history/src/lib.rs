@@ -23,6 +23,8 @@ mod ids;
 pub mod internal;
 mod job;
 mod json;
+#[doc(hidden)]
+pub mod loads;
 mod measure;
 mod passes;
 pub mod plan;

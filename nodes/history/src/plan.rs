@@ -153,6 +153,8 @@ pub struct MetricPlan {
     pub shape: Shape,
     pub measures: Vec<Measure>,
     lower_is_better: bool,
+    /// Up to when its events are known, if some of them arrive by loads.
+    pub loaded_ms: Option<i64>,
 }
 
 impl MetricPlan {
@@ -210,7 +212,7 @@ impl MetricPlan {
             (capped.cap, capped.cap_quantile) = (Some(cap), None);
         }
         let lower_is_better = metric.direction() == Direction::LowerIsBetter;
-        let mut plan = Self { key, shape, measures, lower_is_better };
+        let mut plan = Self { key, shape, measures, lower_is_better, loaded_ms: None };
         if shape == Shape::Ratio && metric.cap_quantile > 0.0 {
             plan.measures.iter_mut().for_each(|part| part.cap_quantile = Some(metric.cap_quantile));
         }
@@ -281,11 +283,22 @@ impl MetricPlan {
         self.measures.iter().map(|own| own.window_minutes).max().unwrap_or(0)
     }
 
+    /// Up to when users were followed for this metric.
+    pub(crate) fn end_ms(&self, subject: &Subject) -> i64 {
+        subject.end_ms() - i64::from(self.lag_minutes(subject)) * MINUTE_MS
+    }
+
+    /// How far its last load is behind the subject's end, rounded up.
+    pub(crate) fn lag_minutes(&self, subject: &Subject) -> u32 {
+        let lag_ms = self.loaded_ms.map_or(0, |ms| subject.end_ms() - ms).max(0);
+        ((lag_ms + MINUTE_MS - 1) / MINUTE_MS).min(NO_WINDOW_MINUTES) as u32
+    }
+
     /// Users who enrolled after this have not been followed for the whole window.
     pub(crate) fn complete_before_ms(&self, subject: &Subject) -> i64 {
         match self.window_minutes() {
             NO_WINDOW_MINUTES => i64::MAX,
-            minutes => subject.end_ms() - minutes * MINUTE_MS,
+            minutes => self.end_ms(subject) - minutes * MINUTE_MS,
         }
     }
 }
@@ -321,7 +334,7 @@ impl Plan {
     pub(crate) fn last_enrollment_ms(&self, metric: &MetricPlan) -> i64 {
         let begun_ms = match metric.start_minutes() {
             0 => i64::MAX,
-            minutes => self.subject.end_ms() - minutes * MINUTE_MS,
+            minutes => metric.end_ms(&self.subject) - minutes * MINUTE_MS,
         };
         if self.complete_windows { begun_ms.min(metric.complete_before_ms(&self.subject)) } else { begun_ms }
     }

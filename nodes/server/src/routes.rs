@@ -17,12 +17,14 @@
 use std::sync::{Arc, LazyLock};
 
 use crate::services::history::Histories;
+use crate::services::load::Loads;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use featureops_api::rpc::history_service_server::HistoryServiceServer;
+use featureops_api::rpc::load_service_server::LoadServiceServer;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
@@ -126,6 +128,7 @@ const SERVICES: &[&str] = &[
     <WebhookServiceServer<Webhooks> as NamedService>::NAME,
     <ChangeServiceServer<Changes> as NamedService>::NAME,
     <LayerServiceServer<Layers> as NamedService>::NAME,
+    <LoadServiceServer<Loads> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <HistoryServiceServer<Histories> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
@@ -227,6 +230,7 @@ fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
         )
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
+        .add_service(LoadServiceServer::new(Loads(host.clone())).max_decoding_message_size(bytes))
         .add_service(HistoryServiceServer::new(Histories(host.clone())).max_decoding_message_size(bytes))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
         .add_service(MemoryServiceServer::new(Memories(host.clone())).max_decoding_message_size(bytes))

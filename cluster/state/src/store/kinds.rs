@@ -33,6 +33,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::log::ChangeRecord>(),
     RecordKind::of::<featureops_proto::v1::ChangePolicy>(),
     RecordKind::of::<featureops_proto::v1::HistorySums>(),
+    RecordKind::of::<featureops_proto::v1::LoadedEvent>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

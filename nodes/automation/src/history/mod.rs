@@ -35,11 +35,17 @@ pub struct History {
     pub files: OnceLock<Arc<dyn Files>>,
     /// One query at a time, because each may take the whole memory budget.
     pub queries: Arc<Semaphore>,
+    /// One search for event ids at a time. It needs little memory, and does not wait for queries.
+    pub searches: Arc<Semaphore>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        Self { files: OnceLock::new(), queries: Arc::new(Semaphore::new(1)) }
+        Self {
+            files: OnceLock::new(),
+            queries: Arc::new(Semaphore::new(1)),
+            searches: Arc::new(Semaphore::new(1)),
+        }
     }
 }
 
@@ -136,18 +142,45 @@ impl History {
                 source.add_stored(&part, Table::Events);
             }
         }
-        let mut buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries()).peekable();
-        while buffered.peek().is_some() {
-            let mut bytes = 0;
-            let piece = std::iter::from_fn(|| {
-                let entry = buffered.next_if(|_| bytes < PIECE_BYTES)?;
-                bytes += entry.value.len();
-                Some(entry.as_ref())
-            });
-            let encoded = encode_entries(piece, &|number| state.experiment_by_number(number));
-            source.add_buffered(encoded.map_err(Status::internal)?);
-        }
+        add_buffer(&mut source, state)?;
         source.leave_out(&erased);
         Ok(source)
     }
+
+    /// For each keyed event id, whether the history has it among the events from `since_ms` on. It blocks.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn known_ids(
+        &self,
+        state: &State,
+        environment: &str,
+        ids: &[u64],
+        since_ms: i64,
+    ) -> Result<Vec<bool>, Status> {
+        let mut source = Source::new(Arc::clone(self.files(state)?), Arc::default());
+        source.progress.leaves_core_free.store(true, std::sync::atomic::Ordering::Relaxed);
+        for part in parts(state).filter(|part| part.events > 0 && part.max_event_ms >= since_ms) {
+            source.add_stored(&part, Table::Links);
+        }
+        add_buffer(&mut source, state)?;
+        featureops_history::loads::known_ids(&source, environment, ids).map_err(unavailable)
+    }
+}
+
+/// Adds what is in no file yet.
+fn add_buffer(source: &mut Source, state: &State) -> Result<(), Status> {
+    let mut buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries()).peekable();
+    while buffered.peek().is_some() {
+        let mut bytes = 0;
+        let piece = std::iter::from_fn(|| {
+            let entry = buffered.next_if(|_| bytes < PIECE_BYTES)?;
+            bytes += entry.value.len();
+            Some(entry.as_ref())
+        });
+        let encoded = encode_entries(piece, &|number| state.experiment_by_number(number));
+        source.add_buffered(encoded.map_err(Status::internal)?);
+    }
+    Ok(())
 }

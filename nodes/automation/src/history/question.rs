@@ -26,6 +26,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
+use featureops_state::loads::complete_ms;
 use tonic::Status;
 
 use super::{History, gaps, ledger, parts, unavailable};
@@ -167,7 +168,18 @@ pub(super) fn of_experiment(state: &State, name: Name<'_>, phase: u32) -> Result
     Ok((subject, Phase { experiment, number: number as u32, is_last, inputs }))
 }
 
-pub(super) fn new_plan(subject: Subject, metrics: Vec<MetricPlan>) -> Plan {
+/// Events of the names in `replaced` come from the caller, so their loads do not matter.
+pub(super) fn new_plan(
+    state: &State,
+    subject: Subject,
+    mut metrics: Vec<MetricPlan>,
+    replaced: &BTreeSet<String>,
+) -> Plan {
+    for metric in &mut metrics {
+        let events = metric.measures.iter().filter(|own| !replaced.contains(&own.event));
+        metric.loaded_ms =
+            events.filter_map(|own| complete_ms(state, &subject.environment, &own.event)).min();
+    }
     Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok())
 }
 
@@ -307,7 +319,7 @@ impl Question {
         let segments = KnownSegments { state: &state, key, subject: &subject, kept };
         let audience =
             Audience::new(&request.filter, &request.exclude_segments, &segments).map_err(unavailable)?;
-        let mut plan = new_plan(subject, metrics);
+        let mut plan = new_plan(&state, subject, metrics, &own.names);
         (plan.audience, plan.by) = (audience, request.by.clone());
         (plan.per_user, plan.complete_windows) = (request.per_user, request.complete_windows);
         Ok(Self { state, request, plan, phase, own, unread_events })

@@ -65,7 +65,7 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
     let optimizer = phase.inputs.optimizer.as_ref();
     let limit_seconds = optimizer.and_then(|own| own.follow_up.as_ref()?.limit_seconds);
     let scorecard = Scorecard {
-        plan: new_plan(subject, plans),
+        plan: new_plan(state, subject, plans, &Default::default()),
         has_primary: metrics.first().is_some_and(|(own, why)| own.role() == Role::Primary && why.is_none()),
         followed_minutes,
         limit_minutes: limit_seconds.map(|seconds| u32::try_from(seconds / 60).unwrap_or(0)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_history::source::Progress;
-use featureops_proto::v1::{HistorySums, MetricSums};
+use featureops_proto::v1::{HistorySums, LoadedEvent, MetricSums};
 use featureops_state::State;
 use featureops_state::history::WRITER;
 use featureops_state::results::JudgedPhase;
@@ -31,6 +31,7 @@ fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
     sums.time_ms / 60_000 == state.log_time_ms() / 60_000
         && sums.sequence == state.history_sequence()
         && sums.position >= erased.max(phase.closed_position)
+        && sums.position >= state.stored_revision::<LoadedEvent>().1
         && sums.unreadable.is_empty()
         && state.records_history()
         && (sums.is_final || (!is_closing(state, phase) && has_same_metrics()))

@@ -67,6 +67,7 @@ impl Columns {
             event_time,
             attributes: (0..self.count).filter(is_property).map(property).collect(),
             receipt: String::new(),
+            id: String::new(),
         })
     }
 }

@@ -105,6 +105,7 @@ const SYNC: Rule = Rule { roles: &[Evaluate], strangers: Strangers::Evaluate, at
 const TRACK: Rule = rule(&[Track], Handler, Any);
 /// Events from an SDK or an analytics library.
 pub const SDK_EVENTS: Rule = rule(&[Track, Browser], Handler, Any);
+const LOAD: Rule = rule(&[Track], Names(&["parent"]), All);
 const TELEMETRY: Rule = rule(&[Track], Handler, All);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
 const PUBLIC: Rule = Rule { roles: &[], strangers: Strangers::Always, at: Nothing, flags: Any };
@@ -151,6 +152,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[("ReportExposures", TRACK), ("ReportOutcomes", TRACK), ("StreamFacts", TRACK)],
     ),
     ("featureops.v1.TrackingService", &[("ReportActivity", SDK_EVENTS)]),
+    ("featureops.v1.LoadService", &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("FinishLoad", LOAD)]),
     (
         "featureops.v1.AdministrationService",
         &[

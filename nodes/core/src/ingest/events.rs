@@ -14,7 +14,9 @@ use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
 use featureops_state::history::attribute_id;
 use prost_types::{Struct, Value};
 use tonic::Status;
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::ids::{keyed_id, named_id};
 use super::properties::{ALL_DROPPED, Object};
 use super::validation::{Door, UNIT_BYTES_MAX, check_outcome, fixed_point};
 use crate::access::grant::Grant;
@@ -72,7 +74,7 @@ struct Builder<'a> {
     door: &'a Door<'a>,
     environment: &'a str,
     definitions: Option<&'a Definitions>,
-    source: Source,
+    envelope: &'a Envelope,
     events: usize,
     batch: Batch,
     log: EventLog,
@@ -95,13 +97,14 @@ impl Door<'_> {
             door: self,
             environment,
             definitions: intake.definitions(environment),
-            source: envelope.source,
+            envelope,
             events: sent.exposures.len() + sent.outcomes.len(),
             batch,
             log: EventLog { source: envelope.source.into(), ..EventLog::default() },
             names: BTreeMap::new(),
             links: BTreeSet::new(),
         };
+        builder.batch.message_ids.clone_from(&envelope.message_ids);
         for (anonymous, user) in &envelope.links {
             builder.link(anonymous, user);
         }
@@ -109,7 +112,6 @@ impl Door<'_> {
         sent.outcomes.iter().for_each(|outcome| builder.outcome(outcome));
         let Builder { mut batch, log, .. } = builder;
         batch.groups.sort_by_key(|group| group.index);
-        batch.message_ids.clone_from(&envelope.message_ids);
         batch.held_out.clone_from(&envelope.held_out);
         batch.holdout_slots.clone_from(&envelope.holdout_slots);
         batch.events = Some(log);
@@ -195,14 +197,17 @@ impl<'a> Builder<'a> {
         };
         let groups = self.identify(event, &mut fact);
         self.keep(event, &fact, &groups);
+        self.note_id(event, index as usize, !readers.is_empty());
         let mut own_index = Some(index);
         for metric in readers {
-            let value =
-                match metric.reader.read(self.source, event.value, &|name| nested(&event.attributes, name)) {
-                    Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
-                    Reading::MissingValue => Err(Verdict::MissingValue),
-                    _ => continue,
-                };
+            let value = match metric
+                .reader
+                .read(self.envelope.source, event.value, &|name| nested(&event.attributes, name))
+            {
+                Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
+                Reading::MissingValue => Err(Verdict::MissingValue),
+                _ => continue,
+            };
             let index = own_index.take().unwrap_or_else(|| {
                 self.batch.origins.push(index);
                 (self.events + self.batch.origins.len() - 1) as u32
@@ -223,6 +228,21 @@ impl<'a> Builder<'a> {
         if own_index.is_some() {
             self.reject(index, if readers.is_empty() { Verdict::UnknownMetric } else { Verdict::Filtered });
         }
+    }
+
+    /// Hands a valid event's id to the state machine, which drops repeats, and to the history.
+    fn note_id(&mut self, event: &Outcome, at: usize, is_read: bool) {
+        let intake = self.door.published.registry.intake();
+        let is_kept = intake.records_history() && !event.metric.is_empty();
+        let message = match self.envelope.message_ids.get(at) {
+            Some(&message) if message != 0 => message,
+            // An event that leaves no trace can be sent again once it has a metric.
+            _ if event.id.is_empty() || !(is_read || is_kept) => return,
+            _ => xxh3_64(event.id.as_bytes()),
+        };
+        let id = keyed_id(self.door.unit_key, named_id(&event.metric, message));
+        set(&mut self.batch.message_ids, (at, self.events), Some(id), 0);
+        set(&mut self.log.ids, (at, self.events), (is_kept && intake.keeps_ids).then_some(id), 0);
     }
 
     /// Completes who the event belongs to, and returns the hashes of its randomization attributes.

@@ -7,6 +7,8 @@ pub mod dimensions;
 pub mod events;
 pub mod exposures;
 pub mod fixed_point;
+#[doc(hidden)]
+pub mod ids;
 pub mod properties;
 pub mod validation;
 

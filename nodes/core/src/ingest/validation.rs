@@ -303,6 +303,7 @@ fn check_producer(producer: &str) -> Result<(), Status> {
 pub(super) fn check_outcome(event: &Outcome) -> Result<(), Verdict> {
     check_unit(&event.unit)?;
     check_key(&event.metric)?;
+    check_key(&event.id)?;
     check_attributes(&event.attributes)
 }
 
@@ -366,7 +367,7 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::Waiting => "no exposure of the unit yet: held for 60 s, then dropped unless one arrives",
         Verdict::Unused => "no running experiment uses the metric",
         Verdict::Repeated => "the unit was already recorded in this arm",
-        Verdict::Duplicate => "duplicate batch; nothing was counted again",
+        Verdict::Duplicate => "duplicate batch or event id; nothing was counted again",
         Verdict::Late => "event_time is before the metric's late limit (at most 72 hours)",
         Verdict::Early => "event_time is more than 5 minutes ahead of the cluster's time: check the clock",
         Verdict::BeforeExposure => "event_time is before the unit's exposure",

@@ -80,6 +80,8 @@ pub struct Intake {
     unit_attributes: Arc<BTreeMap<u32, Arc<str>>>,
     is_available: bool,
     records_history: bool,
+    /// The cluster's feature level keeps event ids in the history.
+    pub(crate) keeps_ids: bool,
     keep: Arc<[String]>,
     settings_revision: (usize, u64),
     pub(super) identities: Identities,
@@ -128,6 +130,7 @@ impl Intake {
 
     pub(super) fn refresh(&mut self, state: &State) {
         self.is_available = state.feature_level() >= history::LEVEL;
+        self.keeps_ids = state.feature_level() >= featureops_state::loads::LEVEL;
         self.records_history = state.records_history();
         let revision = state.stored_revision::<HistorySettings>();
         if std::mem::replace(&mut self.settings_revision, revision) != revision {

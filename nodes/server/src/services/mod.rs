@@ -29,6 +29,7 @@ pub mod incident;
 pub mod insights;
 pub mod layer;
 pub mod ledger;
+pub(crate) mod load;
 pub mod memory;
 pub mod metric;
 pub mod model;

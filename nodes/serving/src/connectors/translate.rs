@@ -178,6 +178,7 @@ impl Events<'_> {
                     .or_else(|error| if intake.is_available() { Ok(None) } else { Err(error) })?,
                 event_time: event_time(message, &event)?,
                 receipt: event.receipt(),
+                id: String::new(),
                 attributes: self.attributes(reads_properties.then_some(&event), anonymous, &|_| false),
             })
         };

@@ -128,6 +128,7 @@ pub fn outcomes(receipts: &[String], with_receipts: bool) -> Vec<Vec<Outcome>> {
             unit: unit(*number),
             value: Some(1.25),
             receipt: if with_receipts { String::clone(receipt) } else { String::new() },
+            id: String::new(),
             ..Outcome::default()
         };
         units.iter().map(outcome).collect()

@@ -47,7 +47,7 @@ const EXACTLY_ONCE: &str = "Exactly once:
 
 #[derive(Debug, Args)]
 #[command(after_help = format!("Columns: unit, metric, value (default 1), event_time or eventTime (RFC 3339, unix seconds or \
- milliseconds),\nreceipt, attribute.NAME. JSONL: one object per line with the same names; attributes \
+ milliseconds),\nreceipt, id (an event with the metric and id of a recent one counts once), attribute.NAME.\nJSONL: one object per line with the same names; attributes \
  may be an object.\n\n{EXACTLY_ONCE}"))]
 pub struct SendOutcomes {
     #[command(flatten)]

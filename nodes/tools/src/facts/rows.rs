@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 use crate::render::value_of_json;
 
 pub const OUTCOME_COLUMNS: &[&str] =
-    &["unit", "metric", "value", "event_time", "eventTime", "receipt", "attributes"];
+    &["unit", "metric", "value", "event_time", "eventTime", "receipt", "attributes", "id"];
 pub const EXPOSURE_COLUMNS: &[&str] =
     &["unit", "variant", "experiment", "event_time", "eventTime", "receipt", "forced", "attributes"];
 
@@ -111,6 +111,7 @@ impl Columns {
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
             receipt: self.text(row, "receipt")?.unwrap_or_default(),
+            id: self.text(row, "id")?.unwrap_or_default(),
         })
     }
 

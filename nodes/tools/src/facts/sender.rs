@@ -55,7 +55,7 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
         v1::Verdict::Waiting => "no exposure yet: held for 60 s, then dropped unless one arrives",
         v1::Verdict::Unused => "no running experiment uses the metric",
         v1::Verdict::Repeated => "the unit was already recorded in this arm",
-        v1::Verdict::Duplicate => "duplicate batch",
+        v1::Verdict::Duplicate => "its id or its batch was sent before",
         v1::Verdict::Late => "event time is before the late limit",
         v1::Verdict::Early => "event time is more than 5 minutes ahead of the cluster's",
         v1::Verdict::BeforeExposure => "event time is before the unit's exposure",

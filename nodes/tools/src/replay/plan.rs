@@ -70,6 +70,7 @@ impl Plan {
             variant: unit.arm.clone(),
             event_time: unit.time.map(shifted),
             receipt: unit.receipt.clone(),
+            id: String::new(),
             ..v1::Exposure::default()
         };
         self.push(&Event { exposure: Some(exposure), outcome: None }, repeated)?;

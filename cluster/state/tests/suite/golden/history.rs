@@ -23,6 +23,7 @@ fn the_history_reads_and_writes_its_golden_bytes() {
         receipts: vec![6],
         properties: text("{}"),
         property_bytes: vec![2],
+        ids: Vec::new(),
     };
     let batch = log::Batch {
         exposures: vec![log::ExposureFact {

@@ -264,7 +264,7 @@ impl<'a> Converted<'a> {
             None => {
                 let value = VALUES.iter().find_map(|name| number(attributes.get(*name)?));
                 self.outcomes.push((
-                    Outcome { metric: name, unit, value, event_time, attributes, receipt },
+                    Outcome { metric: name, unit, value, event_time, attributes, receipt, id: String::new() },
                     index,
                     id,
                 ));

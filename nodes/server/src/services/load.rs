@@ -1,0 +1,154 @@
+//! What a load of past events needs besides the event service.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::load_service_server::LoadService;
+use featureops_automation::history::unavailable;
+use featureops_core::ingest::ids::keyed_id;
+use featureops_core::ingest::validation::KEY_BYTES_MAX;
+use featureops_core::{offload, store};
+use featureops_proto::v1::metric::{Aggregation, Kind};
+use featureops_proto::v1::{
+    FindEventsRequest, FindEventsResponse, FinishLoadRequest, FinishLoadResponse, LoadedEvent, Metric,
+    PrepareLoadRequest, PrepareLoadResponse,
+};
+use featureops_proto::{timestamp, unix_ms};
+use featureops_serving::history;
+use featureops_state::State;
+use featureops_state::history::HISTORY;
+use featureops_state::learning::DAY_MS;
+use featureops_state::loads::{LEVEL, complete_ms, record_id};
+use featureops_state::store::put_record;
+use tonic::{Request, Response, Status};
+
+use crate::host::Host;
+use crate::refusal;
+use crate::services::environment;
+
+const MAX_IDS: usize = 200_000;
+const MAX_NAMES: usize = 1_000;
+/// A load waits while the history's buffer holds more, so that it cannot make the buffer drop events.
+const BUSY_BYTES: u64 = 12 << 20;
+/// How far an event's time may have moved since it was first sent.
+const MOVED_MS: i64 = 7 * DAY_MS;
+/// How far a sender's clock may be ahead.
+const EARLY_MS: i64 = 5 * 60_000;
+
+pub(crate) struct Loads(pub Arc<Host>);
+
+fn check_history(state: &State) -> Result<(), Status> {
+    if state.feature_level() < LEVEL {
+        return Err(unavailable("loads need feature level 6; finish the upgrade with 'featureops upgrade'"));
+    }
+    if !state.records_history() {
+        return Err(unavailable(
+            "loads need the event history, which is off; turn it on with 'featureops history set --on'",
+        ));
+    }
+    Ok(())
+}
+
+/// What reads events for a metric.
+fn readers(state: &State, environment: &str, metric: Metric) -> Vec<Metric> {
+    if metric.aggregation() == Aggregation::Funnel {
+        let events = metric.steps.into_iter().filter(|step| state.metric(environment, step).is_none());
+        let step = |event| Metric {
+            name: metric.name.clone(),
+            event,
+            kind: Kind::Count.into(),
+            ..Metric::default()
+        };
+        return events.map(step).collect();
+    }
+    let is_ratio = metric.kind() == Kind::Ratio;
+    let Metric { name, kind, event, filter, value_property, .. } = metric;
+    Vec::from_iter((!is_ratio).then(|| Metric {
+        name,
+        kind,
+        event,
+        filter,
+        value_property,
+        ..Metric::default()
+    }))
+}
+
+#[tonic::async_trait]
+impl LoadService for Loads {
+    async fn prepare_load(
+        &self,
+        request: Request<PrepareLoadRequest>,
+    ) -> Result<Response<PrepareLoadResponse>, Status> {
+        let environment = environment(&request.get_ref().parent, "parent")?;
+        self.0.replica.read(|state| {
+            check_history(state)?;
+            let now_ms = self.0.plausible_time_ms(state.log_time_ms());
+            let retention_ms = i64::from(history::settings(state).retention_days) * DAY_MS;
+            let metrics = state.metrics(environment, "", usize::MAX).into_iter();
+            Ok(Response::new(PrepareLoadResponse {
+                time: Some(timestamp(now_ms)),
+                oldest_time: Some(timestamp(now_ms - retention_ms)),
+                metrics: metrics.flat_map(|metric| readers(state, environment, metric)).collect(),
+            }))
+        })
+    }
+
+    async fn find_events(
+        &self,
+        request: Request<FindEventsRequest>,
+    ) -> Result<Response<FindEventsResponse>, Status> {
+        let FindEventsRequest { parent, ids, start_time } = request.into_inner();
+        let environment = environment(&parent, "parent")?.to_owned();
+        if ids.len() > MAX_IDS {
+            return Err(refusal::invalid("ids", ids.len(), "ask for at most 200,000 at a time"));
+        }
+        self.0.replica.read(check_history)?;
+        if self.0.replica.read(|state| state.outbox(HISTORY).is_some_and(|own| own.bytes() > BUSY_BYTES)) {
+            return Ok(Response::new(FindEventsResponse { ids: Vec::new(), busy: true }));
+        }
+        let since_ms = start_time.as_ref().map_or(i64::MIN, |time| unix_ms(time).saturating_sub(MOVED_MS));
+        let turn = Arc::clone(&self.0.history.searches).acquire_owned().await;
+        offload(&self.0, move |host| {
+            let (_turn, key) = (turn, host.unit_key()?);
+            let keyed: Vec<u64> = ids.iter().map(|id| keyed_id(key, *id)).collect();
+            let known = host.history.known_ids(&host.replica.copy(), &environment, &keyed, since_ms)?;
+            let ids = ids.into_iter().zip(known).filter_map(|(id, is_known)| is_known.then_some(id));
+            Ok(FindEventsResponse { ids: ids.collect(), busy: false })
+        })
+        .await
+        .map(Response::new)
+    }
+
+    async fn finish_load(
+        &self,
+        request: Request<FinishLoadRequest>,
+    ) -> Result<Response<FinishLoadResponse>, Status> {
+        let (host, request) = (&self.0, request.into_inner());
+        let environment = environment(&request.parent, "parent")?;
+        let is_name = |name: &String| (1..=KEY_BYTES_MAX).contains(&name.len());
+        if request.events.len() > MAX_NAMES || !request.events.iter().all(is_name) {
+            let fix = "name at most 1,000 events, each with 1 to 1,024 bytes";
+            return Err(refusal::invalid("events", request.events.len(), fix));
+        }
+        host.accepts_writes()?;
+        host.replica.read(check_history)?;
+        let now_ms = host.plausible_time_ms(host.replica.read(State::log_time_ms));
+        let asked_ms = request.complete_time.as_ref().map(unix_ms);
+        if let Some(ms) = asked_ms.filter(|ms| !(1..=now_ms + EARLY_MS).contains(ms)) {
+            return Err(refusal::invalid(
+                "complete_time",
+                timestamp(ms),
+                "must be in the past, and after 1970",
+            ));
+        }
+        for event in request.events {
+            let before = host.replica.read(|state| complete_ms(state, environment, &event));
+            let after = asked_ms.max(asked_ms.and(before));
+            if after != before {
+                let (id, complete_ms) = (record_id(&event), after.unwrap_or(0));
+                let command = put_record(environment, &id, &LoadedEvent { event, complete_ms }, "");
+                Box::pin(store::propose(&host.replica, "load", command)).await?;
+            }
+        }
+        Ok(Response::new(FinishLoadResponse {}))
+    }
+}
