@@ -1,4 +1,4 @@
-//! `event list|tail`.
+//! `event list|tail|load`.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use clap::Subcommand;
 use featureops_api::rpc::history_service_client::HistoryServiceClient;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
+use featureops_tools::facts::load;
 
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
@@ -26,6 +27,8 @@ pub enum EventCommand {
         #[arg(long, short, visible_alias = "watch")]
         follow: bool,
     },
+    /// Load past events, such as a warehouse's orders, from a data file. Overlapping loads count once.
+    Load(Box<load::LoadArgs>),
 }
 
 pub async fn run(session: &Session, command: EventCommand) -> Result<(), Failure> {
@@ -35,6 +38,7 @@ pub async fn run(session: &Session, command: EventCommand) -> Result<(), Failure
             session.show(&listed, |page| describe(page, &listed))
         }
         EventCommand::Tail { name, follow } => tail(session, name.as_deref(), follow).await,
+        EventCommand::Load(args) => load::run(session, *args).await,
     }
 }
 

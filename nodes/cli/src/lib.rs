@@ -338,8 +338,11 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Srm(args) => return srm::run(cli.global.output, &args),
         request => request,
     };
-    let default_timeout =
-        matches!(request, Command::Ask(_) | Command::Mcp(_)).then_some(ask::DEFAULT_TIMEOUT);
+    let default_timeout = match request {
+        Command::Ask(_) | Command::Mcp(_) => Some(ask::DEFAULT_TIMEOUT),
+        Command::Event(event::EventCommand::Load(_)) => Some(featureops_tools::facts::load::DEFAULT_TIMEOUT),
+        _ => None,
+    };
     let session = Session::new(Settings::resolve(&GlobalArgs { default_timeout, ..cli.global })?)?;
     match request {
         Command::Ask(args) => Box::pin(ask::run(&session, args)).await,

@@ -246,6 +246,12 @@ impl<'a> Row<'a> {
             .transpose()
     }
 
+    /// The same for the time of an event, which may also be a spreadsheet's serial date.
+    pub fn event_time(&self, column: usize) -> Result<Option<Timestamp>, String> {
+        let parse = |text| values::event_time(text).map_err(|reason| self.invalid(column, reason));
+        self.text(column).map(parse).transpose()
+    }
+
     /// The cell with its own type. CSV text is a number only in canonical form, so `007` stays text.
     pub fn json(&self, column: usize) -> Value {
         match self.cell(column) {

@@ -69,6 +69,20 @@ pub fn time(text: &str) -> Result<Timestamp, &'static str> {
     Some(convert(time)).filter(|time| time.seconds >= 0).ok_or(NOT_A_TIME)
 }
 
+/// Parses the time of an event, which is recent. A small number is therefore not Unix time, but a spreadsheet's serial date
+/// (days since 30 December 1899) or a date such as 20260301.
+pub fn event_time(text: &str) -> Result<Timestamp, &'static str> {
+    let Some(number) = text.trim().replacen(',', ".", 1).parse::<f64>().ok().filter(|own| *own < 1e8) else {
+        return time(text);
+    };
+    if (30_000.0..80_000.0).contains(&number) {
+        // A fraction of a day has too few digits for parts of a second.
+        return Ok(Timestamp { seconds: ((number - 25_569.0) * 86_400.0).round() as i64, nanos: 0 });
+    }
+    let date = Date::strptime("%Y%m%d", text.trim()).ok().filter(|date| date.year() >= 1970 && number >= 1e7);
+    time(&date.ok_or(NOT_A_TIME)?.to_string())
+}
+
 fn civil(text: &str) -> Result<DateTime, &'static str> {
     let parse = |date: &str| {
         [" %H:%M:%S%.f", " %H:%M", "T%H:%M", " %I:%M:%S %p", " %I:%M %p"]

@@ -20,6 +20,8 @@ const DOMINANT_SPREAD: f64 = 20.0;
 const DOMINANT_SHARE: f64 = 0.2;
 /// The ledger must have missed so many events before they are reported.
 const MISSED_MIN: u64 = 10;
+/// A nightly load of whole days is up to a day and some hours behind.
+const STALE_LOAD_MS: i64 = 2 * 86_400_000;
 
 impl From<Finding> for ResultNote {
     /// As a full sentence.
@@ -70,6 +72,19 @@ pub(super) fn warnings(
     }
     for (own, metric) in sums.iter().filter_map(|own| Some((own, own.metric.as_ref()?))) {
         let (name, is_judged) = (&metric.metric, metric.role() != Role::Secondary);
+        let end_ms = crate::follow_up::settings(inputs)
+            .map(|own| own.end_ms)
+            .filter(|ms| *ms != 0)
+            .unwrap_or(i64::MAX);
+        let lag_ms = history.map_or(0, |history| history.time_ms.min(end_ms).saturating_sub(own.loaded_ms));
+        if own.loaded_ms != 0 && lag_ms > STALE_LOAD_MS {
+            let text = format!(
+                "The events of {name} were loaded only up to {}, and users count as followed until then. Run \
+                 'featureops event load' again, with --backfill if they now arrive live.",
+                featureops_proto::timestamp(own.loaded_ms / 60_000 * 60_000)
+            );
+            say("stale_load", false, text);
+        }
         let is_read = history.is_some_and(|history| history.unreadable.is_empty());
         if is_judged && is_read && !own.unavailable.is_empty() {
             let text = format!(

@@ -142,7 +142,9 @@ impl FollowUp {
 
     pub fn count(&self, primary: &MetricSums, test: Test) -> Counted {
         let Some(full) = self.full() else {
-            let basis = if self.now_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
+            let known_ms =
+                if primary.loaded_ms == 0 { self.now_ms } else { self.now_ms.min(primary.loaded_ms) };
+            let basis = if known_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
             return Counted { basis, minutes: 0 };
         };
         let counted = complete(primary, full, test);

@@ -1,6 +1,6 @@
 //! A query's request, resolved against one copy of the state, and its answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,6 +43,8 @@ const LATE_MS: i64 = 72 * 3_600_000;
 pub struct OwnEvents {
     files: Vec<Bytes>,
     names: BTreeSet<String>,
+    /// By name.
+    rows: BTreeMap<String, u64>,
     events: usize,
 }
 
@@ -69,6 +71,7 @@ impl OwnEvents {
         };
         self.files.push(encode_own(environment, events, &hash).map_err(Status::internal)?);
         self.names.extend(events.iter().map(|event| event.metric.clone()));
+        events.iter().for_each(|event| *self.rows.entry(event.metric.clone()).or_default() += 1);
         self.events += events.len();
         let bytes: usize = self.files.iter().map(Bytes::len).sum();
         if self.events > MAX_OWN_EVENTS || bytes > MAX_OWN_BYTES || self.names.len() > MAX_OWN_NAMES {
@@ -477,9 +480,13 @@ impl Question {
             result.notes.push(note("reallocated", text));
         }
         if !self.unread_events.is_empty() {
+            let rows = self.unread_events.iter().filter_map(|name| self.own.rows.get(name)).sum();
+            let read = self.plan.metrics.iter().flat_map(|own| &own.measures).map(|own| own.event.as_str());
             let text = format!(
-                "no metric of this query reads these events of your table: {:.500}",
-                self.unread_events.join(", ")
+                "no metric of this query reads these events of your table: {:.500}. That leaves out {}; the metrics read '{}'",
+                self.unread_events.join(", "),
+                featureops_text::format::plural(rows, "row"),
+                Vec::from_iter(BTreeSet::from_iter(read)).join("', '")
             );
             result.notes.push(note("unread_events", text));
         }

@@ -38,7 +38,7 @@ pub(crate) struct Loads(pub Arc<Host>);
 
 fn check_history(state: &State) -> Result<(), Status> {
     if state.feature_level() < LEVEL {
-        return Err(unavailable("loads need feature level 6; finish the upgrade with 'featureops upgrade'"));
+        return Err(unavailable("loads need feature level 6; see 'featureops upgrade plan'"));
     }
     if !state.records_history() {
         return Err(unavailable(

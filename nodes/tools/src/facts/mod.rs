@@ -10,6 +10,8 @@
 //! file; send only the new lines, or name the producer.
 
 pub mod batch;
+pub mod events;
+pub mod load;
 mod rows;
 pub mod sender;
 mod spool;

@@ -105,6 +105,16 @@ impl Summary {
         answer: &v1::ReportFactsResponse,
         line: impl Fn(usize) -> Option<u64>,
     ) {
+        self.take_judged(batch, answer, line, is_fine);
+    }
+
+    fn take_judged(
+        &mut self,
+        batch: usize,
+        answer: &v1::ReportFactsResponse,
+        line: impl Fn(usize) -> Option<u64>,
+        is_fine: fn(v1::Verdict) -> bool,
+    ) {
         self.batches += 1;
         self.events += batch as u64;
         if answer.duplicate {
@@ -179,9 +189,20 @@ impl Summary {
 /// The first batch refused as a whole, or unanswered after all retries; what was answered until then is in `summary`.
 pub async fn send(
     session: &Session,
+    waiting: impl Iterator<Item = Result<Batch, Failure>>,
+    total: u64,
+    summary: &mut Summary,
+) -> Result<(), Failure> {
+    send_judged(session, waiting, total, summary, is_fine).await
+}
+
+/// The same, listing the events whose verdict `is_fine` rejects.
+pub(super) async fn send_judged(
+    session: &Session,
     mut waiting: impl Iterator<Item = Result<Batch, Failure>>,
     total: u64,
     summary: &mut Summary,
+    is_fine: fn(v1::Verdict) -> bool,
 ) -> Result<(), Failure> {
     let mut flying: JoinSet<(Vec<u64>, usize, Result<v1::ReportFactsResponse, Failure>)> = JoinSet::new();
     let before = summary.events;
@@ -208,7 +229,7 @@ pub async fn send(
                 ))
                 .note("repeat the same command: no event is counted twice")
         })?;
-        summary.take(size, &answer, |index| lines.get(index).copied());
+        summary.take_judged(size, &answer, |index| lines.get(index).copied(), is_fine);
         if last_progress.elapsed() >= PROGRESS_EVERY {
             last_progress = tokio::time::Instant::now();
             let answered = count_text(summary.events.saturating_sub(before));

@@ -70,7 +70,6 @@ impl Plan {
             variant: unit.arm.clone(),
             event_time: unit.time.map(shifted),
             receipt: unit.receipt.clone(),
-            id: String::new(),
             ..v1::Exposure::default()
         };
         self.push(&Event { exposure: Some(exposure), outcome: None }, repeated)?;
@@ -83,6 +82,7 @@ impl Plan {
                     value: Some(value),
                     event_time: row.time.map(shifted),
                     receipt: unit.receipt.clone(),
+                    id: String::new(),
                     ..v1::Outcome::default()
                 };
                 // A repeated success counts once, but a repeated purchase would count twice.
