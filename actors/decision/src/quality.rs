@@ -151,7 +151,8 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
     let mut found = Vec::new();
     if counts.lost_links > 0 {
         let text = format!(
-            "{} links found no room, so their users' events may not count; run the experiment on fewer users",
+            "{} links found no room, so their users' events may not count; \
+             raise 'featureops budget set --experiment-links', and start a new phase",
             counts.lost_links
         );
         found.push(finding("lost_links", true, text));

@@ -14,6 +14,8 @@ pub const STARTING: Budgets = Budgets {
     experiment_crossed: 1 << 20,
     experiment_capped: 1 << 20,
     store_bytes: 1 << 30,
+    experiment_links: 4 << 20,
+    links: 16 << 20,
 };
 /// The maximum budgets. Clusters count units in 32 bits, and memory is finite.
 pub const MOST: Budgets = Budgets {
@@ -24,6 +26,8 @@ pub const MOST: Budgets = Budgets {
     experiment_crossed: 16 << 20,
     experiment_capped: 16 << 20,
     store_bytes: 64 << 30,
+    experiment_links: 16 << 20,
+    links: 1 << 30,
 };
 
 impl State {
@@ -39,6 +43,8 @@ impl State {
             experiment_crossed: or(set.experiment_crossed, STARTING.experiment_crossed),
             experiment_capped: or(set.experiment_capped, STARTING.experiment_capped),
             store_bytes: or(set.store_bytes, STARTING.store_bytes),
+            experiment_links: or(set.experiment_links, STARTING.experiment_links),
+            links: or(set.links, STARTING.links),
         }
     }
 

@@ -68,7 +68,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 6] = [
         6,
         "the event history judges new experiments, and their intervals are tuned to their traffic; metrics can be added and \
          enrollment closed after the start; caps apply in both directions, or at a percentile; holdouts outlast a ship; \
-         layers and holdouts follow a sign-in",
+         layers and holdouts follow a sign-in; links have a budget",
     ),
 ];
 
@@ -108,6 +108,9 @@ fn needed(kind: &C) -> u32 {
             }) =>
         {
             crate::history::LEVEL
+        }
+        C::SetBudgets(set) if set.budgets.is_some_and(|own| own.experiment_links != 0 || own.links != 0) => {
+            crate::results::LEVEL
         }
         C::SetBudgets(set) if set.budgets.is_some_and(|budgets| budgets.store_bytes != 0) => {
             crate::store::budget::BUDGET_LEVEL

@@ -144,6 +144,7 @@ impl State {
         let near = live().flat_map(|(number, ledger)| {
             [
                 (number, ledger.rows, "units", budgets.experiment_units),
+                (number, ledger.links(), "links", budgets.experiment_links),
                 (number, ledger.capped, "sums of capped metrics", budgets.experiment_capped),
                 (number, ledger.crossed, "units in two arms", budgets.experiment_crossed),
             ]

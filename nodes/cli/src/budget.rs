@@ -49,6 +49,12 @@ pub struct BudgetArgs {
     /// Maximum per-unit sums of capped metrics, per experiment. Enforced like --experiment-units.
     #[arg(long, value_name = "COUNT")]
     experiment_capped: Option<u64>,
+    /// Maximum links between ids, per experiment; a visitor who signs in takes two. Enforced like --experiment-units.
+    #[arg(long, value_name = "COUNT")]
+    experiment_links: Option<u64>,
+    /// Maximum links in total. Enforced like --units.
+    #[arg(long, value_name = "COUNT")]
+    links: Option<u64>,
     /// Memory for records, models, telemetry and decisions, in MiB. At the limit, the oldest telemetry is dropped.
     #[arg(long, value_name = "MIB")]
     stores: Option<u32>,
@@ -63,13 +69,16 @@ impl BudgetArgs {
             sums: self.sums.unwrap_or(set.sums),
             experiment_crossed: self.experiment_crossed.unwrap_or(set.experiment_crossed),
             experiment_capped: self.experiment_capped.unwrap_or(set.experiment_capped),
+            experiment_links: self.experiment_links.unwrap_or(set.experiment_links),
+            links: self.links.unwrap_or(set.links),
             store_bytes: self.stores.map_or(set.store_bytes, |mebibytes| u64::from(mebibytes) << 20),
         }
     }
 
     fn is_empty(&self) -> bool {
         let units = [self.experiment_units, self.units, self.experiment_crossed, self.experiment_capped];
-        units.iter().chain(&[self.experiment_sums, self.sums]).all(Option::is_none) && self.stores.is_none()
+        let others = [self.experiment_sums, self.sums, self.experiment_links, self.links];
+        units.iter().chain(&others).all(Option::is_none) && self.stores.is_none()
     }
 }
 
@@ -82,7 +91,7 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
         BudgetCommand::Set { budgets, thin, request } => {
             if budgets.is_empty() {
                 return Err(Failure::usage(
-                    "nothing to set: give --experiment-units, --units, --experiment-sums, --sums, --experiment-crossed, --experiment-capped or --stores",
+                    "nothing to set: give --experiment-units, --units, --experiment-sums, --sums, --experiment-crossed, --experiment-capped, --experiment-links, --links or --stores",
                 ));
             }
             // Read, changed and written back under its etag: two people at once get a conflict and not a lost change.
@@ -128,6 +137,8 @@ fn describe(page: &mut Page, status: &v1::BudgetsStatus) {
         ("sums in total", format!("{}, {} held", count_text(budgets.sums), count_text(status.sums))),
         ("crossed units per experiment", count_text(budgets.experiment_crossed)),
         ("capped sums per experiment", count_text(budgets.experiment_capped)),
+        ("links per experiment", count_text(budgets.experiment_links)),
+        ("links in total", count_text(budgets.links)),
         ("stores", format!("{} MiB, {} MiB held", budgets.store_bytes >> 20, status.store_bytes >> 20)),
     ]);
 }

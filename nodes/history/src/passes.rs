@@ -111,7 +111,7 @@ fn run_in_parts(source: &Source, job: &mut Job<'_>) -> Result<()> {
             let loaded = population::load(source, vec![job.order(part, &directory, room)])?;
             if let Some(mut population) = loaded.and_then(|mut all| all.pop()) {
                 read(source, stage, &mut [(&mut *job, &mut population)])?;
-                next = part.last.checked_add(1);
+                next = part.last.checked_add(1).filter(|first| *first <= job.plan.subject.last_hash());
             } else if parts < MAX_PARTS {
                 parts *= 2;
             } else {

@@ -57,9 +57,16 @@ pub struct Subject {
     pub covariates: Vec<String>,
     /// Users are followed beyond the end of the phase.
     pub after_stop: bool,
+    /// Only one unit in 2 to this power is measured: those with the lowest hashes.
+    pub halvings: u32,
 }
 
 impl Subject {
+    /// The highest hash of a unit that is measured.
+    pub(crate) fn last_hash(&self) -> u64 {
+        u64::MAX >> self.halvings.min(63)
+    }
+
     /// Up to when users were followed.
     #[must_use]
     pub fn end_ms(&self) -> i64 {

@@ -139,8 +139,12 @@ fn in_phase(subject: &Subject, row: &Row) -> bool {
     !subject.holdout.is_empty() || row.kind == i64::from(subject.phase)
 }
 
+fn in_sample(subject: &Subject, row: &Row) -> bool {
+    in_phase(subject, row) && row.other.cast_unsigned() <= subject.last_hash()
+}
+
 fn is_counted(subject: &Subject, row: &Row) -> bool {
-    in_phase(subject, row)
+    in_sample(subject, row)
         && (subject.shipped_ms == 0 || (row.kind == 0 && row.event_time >= subject.shipped_ms))
 }
 
@@ -204,10 +208,10 @@ pub fn directory(source: &Source, subject: &Subject, rows: usize, most: usize) -
         hashes.dedup();
     };
     let owners = Owners::new(Table::Exposures, [(0, subject)].into_iter());
-    let found = Mutex::new(Some(Vec::with_capacity(rows.min(most))));
+    let found = Mutex::new(Some(Vec::with_capacity((rows >> subject.halvings).min(most))));
     source.each(Table::Exposures, &|key| owners.of(key).next().map(|_| Read::Numbers), &|_, columns| {
         let mut found = found.lock();
-        for row in columns.rows().filter(|row| in_phase(subject, row)) {
+        for row in columns.rows().filter(|row| in_sample(subject, row)) {
             if let Some(hashes) = found.as_mut().filter(|hashes| hashes.len() >= most) {
                 compact(hashes);
                 found.take_if(|hashes| hashes.len() > most - most / 8);

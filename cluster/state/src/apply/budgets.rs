@@ -1,8 +1,8 @@
 //! Ledger budgets, which users set and the state machine enforces.
 //!
 //! ```text
-//!   units or capped sums full ──> thinning: halve the experiment's counted hash space      immediate, so no unit is rejected
-//!   sums full                 ──> compaction: merge the experiment's sums into clusters    one experiment per entry
+//!   units, links or capped sums full ──> thinning: halve the experiment's counted hash space      immediate, so no unit is rejected
+//!   sums full                        ──> compaction: merge the experiment's sums into clusters    one experiment per entry
 //! ```
 //!
 //! A compaction takes milliseconds at the default budget, hence the limit of one per entry.
@@ -23,6 +23,10 @@ use crate::ledger::{Ledger, SHARDS};
 /// Maximum experiments named in a reply or an error.
 const NAMED: usize = 16;
 const MIN_STORE_BYTES: u64 = 1 << 20;
+/// A sign-in adds at most this many links.
+const LINKS_PER_SIGN_IN: u64 = 2;
+/// An experiment's links are compared with the total budget once per this many, because that visits every ledger.
+const LINKS_PER_CHECK: u64 = 256;
 
 /// An automatic ledger action, for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +84,8 @@ impl State {
                 }
             }
         }
-        while self.rows > self.budgets().units && self.thin_largest() {}
+        while self.rows > self.budgets().units && self.thin_largest(|ledger| ledger.rows) {}
+        self.fit_all_links();
         let most = self.budgets().experiment_sums;
         self.heavy =
             live.into_iter().filter(|n| self.ledgers.get(n).is_some_and(|l| l.entries > most)).collect();
@@ -139,7 +144,37 @@ impl State {
         if self.rows > budgets.units && live.clone().any(|ledger| ledger.rows > 0) {
             return Some(("units", budgets.units, self.rows));
         }
+        if self.has_too_many_links() && live.clone().any(|ledger| ledger.links() > 0) {
+            return Some(("links", budgets.links, self.ledgers.values().map(Ledger::links).sum()));
+        }
         live.find_map(|ledger| over(ledger, &budgets))
+    }
+
+    fn has_too_many_links(&self) -> bool {
+        self.feature_level() >= crate::results::LEVEL
+            && self.ledgers.values().map(Ledger::links).sum::<u64>() > self.budgets().links
+    }
+
+    fn fit_all_links(&mut self) {
+        let may_shrink = |state: &Self| state.ledgers.values().any(|own| own.may_thin() && own.links() > 0);
+        while self.has_too_many_links() && may_shrink(self) && self.thin_largest(Ledger::links) {}
+    }
+
+    /// Thins an experiment, or the one with the most links, until a sign-in finds room.
+    pub(super) fn make_room_for_link(&mut self, number: u32) {
+        if self.feature_level() < crate::results::LEVEL {
+            return;
+        }
+        let most = self.budgets().experiment_links;
+        let links = |state: &Self| state.ledgers.get(&number).map_or(0, Ledger::links);
+        while links(self) + LINKS_PER_SIGN_IN > most && self.thin(number) {}
+        if links(self) >= LINKS_PER_CHECK && links(self) % LINKS_PER_CHECK < LINKS_PER_SIGN_IN {
+            self.fit_all_links();
+        }
+        if let Some(ledger) = self.ledgers.get_mut(&number) {
+            ledger.links_most = most;
+            ledger.note_thinned_links();
+        }
     }
 
     /// Makes room for an exposure, and returns whether there is enough.
@@ -161,7 +196,7 @@ impl State {
             let thinned = if full {
                 self.thin(number)
             } else if self.rows + rows > budgets.units {
-                self.thin_largest()
+                self.thin_largest(|ledger| ledger.rows)
             } else {
                 return true;
             };
@@ -183,6 +218,12 @@ impl State {
 
     /// Records thinning steps, each with the units removed and the shards kept.
     pub(super) fn left(&mut self, number: u32, left: &[(u64, usize)]) {
+        if !left.is_empty()
+            && self.feature_level() >= crate::results::LEVEL
+            && let Some(ledger) = self.ledgers.get_mut(&number)
+        {
+            ledger.thin_links();
+        }
         for (gone, kept) in left {
             self.rows -= gone;
             let detail = format!("a budget is full: {gone} units left, {kept} of {SHARDS} parts are kept");
@@ -190,10 +231,10 @@ impl State {
         }
     }
 
-    /// Thins the experiment with the most rows that can still be thinned; the first on a tie.
-    fn thin_largest(&mut self) -> bool {
-        let mut live: Vec<(u64, u32)> =
-            self.ledgers.iter().filter(|(_, l)| !l.released).map(|(n, l)| (u64::MAX - l.rows, *n)).collect();
+    /// Thins the largest experiment that can still be thinned; the first on a tie.
+    fn thin_largest(&mut self, size: fn(&Ledger) -> u64) -> bool {
+        let live = self.ledgers.iter().filter(|(_, ledger)| !ledger.released);
+        let mut live: Vec<(u64, u32)> = live.map(|(number, own)| (u64::MAX - size(own), *number)).collect();
         live.sort_unstable();
         live.into_iter().any(|(_, number)| self.thin(number))
     }
@@ -233,7 +274,7 @@ impl State {
     }
 }
 
-fn fields(budgets: &Budgets) -> [(&'static str, u64, u64); 7] {
+fn fields(budgets: &Budgets) -> [(&'static str, u64, u64); 9] {
     [
         ("experiment_units", budgets.experiment_units, MOST.experiment_units),
         ("units", budgets.units, MOST.units),
@@ -242,6 +283,8 @@ fn fields(budgets: &Budgets) -> [(&'static str, u64, u64); 7] {
         ("experiment_crossed", budgets.experiment_crossed, MOST.experiment_crossed),
         ("experiment_capped", budgets.experiment_capped, MOST.experiment_capped),
         ("store_bytes", budgets.store_bytes, MOST.store_bytes),
+        ("experiment_links", budgets.experiment_links, MOST.experiment_links),
+        ("links", budgets.links, MOST.links),
     ]
 }
 
@@ -251,6 +294,9 @@ fn over(ledger: &Ledger, budgets: &Budgets) -> Option<(&'static str, u64, u64)> 
     }
     if ledger.capped > budgets.experiment_capped {
         return Some(("experiment_capped", budgets.experiment_capped, ledger.capped));
+    }
+    if ledger.links() > budgets.experiment_links {
+        return Some(("experiment_links", budgets.experiment_links, ledger.links()));
     }
     (ledger.crossed > budgets.experiment_crossed).then_some((
         "experiment_crossed",

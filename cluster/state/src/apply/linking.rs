@@ -161,6 +161,7 @@ impl State {
 
     /// Changes one ledger's links, and counts the events that waited for that.
     pub(super) fn link_in(&mut self, number: u32, change: impl FnOnce(&mut Ledger) -> Option<Linked>) {
+        self.make_room_for_link(number);
         let ledger = self.ledgers.get_mut(&number).filter(|ledger| !ledger.released);
         let Some(linked) = ledger.and_then(change) else { return };
         let phase = self.history_phase(number);

@@ -5,11 +5,9 @@
 use featureops_proto::log::IdentityRecord;
 
 use super::rows::Row;
-use super::table::Ledger;
+use super::table::{Ledger, SHARDS, shard_of};
 use crate::hash_table::{HashTable, Packed, Recent};
 
-/// Links of one experiment.
-const MAX_LINKS: usize = 1 << 22;
 /// Enrollments whose second is known, at least.
 pub const RECENT_ENROLLMENTS: usize = 1 << 14;
 
@@ -117,6 +115,30 @@ pub struct Linked {
 }
 
 impl Ledger {
+    pub fn links(&self) -> u64 {
+        self.identity.links.len() as u64
+    }
+
+    /// Drops the links of units that thinning removed.
+    pub fn thin_links(&mut self) {
+        if self.identity.links.is_empty() {
+            return;
+        }
+        let kept = self.kept;
+        let unit = |id: u64, link: Link| if link.kind == Kind::Claimed { id } else { link.target };
+        self.identity.links.retain(|id, link| shard_of(unit(id, link)) < kept);
+        self.note_thinned_links();
+    }
+
+    /// Called when the ledger has or gets a link. Once it is thinned, it cannot know the links of the units outside its sample.
+    pub fn note_thinned_links(&mut self) {
+        let is_thinned = self.kept < SHARDS && !self.released;
+        if let Some(counts) = self.counts.as_mut().filter(|counts| is_thinned && !counts.links_thinned) {
+            counts.links_thinned = true;
+            self.dirty = true;
+        }
+    }
+
     fn enrolled(&self, unit: u64) -> Option<u64> {
         self.row(unit).map(|_| unit)
     }
@@ -145,7 +167,7 @@ impl Ledger {
     }
 
     fn put_link(&mut self, id: u64, target: u64, kind: Kind) -> bool {
-        let has_room = self.identity.links.len() < MAX_LINKS || self.identity.links.get(id).is_some();
+        let has_room = self.links() < self.links_most || self.identity.links.get(id).is_some();
         if has_room {
             self.identity.links.insert(id, Link { target, kind });
         } else if let Some(counts) = &mut self.counts {

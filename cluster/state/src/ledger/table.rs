@@ -96,6 +96,8 @@ pub struct Ledger {
     pub capped: u64,
     /// Beyond this many, a new capped sum gets [`Verdict::NoRoom`].
     pub capped_most: u64,
+    /// Beyond this many, a new link is lost.
+    pub links_most: u64,
     /// By covariate: units whose first exposure lacked it.
     pub missing: Vec<u64>,
     /// Only shards below this index are counted.
@@ -147,6 +149,7 @@ impl Ledger {
             entries: 0,
             capped: 0,
             capped_most: u64::MAX,
+            links_most: crate::budgets::STARTING.experiment_links,
             missing: vec![0; shape.covariates],
             kept: SHARDS,
             thinned: 0,

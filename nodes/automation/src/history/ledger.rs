@@ -3,7 +3,7 @@
 use featureops_core::ingest::fixed_point::one;
 use featureops_history::plan::Subject;
 use featureops_history::query::{Answer, note};
-use featureops_proto::v1::QueryResult;
+use featureops_proto::v1::{DecisionInputs, QueryNote, QueryResult};
 use featureops_state::history::WRITER;
 use featureops_state::{ExperimentView, State};
 use featureops_text::format::{count_text, number_text};
@@ -27,6 +27,30 @@ const ABOUT_USERS: [&str; 7] = [
 const MISSING_SHARE: f64 = 0.01;
 const MISSING_USERS: u64 = 10;
 
+/// The most users whose hashes fit in a query's memory budget.
+const MAX_USERS: u64 = 16 << 20;
+
+/// How often the ledger's sample of users was halved.
+fn ledger_halvings(inputs: &DecisionInputs) -> u32 {
+    inputs.kept_parts.checked_ilog2().map_or(0, |bits| u8::BITS.saturating_sub(bits))
+}
+
+/// How often the history halves its sample of a phase's users: until they fit in memory, and until all of their links are known.
+pub(super) fn halvings(inputs: &DecisionInputs) -> u32 {
+    let counts = inputs.optimizer.as_ref().and_then(|own| own.follow_up.as_ref()?.counts.as_ref());
+    let for_links = if counts.is_some_and(|own| own.links_thinned) { ledger_halvings(inputs) } else { 0 };
+    let users = inputs.exposed_units.saturating_mul(1 << ledger_halvings(inputs));
+    for_links.max(users.div_ceil(MAX_USERS).next_power_of_two().ilog2())
+}
+
+pub(super) fn sample_note(subject: &Subject) -> Option<QueryNote> {
+    let text = format!(
+        "the experiment outgrew a memory budget, so these figures are those of a random 1 in {} of its users; see 'featureops budget get'",
+        1_u64 << subject.halvings
+    );
+    (subject.halvings > 0).then(|| note("sampled", text))
+}
+
 /// The log position of the last erasure, or 0.
 fn last_erasure(state: &State) -> u64 {
     let pending = state.history_header().and_then(|header| header.erasures.last());
@@ -45,6 +69,7 @@ pub(super) fn missing_users(
         return None;
     }
     let counted: u64 = phase.inputs.strata.iter().flat_map(|own| &own.arms).map(|arm| arm.units).sum();
+    let counted = counted >> subject.halvings.saturating_sub(ledger_halvings(&phase.inputs));
     let missing = counted.saturating_sub(enrolled);
     (missing >= MISSING_USERS && missing as f64 > MISSING_SHARE * counted as f64).then(|| {
         format!(

@@ -158,6 +158,7 @@ pub(super) fn of_experiment(state: &State, name: Name<'_>, phase: u32) -> Result
     let inputs = earlier.get(number - 1).filter(|_| !is_last).and_then(|own| own.inputs.clone());
     let inputs = inputs.unwrap_or(view.inputs);
     (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());
+    subject.halvings = ledger::halvings(&inputs);
     subject.allocation_versions = inputs.allocation_version;
     subject.runs = state.result_inputs(experiment.number, span.id).map(|own| own.runs).unwrap_or_default();
     (subject.phase, subject.span, subject.number) = (span.id, span.generation, experiment.number);
@@ -479,6 +480,7 @@ impl Question {
                         a quantile's lift is not adjusted in this way";
             result.notes.push(note("reallocated", text));
         }
+        result.notes.extend(ledger::sample_note(&self.plan.subject));
         if !self.unread_events.is_empty() {
             let rows = self.unread_events.iter().filter_map(|name| self.own.rows.get(name)).sum();
             let read = self.plan.metrics.iter().flat_map(|own| &own.measures).map(|own| own.event.as_str());

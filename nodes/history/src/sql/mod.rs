@@ -98,8 +98,11 @@ impl Writer<'_> {
         let experiment = dialect.literal(subject.experiments.first().map_or("", String::as_str));
         let (files, environment) =
             (dialect.files(&self.location.root, table), dialect.literal(&subject.environment));
+        let sample =
+            (subject.halvings > 0).then(|| format!(" and unit_hash between 0 and {}", subject.last_hash()));
+        let sample = sample.unwrap_or_default();
         format!(
-            "from {files}\n  where environment = {environment} and experiment = {experiment} and phase = {}",
+            "from {files}\n  where environment = {environment} and experiment = {experiment} and phase = {}{sample}",
             subject.phase
         )
     }

@@ -532,8 +532,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                     experiment_sums: 65_536,
                     sums: 1_000_000,
                     experiment_crossed: 10_000,
-                    experiment_capped: 0,
-                    store_bytes: 0,
+                    ..v1::Budgets::default()
                 }),
                 thin: true,
                 etag: text("b0123456789abcdef"),

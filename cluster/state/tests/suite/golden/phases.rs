@@ -47,6 +47,7 @@ fn phases_and_drafts_read_and_write_their_golden_bytes() {
         ahead_of_exposure: 4,
         conflicts: Default::default(),
         lost_links: Default::default(),
+        links_thinned: false,
         shared_device_users: Default::default(),
         missed: Vec::new(),
     });

@@ -36,8 +36,7 @@ pub fn budgets() -> v1::Budgets {
         experiment_sums: 65_536,
         sums: 1_000_000,
         experiment_crossed: 10_000,
-        experiment_capped: 0,
-        store_bytes: 0,
+        ..v1::Budgets::default()
     }
 }
 
