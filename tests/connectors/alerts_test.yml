@@ -16,8 +16,12 @@ tests:
       - {series: 'featureops_connector_lost_total{job="f",connector="kafka-in"}', values: 5+0x10 6+1x20}
       - {series: 'featureops_connector_records_total{job="f",connector="kafka-in"}', values: 0+100x30}
       - {series: 'featureops_connector_failed_total{job="f",connector="kafka-in"}', values: 0+1x10 60+50x20}
+      - {series: 'featureops_history_up{job="f",instance="1"}', values: 1+0x10 0+0x20}
+      - {series: 'featureops_history_up{job="f",instance="2"}', values: 1+0x30}
+      - {series: 'featureops_history_lost_total{job="f"}', values: 5+0x10 6+1x20}
+      - {series: 'featureops_connection_shortages_total{job="f",limit="pages"}', values: 3+0x10 4+1x20}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 10m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}))
         eval_time: 30m
-        exp_samples: [{labels: "{}", value: 10}]
+        exp_samples: [{labels: "{}", value: 13}]

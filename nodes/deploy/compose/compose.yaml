@@ -8,6 +8,8 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   tmpfs: [/tmp]
+  # Further settings and secrets: single sign-on, S3 keys, ClickHouse's user.
+  env_file: [{path: node.env, required: false}]
   ulimits:
     nofile: 65536
   healthcheck:
@@ -37,7 +39,7 @@ services:
       FEATUREOPS_PEER_TLS_CERT: /certificates/node-1.pem
       FEATUREOPS_PEER_TLS_KEY: /certificates/node-1.key
     ports: ["127.0.0.1:7400:7400"]
-    volumes: [node-1:/var/lib/featureops, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
+    volumes: [node-1:/var/lib/featureops, history:/history, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
   node-2:
     <<: *node
     environment:
@@ -48,7 +50,7 @@ services:
       FEATUREOPS_TLS_KEY: /certificates/node-2.key
       FEATUREOPS_PEER_TLS_CERT: /certificates/node-2.pem
       FEATUREOPS_PEER_TLS_KEY: /certificates/node-2.key
-    volumes: [node-2:/var/lib/featureops, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
+    volumes: [node-2:/var/lib/featureops, history:/history, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
   node-3:
     <<: *node
     environment:
@@ -59,9 +61,10 @@ services:
       FEATUREOPS_TLS_KEY: /certificates/node-3.key
       FEATUREOPS_PEER_TLS_CERT: /certificates/node-3.pem
       FEATUREOPS_PEER_TLS_KEY: /certificates/node-3.key
-    volumes: [node-3:/var/lib/featureops, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
+    volumes: [node-3:/var/lib/featureops, history:/history, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
 
 volumes:
   node-1:
   node-2:
   node-3:
+  history:

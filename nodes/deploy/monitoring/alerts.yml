@@ -42,6 +42,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of evaluations fail."
+      - alert: FeatureOpsHistoryDown
+        expr: min by (job) (featureops_history_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The event history is not being written, which can block verdicts. Run featureops history status."
+      - alert: FeatureOpsHistoryLostRecords
+        expr: max by (job) (increase(featureops_history_lost_total[15m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The event history lost records. Run featureops history status."
+      - alert: FeatureOpsConnectionsFull
+        expr: increase(featureops_connection_shortages_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no room for more connections. Raise limits.connections, or add a node."
       - alert: FeatureOpsConnectorDown
         expr: min by (job, connector) (featureops_connector_up) == 0
         for: 2m

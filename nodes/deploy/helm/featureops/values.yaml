@@ -23,6 +23,27 @@ joinToken:
 # Further settings by their names, as snapshot_every_entries: "100000".
 settings: {}
 
+# A ReadWriteMany claim for the event history, mounted at /history. Not needed with S3.
+history:
+  existingClaim: ""
+
+# Secret for single sign-on, with the keys `client-secret` and `token`. The other oidc.* settings go into `settings`.
+oidc:
+  secret: ""
+
+# The pods' service account, as for a cloud role that may use the history's bucket.
+serviceAccount:
+  create: false
+  # Empty: RELEASE-featureops if it is created, otherwise the namespace's default.
+  name: ""
+  annotations: {}
+
+# As in a pod's specification. For example, envFrom: [{secretRef: {name: featureops-s3}}].
+envFrom: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
 storage:
   size: 10Gi
   # Empty: the cluster's default.

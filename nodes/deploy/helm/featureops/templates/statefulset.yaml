@@ -24,6 +24,10 @@ spec:
         app.kubernetes.io/name: featureops
         app.kubernetes.io/instance: {{ .Release.Name }}
     spec:
+      {{- if or (.Values.serviceAccount).create (.Values.serviceAccount).name }}
+      serviceAccountName: {{ (.Values.serviceAccount).name | default (printf "%s-featureops" .Release.Name) }}
+      {{- end }}
+      # A cloud's workload identity mounts its own token.
       automountServiceAccountToken: false
       enableServiceLinks: false
       # Longer than the drain (drain_timeout_seconds, 10 s) and the last sync.
@@ -90,6 +94,16 @@ spec:
             - name: FEATUREOPS_{{ $name | upper | replace "." "_" }}
               value: {{ $value | quote }}
             {{- end }}
+            {{- if (.Values.oidc).secret }}
+            - {name: FEATUREOPS_OIDC_CLIENT_SECRET_FILE, value: /oidc/client-secret}
+            - {name: FEATUREOPS_OIDC_TOKEN_FILE, value: /oidc/token}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - {name: api, containerPort: 7400}
             - {name: peers, containerPort: 7401}
@@ -112,6 +126,15 @@ spec:
             - {name: tls, mountPath: /tls, readOnly: true}
             - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
             - {name: join, mountPath: /join, readOnly: true}
+            {{- if (.Values.history).existingClaim }}
+            - {name: history, mountPath: /history}
+            {{- end }}
+            {{- if (.Values.oidc).secret }}
+            - {name: oidc, mountPath: /oidc, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
@@ -121,6 +144,17 @@ spec:
           secret: {secretName: {{ .Values.peerTls.secret }}, defaultMode: 0440}
         - name: join
           secret: {secretName: {{ .Values.joinToken.secret }}, defaultMode: 0440, optional: true}
+        {{- with (.Values.history).existingClaim }}
+        - name: history
+          persistentVolumeClaim: {claimName: {{ . }}}
+        {{- end }}
+        {{- with (.Values.oidc).secret }}
+        - name: oidc
+          secret: {secretName: {{ . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
