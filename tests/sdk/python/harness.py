@@ -58,6 +58,8 @@ class Relay(socketserver.ThreadingTCPServer):
     def __init__(self, target: int, mode: Mode) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.target, self.mode, self.connections = target, mode, 0
+        self.breaks = 0
+        """How many of the next requests have their connection closed."""
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
@@ -69,6 +71,9 @@ class Relay(socketserver.ThreadingTCPServer):
             while self.mode != "down":
                 for source in select.select([request, node], [], [], 0.02)[0]:
                     if not (data := source.recv(65_536)) or (self.mode == "unanswered" and source is node):
+                        return
+                    if self.breaks and source is request:
+                        self.breaks -= 1
                         return
                     if self.mode != "hung":
                         (node if source is request else request).sendall(data)

@@ -42,6 +42,8 @@ export function users(flag: string, count = 24): string[] {
 export class Relay {
   url = "";
   connections = 0;
+  /** How many of the next requests have their connection closed. */
+  breaks = 0;
   private readonly sockets: Socket[] = [];
 
   constructor(private mode: Mode) {}
@@ -54,6 +56,11 @@ export class Relay {
   accept(client: Socket, port: number): void {
     this.connections += 1;
     const node = connect({ port, host: "127.0.0.1", noDelay: true });
+    client.on("data", () => {
+      if (this.breaks === 0) return;
+      this.breaks -= 1;
+      client.destroy();
+    });
     for (const [from, to] of [[client, node], [node, client]]) {
       this.sockets.push(from.unref());
       from.on("data", (data) => this.mode === "up" && to.write(data));

@@ -137,6 +137,15 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     relay.set("up");
   });
 
+  test("repeats an evaluation once if its kept connection breaks", async (t) => {
+    const relay = await node.relay("up");
+    const { client } = await connected(t, { url: relay.url });
+    for (const breaks of [0, 1, 1, 2]) {
+      relay.breaks = breaks;
+      assert.equal((await client.getStringDetails("any", "")).errorCode === "FLAG_NOT_FOUND", breaks < 2, `${breaks} breaks`);
+    }
+  });
+
   test("lets only the probe wait for a node that hangs", async (t) => {
     const relay = await node.relay("hung");
     const { client, serve } = await connected(t, { url: relay.url, timeoutMs: 500 });

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 import requests
 from requests.adapters import HTTPAdapter
+from urllib3.exceptions import ProtocolError
 
 T = TypeVar("T")
 CONNECTIONS = 32
@@ -38,6 +39,11 @@ def pauses(first: float = 0.1) -> Iterator[float]:
         pause = min(2 * pause, 2)
 
 
+def _is_broken(error: Exception) -> bool:
+    """Whether an open connection ended. requests wraps that as a ProtocolError, and a failure to connect otherwise."""
+    return isinstance(error, requests.ConnectionError) and any(isinstance(cause, ProtocolError) for cause in error.args)
+
+
 class Nodes:
     """Stays with a node until it fails. Each kind of request has its own instance, because a node without a quorum
     still evaluates but takes no events."""
@@ -50,6 +56,7 @@ class Nodes:
     def reset(self) -> None:
         """Takes new connections. One that a forked child shared with its parent would mix up their responses."""
         self._session = requests.Session()
+        self._connected: set[str] = set()
         for scheme in ("http://", "https://"):
             self._session.mount(scheme, HTTPAdapter(pool_maxsize=CONNECTIONS))
 
@@ -64,10 +71,13 @@ class Nodes:
         timeout: float,
         headers: Mapping[str, str] | None = None,
         on_failure: Callable[[], None] | None = None,
+        *,
+        repeatable: bool = False,
     ) -> T:
         """Tries each node once. The nodes share `timeout`, so that one that hangs leaves time for the others.
 
-        `on_failure` is called when a node may have died.
+        `on_failure` is called when a node may have died. A `repeatable` request is sent once more if a kept connection
+        breaks, because a node or a proxy may close an idle one just as it is used.
         """
         deadline, first = time.monotonic() + timeout, self._urls.index(self.current)
         urls = [*self._urls[first:], *self._urls[:first]]
@@ -79,6 +89,7 @@ class Nodes:
                     if response.status_code < 500 and response.status_code not in (401, 403, 408, 429):
                         answer = read(response)
                         self.current = url
+                        self._connected.add(url)
                         return answer
                     statuses.add(response.status_code)
                     problems.append(f"{url}: HTTP {response.status_code} {response.text[:300].strip()}")
@@ -87,6 +98,10 @@ class Nodes:
             except FAILURES as error:
                 if isinstance(error, requests.Timeout):
                     statuses.add(408)
+                elif repeatable and url in self._connected and _is_broken(error):
+                    urls.insert(tried + 1, url)
+                    repeatable = False
+                self._connected.discard(url)
                 problems.append(f"{url}: {type(error).__name__}")
             if on_failure:
                 on_failure()

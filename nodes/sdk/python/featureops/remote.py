@@ -111,7 +111,9 @@ class Remote:
         if remaining <= 0:
             return self._recall(kind, flag, default, fields, body, Unavailable("too many evaluations are waiting"))
         try:
-            answer, content = self._nodes.post(path, lambda: body, _read, remaining, on_failure=self._replay)
+            answer, content = self._nodes.post(
+                path, lambda: body, _read, remaining, on_failure=self._replay, repeatable=True
+            )
         except Unavailable as error:
             self._failed(error)
             return self._recall(kind, flag, default, fields, body, error)

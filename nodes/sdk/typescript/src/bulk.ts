@@ -140,7 +140,7 @@ export class Bulk {
     };
     const headers = known?.etag ? { "if-none-match": known.etag } : undefined;
     const body = (): string => JSON.stringify({ context: this.fields });
-    return this.nodes.post({ path: PATH, body, read, timeoutMs: timeout(this.options), headers, signal });
+    return this.nodes.post({ path: PATH, body, read, timeoutMs: timeout(this.options), headers, signal, repeatable: true });
   }
 
   private isOwn(values: Values | undefined): values is Values {

@@ -25,6 +25,8 @@ export interface Call<T> {
   signal?: AbortSignal;
   /** Called when a node may have died. */
   onFailure?: () => void;
+  /** Sent once more if a kept connection breaks: a node or a proxy may close an idle one just as it is used. */
+  repeatable?: boolean;
 }
 
 /** Does not keep a Node.js process alive. */
@@ -42,6 +44,8 @@ export class Nodes {
   readonly urls: string[];
   private readonly headers: Record<string, string> = { "content-type": "application/json" };
   private current: string;
+  /** The nodes whose last request was answered, so that a connection may be open. */
+  private readonly connected = new Set<string>();
 
   constructor({ url, token, environment }: Options) {
     const listed = Array.isArray(url) ? url : String(url).split(",");
@@ -59,16 +63,23 @@ export class Nodes {
     const [deadline, first] = [performance.now() + call.timeoutMs, this.urls.indexOf(this.current)];
     const urls = [...this.urls.slice(first), ...this.urls.slice(0, first)];
     const [problems, statuses]: [string[], number[]] = [[], []];
+    let { repeatable } = call;
     for (const [tried, url] of urls.entries()) {
       if (call.signal?.aborted) break;
       try {
         const answer = await this.postTo({ ...call, timeoutMs: (deadline - performance.now()) / (urls.length - tried) }, url);
         this.current = url;
+        this.connected.add(url);
         return answer;
       } catch (error) {
         const { message, status = 0 } = error as Error & { status?: number };
         problems.push(`${url}: ${message}`);
         statuses.push(status);
+        // fetch reports every network failure as a TypeError.
+        if (status === 0 && this.connected.delete(url) && repeatable && error instanceof TypeError) {
+          urls.splice(tried + 1, 0, url);
+          repeatable = false;
+        }
         if (![401, 403, 429].includes(status)) call.onFailure?.();
       }
     }

@@ -57,7 +57,8 @@ export class Remote {
     let answer: Answer;
     try {
       const path = `${PATH}/${encodeURIComponent(key)}`;
-      answer = await this.nodes.post({ path, body: () => body, read, timeoutMs: this.timeoutMs, onFailure: () => this.replay() });
+      const onFailure = (): void => this.replay();
+      answer = await this.nodes.post({ path, body: () => body, read, timeoutMs: this.timeoutMs, onFailure, repeatable: true });
     } catch (error) {
       this.failed(error as Unavailable);
       return this.recall(flag, fallback, fields, body);
