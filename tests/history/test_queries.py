@@ -10,11 +10,12 @@ import unittest
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from urllib.parse import parse_qs, urlparse
+from urllib.parse import parse_qsl, urlparse
 
 import chdb
 import duckdb
 import pandas as pd
+from chdb.session import Session
 
 from node import Node, event, exposure, notes, totals
 
@@ -49,12 +50,21 @@ def traffic():
 
 
 class ClickHouse(BaseHTTPRequestHandler):
-    """ClickHouse's HTTP interface in front of chdb, which is the same engine as a library."""
+    """ClickHouse's HTTP interface in front of chdb, which is the same engine as a library, for a read-only user."""
 
     def do_POST(self):
         statement = self.rfile.read(int(self.headers["content-length"])).decode()
-        answer = chdb.query(statement, parse_qs(urlparse(self.path).query).get("default_format", ["TSV"])[0]).bytes()
-        self.send_response(200)
+        settings = dict(parse_qsl(urlparse(self.path).query))
+        form = settings.pop("default_format", "TSV")
+        with Session() as session:
+            session.query(f"set readonly = {self.server.readonly}")
+            try:
+                for name, value in settings.items():
+                    session.query(f"set {name} = {value}")
+                status, answer = 200, session.query(statement, form).bytes()
+            except RuntimeError as error:
+                status, answer = 500, str(error).encode()
+        self.send_response(status)
         self.send_header("content-length", str(len(answer)))
         self.end_headers()
         self.wfile.write(answer)
@@ -205,13 +215,21 @@ class Queries(unittest.TestCase):
                         self.assertEqual(own["users"], row["users"])
                         self.assertAlmostEqual(own["mean"], row["mean"], places=6)
 
-    def test_a_configured_clickhouse_gives_the_same_intervals(self):
+    def use_clickhouse(self, readonly):
         server = HTTPServer(("127.0.0.1", 0), ClickHouse)
+        server.readonly = readonly
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
         self.node.run(f"history set --clickhouse http://127.0.0.1:{server.server_port}")
         self.addCleanup(self.node.run, "history set --clickhouse ''")
+
+    def test_a_clickhouse_user_that_may_read_no_files_is_told_the_fix(self):
+        self.use_clickhouse(readonly=1)
+        self.assertIn("give the user readonly = 2", self.node.error("experiment query test"))
+
+    def test_a_configured_clickhouse_gives_the_same_intervals(self):
+        self.use_clickhouse(readonly=2)
         for options in self.questions():
             with self.subTest(options):
                 remote, local = self.node.query(options), self.node.query(f"{options} --local")

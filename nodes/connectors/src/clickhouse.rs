@@ -9,12 +9,22 @@ use crate::Result;
 const TIMEOUT: Duration = Duration::from_secs(3_600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ANSWER_BYTES: usize = 16 << 20;
-/// A statement may list a segment's users.
-const SETTINGS: [(&str, &str); 3] = [
-    ("default_format", "JSONEachRow"),
-    ("output_format_json_quote_64bit_integers", "0"),
-    ("max_query_size", "67108864"),
-];
+const SETTINGS: [(&str, &str); 2] =
+    [("default_format", "JSONEachRow"), ("output_format_json_quote_64bit_integers", "0")];
+/// ClickHouse's default `max_query_size`. Only a statement that lists a segment's users is longer, and a
+/// restricted user may not be allowed to raise the limit.
+const USUAL_STATEMENT_BYTES: usize = 256 << 10;
+
+/// What to do about ClickHouse's error.
+fn remedy(error: &str) -> &'static str {
+    if error.contains("(READONLY)") {
+        "; give the user readonly = 2, which also forbids writes: with readonly = 1, ClickHouse reads no files"
+    } else if error.contains("(ACCESS_DENIED)") {
+        "; the user needs the grants CREATE TEMPORARY TABLE, and FILE or S3"
+    } else {
+        ""
+    }
+}
 
 /// Checks an address before it is stored, where everyone who may view can read it.
 pub fn check(address: &str) -> Result<url::Url> {
@@ -34,6 +44,9 @@ pub fn query(address: &str, statement: String) -> BoxFuture<'_, Result<String>> 
     Box::pin(async move {
         let mut url = check(address)?;
         url.query_pairs_mut().extend_pairs(SETTINGS);
+        if statement.len() >= USUAL_STATEMENT_BYTES {
+            url.query_pairs_mut().append_pair("max_query_size", &(statement.len() + 1).to_string());
+        }
         crate::install_tls_provider();
         let client = reqwest::Client::builder().timeout(TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
         let client =
@@ -59,7 +72,7 @@ pub fn query(address: &str, statement: String) -> BoxFuture<'_, Result<String>> 
         if status.is_success() {
             Ok(text.into_owned())
         } else {
-            Err(format!("HTTP {status}: {:.500}", text.trim()))
+            Err(format!("HTTP {status}: {:.500}{}", text.trim(), remedy(&text)))
         }
     })
 }
