@@ -13,7 +13,8 @@ pub struct Limits {
     /// Connections served at once. Further ones replace an idle one, are served briefly, or wait in the
     /// kernel's backlog.
     pub connections: usize,
-    /// A connection idle for this long may be closed when another needs its slot. Not a user setting.
+    /// An HTTP/1.1 connection idle for this long is closed. When another needs its slot, any connection may be
+    /// closed after this long or 10 s, whichever is less.
     pub connection_idle: Duration,
     /// Streams in flight on one HTTP/2 connection.
     pub streams_per_connection: u32,
@@ -39,7 +40,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connections: 1_024,
-            connection_idle: Duration::from_secs(10),
+            connection_idle: Duration::from_secs(75),
             streams_per_connection: 256,
             header_bytes: 16 << 10,
             request_bytes: 4 << 20,

@@ -350,6 +350,8 @@ pub const KEYS: &[Key] = keys! {
     "warehouse.interval_seconds", "longest wait before records are written" => connectors.warehouse.interval = seconds(1..=600);
     "warehouse.buffer_bytes", "unsent records kept during an outage" => connectors.warehouse.buffer_bytes = whole(65_536..=1_073_741_824);
     "limits.connections", "maximum concurrent connections" => limits.connections = whole(1..=1_000_000);
+    "limits.connection_idle_seconds", "how long an idle HTTP/1.1 connection stays open; set it above the load balancer's"
+        => limits.connection_idle = seconds(10..=86_400);
     "limits.streams_per_connection", "maximum concurrent requests per HTTP/2 connection"
         => limits.streams_per_connection = whole(1..=65_536);
     "limits.header_bytes", "maximum size of a request's headers" => limits.header_bytes = whole(8_192..=1_048_576);

@@ -6,6 +6,7 @@
 
 mod around;
 mod certificates;
+mod connections;
 mod connectors;
 mod event_history;
 mod guardrails;
@@ -94,6 +95,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.extend(event_history::finding(host));
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
+    findings.push(connections::finding(host));
     findings.extend(around::findings(host, &health, log_time_ms, members));
     findings.extend(host.tls.as_ref().map(|tls| certificates::of_listeners(tls, host.clock.unix_ms())));
     findings.extend(peer_findings(host, &health));

@@ -40,6 +40,15 @@ pub fn exposition(host: &Host) -> String {
     metrics.gauge("exposures_waiting", "automatic exposures queued for writing", host.exposures.waiting());
     metrics.gauge("request_bytes_in_flight", "bytes held by in-flight requests", host.budget.held());
     metrics.gauge("connections", "open connections", read(&observation.connections));
+    let crowd = host.budget.crowd();
+    metrics.gauge("page_connections", "open connections of web pages", crowd.pages());
+    let short = [("node", crowd.full.count()), ("pages", crowd.page_streams.count())];
+    metrics.counters(
+        "connection_shortages",
+        "clients that found no room, by limit",
+        "limit",
+        short.into_iter(),
+    );
     let turned_away = read(&observation.turned_away);
     metrics.counter("turned_away", "requests rejected by authentication or rate limits", turned_away);
     metrics.counter("connections", "connections accepted", read(&observation.connections_taken));

@@ -35,11 +35,14 @@ use crate::fronts::events::{KEEP_ALIVE, expiry};
 use crate::fronts::ofrep::{Refusal, query};
 use crate::fronts::selector::{HEADER, Scope};
 use crate::host::Host;
+use crate::transport::pages::Unseated;
 
 /// Where the stream is.
 pub const EVENTS: &str = featureops_core::paths::OFREP_EVENTS;
 /// An inactive browser page may disconnect after this long.
 pub const INACTIVITY_DELAY_S: u64 = 120;
+/// A page without room for its stream comes back after this long, and at most twice as long.
+const RETRY_MS: u64 = 30_000;
 /// What RFC 3986 leaves unreserved stays as it is.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -113,15 +116,21 @@ pub async fn events(State(host): State<Arc<Host>>, request: Request) -> Response
     };
     let last = parts.headers.get(LAST_EVENT_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
     let follower = Follower::new(Arc::clone(&host), scope);
+    let headers = [
+        (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+    ];
+    if parts.extensions.get::<Unseated>().is_some() {
+        // An event source gives up after an error status, but comes back after a stream that ends.
+        let spread = host.budget.crowd().page_streams.count().wrapping_mul(7_919) % RETRY_MS;
+        let retry = format!("retry: {}\n", RETRY_MS + spread);
+        return (headers, [retry.as_bytes(), &greeting(&follower, last)].concat()).into_response();
+    }
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(run(Arc::clone(&host), follower, last, sender));
     // An event stream has no status to end with: it ends, and the client comes back.
     let stream = until_drain(&host, ReceiverStream::new(receiver).map(Ok), None);
     let frames = stream.take_while(Result::is_ok).filter_map(Result::ok).map(Ok::<Bytes, Infallible>);
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
-    ];
     (StatusCode::OK, headers, Body::from_stream(frames)).into_response()
 }
 
@@ -141,14 +150,18 @@ fn frame(version: &Version) -> Bytes {
     format!("id: {}\nevent: message\ndata: {data}\n\n", version.etag).into()
 }
 
-async fn run(host: Arc<Host>, mut follower: Follower, last: Option<String>, sender: Sender<Bytes>) {
-    let deadline = host.fronts.settings.stream_deadline.map(|deadline| Instant::now() + deadline);
+fn greeting(follower: &Follower, last: Option<String>) -> Bytes {
     let version = Version::of(follower.told(), follower.scope());
-    let mut next = match last {
+    match last {
         Some(last) if last != version.etag => frame(&version),
         // The id alone, without data, is no event; the client keeps it for when it comes back.
         _ => format!("id: {}\n\n", version.etag).into(),
-    };
+    }
+}
+
+async fn run(host: Arc<Host>, mut follower: Follower, last: Option<String>, sender: Sender<Bytes>) {
+    let deadline = host.fronts.settings.stream_deadline.map(|deadline| Instant::now() + deadline);
+    let mut next = greeting(&follower, last);
     loop {
         if sender.send(next).await.is_err() {
             return;

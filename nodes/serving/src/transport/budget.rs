@@ -18,12 +18,15 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::transport::pages::Crowd;
+
 /// The limit and current usage, in bytes.
 pub struct Budget {
     max: usize,
     held: AtomicUsize,
     /// The usage of events and imports.
     bulk: AtomicUsize,
+    crowd: Crowd,
 }
 
 /// The bound that a request ran into.
@@ -52,7 +55,13 @@ impl Budget {
     /// A budget of `max` bytes.
     #[must_use]
     pub fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, held: AtomicUsize::new(0), bulk: AtomicUsize::new(0) })
+        Arc::new(Self { max, held: AtomicUsize::new(0), bulk: AtomicUsize::new(0), crowd: Crowd::default() })
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn crowd(&self) -> &Crowd {
+        &self.crowd
     }
 
     /// Bytes that are held now.
@@ -81,6 +90,18 @@ pub struct Connection {
     /// It was asked to make room.
     asked: AtomicBool,
     leave: Notify,
+    /// It counts against the share of web pages.
+    page: AtomicBool,
+    /// 0, or one more than the checks that an incomplete HTTP/1.1 request head has seen.
+    heading: AtomicU8,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if *self.page.get_mut() {
+            self.budget.crowd.leave();
+        }
+    }
 }
 
 /// Tracked epochs: the current one, two in which progress is still allowed, and one that is too old.
@@ -102,7 +123,39 @@ impl Connection {
             spare: AtomicBool::new(false),
             asked: AtomicBool::new(false),
             leave: Notify::new(),
+            page: AtomicBool::new(false),
+            heading: AtomicU8::new(0),
         })
+    }
+
+    pub(crate) fn crowd(&self) -> &Crowd {
+        &self.budget.crowd
+    }
+
+    /// Counts it as a web page's, unless pages hold `most` other connections.
+    pub(crate) fn seat_page(&self, most: usize) -> bool {
+        if self.page.load(Ordering::Relaxed) {
+            return true;
+        }
+        let has_room = self.crowd().enter(most);
+        // Two streams of one connection may get here at once.
+        if has_room && self.page.swap(true, Ordering::Relaxed) {
+            self.crowd().leave();
+        }
+        has_room
+    }
+
+    /// HTTP/1.1 bytes arrived. Between requests they belong to the next one's head.
+    pub(crate) fn heard(&self) {
+        if !self.is_busy() {
+            self.heading.fetch_max(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts one check, and returns how many the incomplete request head has seen; 0 without one.
+    pub(crate) fn check_head(&self) -> u8 {
+        let older = |checks: u8| (checks > 0).then_some(checks.saturating_add(1));
+        self.heading.fetch_update(Ordering::Relaxed, Ordering::Relaxed, older).unwrap_or(0)
     }
 
     /// When it became idle; `None` while it is busy or after it was asked to leave.
@@ -188,7 +241,7 @@ impl Connection {
 
     /// Takes all of these bytes or none.
     fn take(&self, bytes: usize, bulk: bool) -> Result<(), Full> {
-        let Budget { max, held, bulk: all_bulk } = self.budget.as_ref();
+        let Budget { max, held, bulk: all_bulk, .. } = self.budget.as_ref();
         let (half, most) = (*max / 2, *max / 4 * 3);
         if !add(held, bytes, *max) {
             return Err(Full::All(*max));
@@ -247,6 +300,7 @@ impl Account {
     #[must_use]
     pub fn open(connection: &Arc<Connection>, bulk: bool) -> Arc<Self> {
         connection.open.fetch_add(1, Ordering::Relaxed);
+        connection.heading.store(0, Ordering::Relaxed);
         Arc::new(Self {
             connection: Arc::clone(connection),
             bulk,

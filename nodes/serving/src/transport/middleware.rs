@@ -48,6 +48,7 @@ use crate::transport::console;
 use crate::transport::json::{self, Call};
 use crate::transport::meter::{Form, Metered, meter};
 use crate::transport::outgoing::{Lasting, Outgoing};
+use crate::transport::pages;
 use crate::transport::reply::{add_error_headers, is_grpc, refused, unknown_method};
 use crate::transport::tls::Tls;
 use featureops_api::flagd::evaluation::{v1, v2};
@@ -153,6 +154,7 @@ impl Front {
             console::claim_root(&mut request);
         }
         let json = Call::begin(&mut request);
+        pages::seat(&self.connection, self.host.limits.connections, &mut request);
         let streams = streams(request.uri().path());
         let allowed = allowed(request.headers(), streams, self.host.limits.request_timeout);
         // A stream's deadline applies until it ends. Other responses are produced at once.
@@ -226,7 +228,7 @@ impl Front {
         if let Some(why) = self.host.emptied().filter(|_| evaluates(uri.path())) {
             return Err(Box::new(turned_away(&refusal::no_state(Some(&why)), uri.path(), headers)));
         }
-        if self.connection.is_spare() && streams(uri.path()) && uri.path() != STREAM_BACKUP {
+        if pages::has_no_place(&self.connection, request) {
             // Otherwise retrying clients would hold every spare slot for its full time, crowding out probes.
             self.connection.ask_to_leave();
             return Err(Box::new(turned_away(&refusal::no_place(), uri.path(), headers)));

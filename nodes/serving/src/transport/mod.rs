@@ -6,6 +6,8 @@ mod json;
 pub mod meter;
 pub mod middleware;
 pub mod outgoing;
+#[doc(hidden)]
+pub mod pages;
 pub mod reply;
 pub mod routes;
 pub mod scope;

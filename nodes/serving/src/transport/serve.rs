@@ -33,6 +33,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Time for a leaving connection to close gracefully, in addition to its responses.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The idle time after which a full node may give a connection's slot to a new one.
+const EVICTION_IDLE: Duration = Duration::from_secs(10);
+/// How often an incomplete request head is checked within [`HEADER_TIMEOUT`].
+const HEAD_CHECKS: u8 = 4;
 /// Pause after the operating system could not hand over a connection (out of file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -69,7 +73,7 @@ async fn accept(
 ) {
     let mut drain = leaving.drain.clone();
     let limits = Arc::new(limits);
-    let mut places = Places::new(limits.connections, limits.connection_idle);
+    let mut places = Places::new(limits.connections, limits.connection_idle.min(EVICTION_IDLE));
     let mut connections = JoinSet::new();
     let mut seated = Vec::new();
     loop {
@@ -96,6 +100,7 @@ async fn accept(
                     connection(Arc::clone(&limits), stream, front, leaving.clone(), Arc::clone(&observation));
                 if place.is_spare {
                     held.set_spare();
+                    held.crowd().full.note();
                 }
                 connections.spawn(async move {
                     let mut served = std::pin::pin!(served);
@@ -128,7 +133,8 @@ fn builder(limits: &Limits, tasks: Tasks) -> Builder<Tasks> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
+        // hyper counts from the previous response, so this is the idle timeout.
+        .header_read_timeout(limits.connection_idle.max(HEADER_TIMEOUT))
         .max_buf_size((limits.header_bytes as usize).max(8_192));
     builder
         .http2()
@@ -185,8 +191,8 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
     let Leaving { mut drain, parting } = leaving;
     let parting = parting.asked();
     let spoke = Arc::new(AtomicBool::new(false));
-    let io = TokioIo::new(Opening { stream, matched: 0, spoke: Arc::clone(&spoke) });
     let (held, patience) = (Arc::clone(front.connection()), limits.request_timeout);
+    let io = TokioIo::new(Opening { stream, matched: 0, spoke: Arc::clone(&spoke), held: Arc::clone(&held) });
     let builder = builder(&limits, Tasks { connection: Arc::clone(&held), patience });
     let mut served = std::pin::pin!(builder.serve_connection(io, front));
     // A response's last piece no longer has a task that could be ended separately.
@@ -201,12 +207,18 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
             std::future::pending::<()>().await;
         }
     };
+    let slow_head = async {
+        while held.check_head() <= HEAD_CHECKS {
+            tokio::time::sleep(HEADER_TIMEOUT / u32::from(HEAD_CHECKS)).await;
+        }
+    };
     let interruption = async {
         tokio::select! {
             () = stuck => Interruption::Stuck,
             () = held.asked_to_leave() => Interruption::Leave,
             () = parting => Interruption::Leave,
             () = silence => Interruption::Silence,
+            () = slow_head => Interruption::Silence,
             () = drained(&mut drain) => Interruption::Drain,
         }
     };
@@ -265,6 +277,7 @@ struct Opening {
     matched: usize,
     /// A protocol is known; from here on its own timeouts hold.
     spoke: Arc<AtomicBool>,
+    held: Arc<Connection>,
 }
 
 impl Opening {
@@ -291,6 +304,10 @@ impl AsyncRead for Opening {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if !self.spoke.load(Ordering::Relaxed) {
             self.hear(buffer.filled().get(before..).unwrap_or_default());
+        }
+        let is_http1 = self.matched < PREFACE.len() && self.spoke.load(Ordering::Relaxed);
+        if is_http1 && buffer.filled().len() > before {
+            self.held.heard();
         }
         polled
     }
@@ -331,7 +348,9 @@ mod tests {
         let heard = |parts: &[&[u8]]| {
             let (stream, _peer) = tokio::io::duplex(1);
             let spoke = Arc::new(AtomicBool::new(false));
-            let mut opening = Opening { stream: Box::new(stream), matched: 0, spoke: Arc::clone(&spoke) };
+            let held = Connection::new(&crate::transport::budget::Budget::new(0));
+            let mut opening =
+                Opening { stream: Box::new(stream), matched: 0, spoke: Arc::clone(&spoke), held };
             parts.iter().for_each(|part| opening.hear(part));
             spoke.load(Ordering::Relaxed)
         };
