@@ -1,7 +1,10 @@
 //! Reads a team's own table of events, for `event load` and `query --events`.
 
-use featureops_datafile::{Options, Row, Table};
+use featureops_datafile::{Options, Row, Table, same_name};
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::v1;
+use prost_types::value::Kind;
+use serde_json::Value as Json;
 
 use crate::render::value_of_json;
 
@@ -20,6 +23,17 @@ pub struct Chosen {
     pub ids: Option<Vec<String>>,
 }
 
+/// What metrics take a property for. Text files do not say.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Type {
+    Unknown,
+    Text,
+    Boolean,
+    Number,
+    /// Text, in which `NULL` is none.
+    Id,
+}
+
 /// Converts rows to events. Columns without another meaning are properties.
 #[derive(Debug, Default)]
 pub struct EventColumns {
@@ -30,7 +44,9 @@ pub struct EventColumns {
     value: Option<usize>,
     time: Option<usize>,
     ids: Vec<usize>,
-    properties: Vec<(String, usize)>,
+    properties: Vec<(String, usize, Type)>,
+    /// By the name of a property.
+    types: Vec<(String, Type)>,
 }
 
 impl EventColumns {
@@ -41,6 +57,11 @@ impl EventColumns {
     /// Adds what identifies the header row.
     pub fn options(&self, options: Options) -> Options {
         Options { expected: vec![self.chosen.user.as_deref().unwrap_or("user_id").to_owned()], ..options }
+    }
+
+    /// Whether rows name their events.
+    pub fn has_names(table: &Table) -> bool {
+        NAME.iter().any(|name| table.find(name).is_some())
     }
 
     /// Maps the columns, if there are new ones.
@@ -75,50 +96,64 @@ impl EventColumns {
             all.iter().zip(0..).filter(|(name, at)| !(name.is_empty() || taken.contains(&Some(*at))));
         let property = |(name, at): (&String, usize)| {
             let bare = name.strip_prefix("attribute.").or_else(|| name.strip_prefix("attributes."));
-            (bare.unwrap_or(name).to_owned(), at)
+            let name = bare.unwrap_or(name);
+            let is_meant =
+                |own: &str| own == name || same_name(own, name) && !all.iter().any(|other| other == own);
+            match self.types.iter().filter(|(own, _)| is_meant(own)).max_by_key(|(_, kind)| *kind) {
+                Some((own, kind)) => (own.clone(), at, *kind),
+                None if name == ANONYMOUS_ID_ATTRIBUTE => (name.to_owned(), at, Type::Id),
+                None => (name.to_owned(), at, Type::Unknown),
+            }
         };
         (self.properties, self.count) = (others.map(property).collect(), all.len());
         Ok(())
     }
 
-    /// Gives properties the spelling that metrics use, where they differ only in letter case and separators.
-    pub fn respell<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
-        for name in names {
-            if self.properties.iter().all(|(own, _)| own != name)
-                && let Some((own, _)) =
-                    self.properties.iter_mut().find(|(own, _)| featureops_datafile::same_name(own, name))
-            {
-                name.clone_into(own);
-            }
-        }
+    /// Reads properties as a metric does: under its spelling, and with the types that it compares or adds up.
+    pub fn follow(&mut self, metric: &v1::Metric) {
+        let compared = metric.filter.iter().map(|condition| {
+            let kind = match condition.values.first().and_then(|value| value.kind.as_ref()) {
+                Some(Kind::StringValue(_)) => Type::Text,
+                Some(Kind::BoolValue(_)) => Type::Boolean,
+                _ => Type::Unknown,
+            };
+            (condition.attribute.clone(), kind)
+        });
+        self.types.extend(compared.chain([(metric.value_property.clone(), Type::Number)]));
     }
 
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
+    fn property(&self, row: Row<'_>, &(_, column, kind): &(String, usize, Type)) -> Result<Json, String> {
+        let raw = row.raw(column);
+        let guess = || {
+            // A number in the file's own notation, such as 1.234,5. An id with leading zeros stays text, and so does the
+            // country NO if it is stored.
+            let is_padded = raw.starts_with('0') && raw.bytes().all(|byte| byte.is_ascii_digit());
+            let is_word = self.chosen.ids.is_some() && !raw.bytes().any(|byte| byte.is_ascii_digit());
+            let number = (!is_padded && !is_word).then(|| row.number(column).ok().flatten()).flatten();
+            number.map_or_else(|| row.json(column), Into::into)
+        };
+        Ok(match kind {
+            Type::Number => row.number(column)?.into(),
+            _ if !row.is_untyped(column) => row.json(column),
+            Type::Text => raw.into(),
+            Type::Id => row.text(column).into(),
+            Type::Boolean => row.boolean(column)?.into(),
+            Type::Unknown => guess(),
+        })
     }
 
     /// The event's name is empty if the row has none.
     pub fn event(&self, row: Row<'_>) -> Result<v1::Outcome, String> {
         let event_time = self.time.map(|column| row.event_time(column)?.ok_or("has no time".to_owned()));
-        let property = |(name, column): &(String, usize)| {
-            // A number in the file's own notation, such as 1.234,5. An id with leading zeros stays text.
-            let (column, raw) = (*column, row.raw(*column));
-            let is_padded = raw.starts_with('0') && raw.bytes().all(|byte| byte.is_ascii_digit());
-            let is_text = is_padded || !row.is_untyped(column) || name == "anonymousId";
-            let number = row.number(column).ok().flatten().filter(|_| !is_text);
-            (name.clone(), value_of_json(&number.map_or_else(|| row.json(column), Into::into)))
-        };
+        let present = self.properties.iter().filter(|(_, column, _)| row.has(*column));
+        let properties = present.map(|own| Ok((own.0.clone(), value_of_json(&self.property(row, own)?))));
         let ids = self.ids.iter().map(|column| row.text(*column).map(plain_id).ok_or("has no id"));
         Ok(v1::Outcome {
             unit: row.text(self.user).ok_or("has no user id")?.to_owned(),
             metric: self.name.and_then(|column| row.text(column)).unwrap_or_default().trim().to_owned(),
             value: self.value.map(|column| row.number(column)).transpose()?.flatten(),
             event_time: event_time.transpose()?,
-            attributes: self.properties.iter().filter(|(_, at)| row.has(*at)).map(property).collect(),
+            attributes: properties.collect::<Result<_, String>>()?,
             receipt: String::new(),
             id: ids.collect::<Result<Vec<_>, _>>()?.join("\t"),
         })

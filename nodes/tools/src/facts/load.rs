@@ -106,6 +106,7 @@ struct Reader {
     reader: EventReader,
     read: u64,
     missing: u64,
+    filtered: u64,
 }
 
 /// The rows of one event name.
@@ -143,7 +144,7 @@ impl Named {
                 }
                 Reading::MissingValue => own.missing += 1,
                 Reading::Value(_) => own.read += 1,
-                _ => {}
+                _ => own.filtered += 1,
             }
         }
         self.rows += 1;
@@ -195,6 +196,9 @@ impl Report {
         warnings.extend(lacking.map(|own| {
             format!("the metric {} finds no number in {}", own.metric, plural(own.missing, "row"))
         }));
+        let readers = self.names.values().flat_map(|own| &own.readers);
+        let unmet = readers.filter(|own| own.filtered > 0 && own.read + own.missing == 0);
+        warnings.extend(unmet.map(|own| format!("no row meets the filter of the metric {}", own.metric)));
         warnings
     }
 }
@@ -206,13 +210,11 @@ fn read(
     began: SystemTime,
 ) -> Result<(Spool, Report), Failure> {
     let (invalid, mut report, mut spool) = (in_file(&args.file), Report::default(), Spool::new(""));
-    let mut properties = Vec::new();
     for metric in &terms.metrics {
         let reader = EventReader::new(metric).map_err(|error| Failure::internal(error.to_string()))?;
-        properties.extend(reader.names().map(str::to_owned));
         let key = id_of(&metric.name, Collection::Metrics).to_owned();
         let named = report.names.entry(metric.event_name().to_owned()).or_default();
-        named.readers.push(Reader { metric: key, reader, read: 0, missing: 0 });
+        named.readers.push(Reader { metric: key, reader, read: 0, missing: 0, filtered: 0 });
     }
     let mut columns = EventColumns::new(Chosen {
         user: args.user_column.clone(),
@@ -220,14 +222,15 @@ fn read(
         value: args.value_column.clone(),
         ids: Some(args.id_column.clone()),
     });
+    // With --event, the metrics of other events must not decide what its columns are.
+    let is_other = |metric: &&v1::Metric| args.event.as_ref().is_some_and(|own| own != metric.event_name());
     let mut table = Table::open(&args.file, &columns.options(args.table.options())).map_err(invalid)?;
+    let has_names = EventColumns::has_names(&table);
+    terms.metrics.iter().filter(|own| has_names || !is_other(own)).for_each(|own| columns.follow(own));
     let [now_ms, oldest_ms] = [&terms.time, &terms.oldest_time].map(|time| time.as_ref().map_or(0, unix_ms));
     let most_names = report.names.len() + MAX_NAMES;
     let rows = RowReport::read(&mut table, &args.file, |row| {
-        if columns.len() != row.table().columns().len() {
-            columns.update(row.table()).map_err(invalid)?;
-            columns.respell(properties.iter().map(String::as_str));
-        }
+        columns.update(row.table()).map_err(invalid)?;
         if report.names.len() >= most_names {
             return Err(invalid(
                 "has 1,000 or more event names without a metric; check the column event".to_owned(),
@@ -400,7 +403,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
             && (args.keep_unmatched || !own.readers.is_empty())
     };
     let events: Vec<String> = report.names.iter().filter(is_sent).map(|(name, _)| name.clone()).collect();
-    for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run) {
+    for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && refused == 0) {
         let request =
             v1::FinishLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
         let call =
