@@ -1,0 +1,233 @@
+"""Event ids and `event load`. LOAD_SEEDS=FIRST..END chooses the generated loads."""
+
+import json
+import os
+import random
+import shlex
+import subprocess
+import time
+import unittest
+from pathlib import Path
+
+import pandas
+from local_cluster import wait_for
+
+from node import BINARY, NodeTest, event, exposure, notes, stamp, totals
+from surfaces import cell
+
+SEEDS = range(*map(int, os.environ.get("LOAD_SEEDS", "0..2").split("..")))
+HOUR, DAY = 3_600, 86_400
+ORDER = "Order Completed"
+HEADER = "id,user_id,time,total\n"
+A_DAY_LATER = [
+    "sh",
+    "-c",
+    'LD_PRELOAD=$(faketime -f +0 printenv LD_PRELOAD) FAKETIME=+1d FAKETIME_DONT_FAKE_MONOTONIC=1 exec "$@"',
+    "sh",
+]
+
+
+class LoadTest(NodeTest):
+    def setUp(self):
+        super().setUp()
+        self.now = int(time.time())
+        self.node.run(f"metric set revenue --event '{ORDER}' --kind mean --value total --window 1d")
+
+    def command(self, line, text=""):
+        words = [BINARY, "--server", self.node.address, *shlex.split(line)]
+        return subprocess.run(words, input=text, capture_output=True, text=True, check=False)
+
+    def load(self, text, options=f"- --event '{ORDER}'"):
+        ended = self.command(f"event load {options} -o json", text)
+        self.assertEqual(ended.returncode, 0, ended.stdout + ended.stderr)
+        return json.loads(ended.stdout)
+
+    def refused(self, text, options=f"- --event '{ORDER}'"):
+        ended = self.command(f"event load {options}", text)
+        self.assertNotIn(ended.returncode, (0, 1), ended.stdout + ended.stderr)
+        return ended.stderr
+
+    def enroll(self, hours_ago, key="test", options="--primary-metric revenue"):
+        """Returns each user's variant and time of enrollment."""
+        self.node.start_experiment(options, key)
+        users = {f"{key}-{n}": ("ab"[n % 2], self.now - int(hours * HOUR)) for n, hours in enumerate(hours_ago)}
+        self.node.send([exposure(user, *own, experiment=key) for user, own in users.items()])
+        return users
+
+    def result(self, key="test"):
+        return self.node.read(f"experiment analyze {key}")["result"]
+
+    def result_totals(self, key="test", metric="revenue"):
+        result = self.result(key)
+        return [cell(result, metric, variant).get("total", 0) for variant in "ab"]
+
+
+class Generated(LoadTest):
+    def send(self, rng, rows):
+        """Sends rows in a random way. Returns how many of them were new."""
+        frame = pandas.DataFrame(rows, columns=["id", "user_id", "event", "time", "total"])
+        path, way = Path(self.node.folder, "load"), rng.choice(["pipe", "serial", "jsonl", "api", "send"])
+        if way == "api":
+            sent = [event(name, user, at, total=total) | {"id": str(key)} for key, user, name, at, total in rows]
+            return len(rows) - self.node.send(events=sent)["DUPLICATE"]
+        if way == "send":
+            frame.columns = ["id", "unit", "metric", "event_time", "attribute.total"]
+            line = f"outcome send --file - --producer p{rng.random()} -o json"
+            summary = json.JSONDecoder().raw_decode(self.command(line, frame.to_csv(index=False)).stdout)[0]
+            return len(rows) - summary["verdicts"].get("DUPLICATE", 0)
+        if way == "serial":
+            frame["time"] = (frame["time"] / DAY + 25_569).round(8)
+            frame.to_csv(path, index=False, sep=";", decimal=",")
+        elif way == "jsonl":
+            frame.to_json(path, orient="records", lines=True)
+        else:
+            frame["time"] = frame["time"].map(stamp)
+        report = self.load(frame.to_csv(index=False), "-") if way == "pipe" else self.load("", str(path))
+        self.assertEqual(report["loaded"] + report["repeated"], len(rows), report)
+        return report["loaded"]
+
+    def test_overlapping_loads_count_once(self):
+        self.node.run("metric set refunds --event Refund --kind mean --value total --window 1d")
+        for seed in SEEDS:
+            rng, key = random.Random(seed), f"test{seed}"
+            options = "--primary-metric revenue --secondary-metric refunds"
+            users = self.enroll([rng.uniform(30, 60) for _ in range(200)], key, options)
+            rows = []
+            # Orders and refunds have the same numbers.
+            for number in range(seed * 1_000, seed * 1_000 + 700):
+                for name in rng.choice([[ORDER], [ORDER], [ORDER, "Refund"]]):
+                    user = rng.choice([*users, "stranger"])
+                    start = users.get(user, ("", self.now - 2 * DAY))[1]
+                    delay = rng.choice([-40 * DAY, -5 * DAY, -600, 600, 5 * HOUR, 23 * HOUR, 26 * HOUR])
+                    rows.append((number, user, name, start + delay, rng.randrange(1, 40_000) / 4))
+            seen = {}
+            for _ in range(7):
+                first = rng.randrange(len(rows))
+                part = rows[first : first + rng.randrange(1, 600)]
+                # A repeat may differ from the first version, which stays.
+                part += [(*row[:4], 1.25) for row in rng.sample(part, len(part) // 10)]
+                before = len(seen)
+                for row in part:
+                    seen.setdefault((row[0], row[2]), row)
+                self.assertEqual(self.send(rng, part), len(seen) - before, seed)
+                rng.choice([lambda: None, lambda: self.node.run("history flush"), self.node.kill_and_restart])()
+            for metric, wanted in (("revenue", ORDER), ("refunds", "Refund")):
+                expected = {"a": 0, "b": 0}
+                for _, user, name, at, total in seen.values():
+                    if name == wanted and user in users and 0 <= at - users[user][1] <= DAY:
+                        expected[users[user][0]] += total
+                self.assertEqual(self.result_totals(key, metric), list(expected.values()), (seed, metric))
+
+
+class Loads(LoadTest):
+    def orders(self, users, delay=HOUR):
+        return HEADER + "".join(f"{user},{user},{stamp(at + delay)},10\n" for user, (_, at) in users.items())
+
+    def test_the_history_knows_the_ids_a_day_later_and_forgets_those_of_an_erased_user(self):
+        users = self.enroll([30] * 100)
+        self.assertEqual(self.load(self.orders(dict(list(users.items())[:90])))["loaded"], 90)
+        self.node.run("history flush")
+        self.node.kill_and_restart(A_DAY_LATER)
+        # A dry run asks only the history, and not the table of recent ids.
+        for options in ("--dry-run", ""):
+            report = self.load(self.orders(users), f"- --event '{ORDER}' {options}")
+            self.assertEqual((report["loaded"], report["repeated"]), (10, 90))
+        self.assertEqual(self.result_totals(), [500, 500])
+        self.node.run("unit erase --key test-0")
+        dry_run = f"- --event '{ORDER}' --dry-run"
+        wait_for("the erasure", lambda: self.load(self.orders(users), dry_run)["loaded"] == 1)
+
+    def test_an_unreadable_file_stops_a_load(self):
+        text = self.orders(self.enroll([30] * 10))
+        self.load(text)
+        self.node.run("history flush")
+        self.node.files("links")[-1].write_bytes(b"damaged")
+        self.assertIn("cannot tell which events were loaded before", self.refused(text))
+
+    def test_a_segment_message_and_a_row_with_its_id_are_one_event(self):
+        self.enroll([30] * 2)
+        at = stamp(self.now - 29 * HOUR)
+        message = {"userId": "test-0", "event": ORDER, "messageId": "m1", "timestamp": at, "properties": {"total": 3}}
+        self.assertEqual(self.node.post("/v1/track", message)[0], 200)
+        report = self.load(f"{HEADER}m1,test-0,{at},3\nm2,test-1,{at},4\n")
+        self.assertEqual((report["loaded"], self.result_totals()), (1, [3, 4]))
+
+    def test_windows_are_complete_only_up_to_the_last_load(self):
+        text = self.orders(self.enroll([70] * 400 + [40] * 400 + [30] * 400))
+
+        def users(options):
+            self.load(text, f"- --event '{ORDER}' {options}")
+            result = self.result()
+            stale = [own for own in result.get("warnings", []) if own["id"] == "stale_load"]
+            complete = sum(row.get("users", 0) for row in self.node.query("--complete-windows").get("rows", []))
+            return result["reading"] == "EARLY", complete, bool(stale)
+
+        self.assertEqual(users(f"--complete-until {self.now - 60 * HOUR}"), (True, 0, True))
+        self.assertEqual(users(f"--complete-until {self.now - 10 * HOUR}"), (False, 800, False))
+        self.assertEqual(int(self.result()["users"]), 800)
+        self.assertEqual(users(f"--complete-until {self.now - 60 * HOUR}"), (False, 800, False))
+        self.assertEqual(users("--backfill"), (False, 1_200, False))
+        self.assertEqual(int(self.result()["users"]), 1_200)
+
+    def test_a_load_after_the_final_result_changes_only_queries(self):
+        users = self.enroll([30] * 100)
+        self.load(self.orders(users))
+        self.node.run("experiment stop test")
+        self.node.kill_and_restart([part.replace("+1d", "+4d") for part in A_DAY_LATER])
+        self.assertEqual(self.result_totals(), [500, 500])
+        self.load(f"{HEADER}late,test-0,{stamp(self.now - 29 * HOUR)},7\n")
+        self.assertEqual(self.result_totals(), [500, 500])
+        self.assertEqual(totals(self.node.query()), [(50, 507), (50, 500)])
+
+    def test_rows_that_are_left_out_are_reported(self):
+        at, old = stamp(self.now - HOUR), stamp(self.now - 100 * DAY)
+        rows = [f"1,u,{at},1,{ORDER}", f"2,u,{old},1,{ORDER}", f"3,u,{at},1,order_completed", f"4,u,{at},1,revenue"]
+        text = "id,user_id,time,total,event\n" + "\n".join(rows)
+        report = self.load(text, "-")
+        self.assertEqual((report["loaded"], report["tooOld"]), (1, 1))
+        self.assertEqual(report["unmatched"], {"order_completed": 1, "revenue": 1})
+        self.assertEqual(sum(f"did you mean '{ORDER}'" in warning for warning in report["warnings"]), 2)
+        self.assertEqual(self.load(text, "- --keep-unmatched")["loaded"], 2)
+        self.assertEqual(self.load(HEADER)["rows"], 0)
+
+    def test_text_cells_get_the_types_that_metrics_compare(self):
+        rule = """paid = true and zip = "10115" and country = "NO" """
+        self.node.run(f"metric set paid --event '{ORDER}' --kind mean --value total --where '{rule}'")
+        self.enroll([30] * 2, options="--primary-metric paid")
+        at = stamp(self.now - 29 * HOUR)
+        rows = [f"1,test-0,{at},3,t,10115,NO", f"2,test-1,{at},4,f,10115,NO", f"3,test-1,{at},5,TRUE,10115,NO"]
+        self.load("id,user_id,time,Total,paid,zip,country\n" + "\n".join(rows))
+        self.assertEqual(self.result_totals(metric="paid"), [3, 5])
+
+    def test_bad_input_loads_nothing(self):
+        at = stamp(self.now - HOUR)
+        good = f"{HEADER}1,u,{at},1\n"
+        for text, cause in (
+            (good.replace("id,user", "number,user"), "--id-column"),
+            (good.replace("time", "when"), "--time-column"),
+            (good.replace("total", "amount"), "no row has the number that the metric revenue reads"),
+            (good + f",u,{at},1\n", "line 3: has no id"),
+            (good + f"2,u,{at},#VALUE!\n", "is not a number"),
+            (good + "2,u,17,1\n", "'17' is not a time"),
+            (good + f"2,u,{stamp(self.now + DAY)},1\n", "in the future"),
+            ("", "empty"),
+        ):
+            self.assertIn(cause, self.refused(text))
+        self.assertIn(f"did you mean '{ORDER}'", self.refused(good, "- --event 'Order Complete'"))
+        self.assertEqual(self.load(good)["loaded"], 1)
+        self.node.run("history set --off")
+        self.assertIn("history set --on", self.refused(good))
+
+    def test_a_query_reads_serial_dates_and_counts_unread_rows(self):
+        self.enroll([30] * 2)
+        serial = (self.now - 29 * HOUR) / DAY + 25_569
+        path = Path(self.node.folder, "own.csv")
+        rows = [f"test-0,{ORDER},{serial:.6f},3", f"test-1,{ORDER},{serial:.6f},4", *[f"test-1,order,{serial},9"] * 2]
+        path.write_text("user_id,event,time,total\n" + "\n".join(rows))
+        result = self.node.query(f"--events {path}")
+        self.assertEqual(totals(result), [(1, 3), (1, 4)])
+        self.assertIn("order. That leaves out 2 rows", notes(result)["unread_events"])
+
+
+if __name__ == "__main__":
+    unittest.main()
