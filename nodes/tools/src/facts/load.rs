@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::Args;
 use featureops_api::rpc::load_service_client::LoadServiceClient;
@@ -21,13 +21,14 @@ use featureops_text::nearest::nearest;
 use featureops_text::span::moment_text;
 use prost::Message as _;
 use prost_types::Timestamp;
+use tokio::time::Instant;
 
 use super::batch::{BATCH_EVENTS, Batch, Facts};
 use super::events::{Chosen, EventColumns};
 use super::sender::{self, Summary};
 use super::spool::Spool;
 use super::{MAX_SHOWN, spool_failure};
-use crate::client::Intent;
+use crate::client::{Intent, new_request_id};
 use crate::failure::{Exit, Failure};
 use crate::page::{Page, Tone};
 use crate::render::count_text;
@@ -207,7 +208,7 @@ impl Report {
 fn read(
     args: &LoadArgs,
     terms: &v1::PrepareLoadResponse,
-    began: SystemTime,
+    began: Instant,
 ) -> Result<(Spool, Report), Failure> {
     let (invalid, mut report, mut spool) = (in_file(&args.file), Report::default(), Spool::new(""));
     for metric in &terms.metrics {
@@ -247,7 +248,7 @@ fn read(
             }
             let time_ms = event.event_time.as_ref().map_or(0, unix_ms);
             // A slow export may hold rows from after the start of the load.
-            if time_ms > now_ms + EARLY_MS + began.elapsed().map_or(0, |span| span.as_millis() as i64) {
+            if time_ms > now_ms + EARLY_MS + began.elapsed().as_millis() as i64 {
                 let time = moment_text(event.event_time.as_ref());
                 return Err(format!(
                     "its time {time} is in the future; a time without a zone is read as UTC"
@@ -317,8 +318,8 @@ async fn send(
     report: &mut Report,
 ) -> Result<Summary, Failure> {
     // Each run has a name of its own, so that only a retry is answered from memory.
-    let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), SystemTime::now());
-    let (producer, parent, total) = (format!("load-{random:016x}"), session.parent(), spool.events);
+    let random = new_request_id()?;
+    let (producer, parent, total) = (format!("load-{random}"), session.parent(), spool.events);
     let (mut summary, mut next_batch, mut done) = (Summary::default(), 0, 0);
     let mut chunks = spool.into_chunks::<Outcome>().map_err(spool_failure)?;
     while done < total {
@@ -378,7 +379,7 @@ pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
 }
 
 async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
-    let (began, parent) = (SystemTime::now(), session.parent());
+    let (began, parent) = (Instant::now(), session.parent());
     let call = |channel, request| async move { LoadServiceClient::new(channel).prepare_load(request).await };
     let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, call).await?;
     if args.complete_until.zip(terms.time).is_some_and(|(own, now)| unix_ms(&own) > unix_ms(&now) + EARLY_MS)
