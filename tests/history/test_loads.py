@@ -153,7 +153,8 @@ class Loads(LoadTest):
         self.assertEqual((report["loaded"], self.result_totals()), (1, [3, 4]))
 
     def test_windows_are_complete_only_up_to_the_last_load(self):
-        text = self.orders(self.enroll([70] * 400 + [40] * 400 + [30] * 400))
+        # Early orders would let the result shorten the window.
+        text = self.orders(self.enroll([70] * 400 + [40] * 400 + [30] * 400), delay=23 * HOUR)
 
         def users(options):
             self.load(text, f"- --event '{ORDER}' {options}")
