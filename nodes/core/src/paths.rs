@@ -107,7 +107,8 @@ pub fn rests_on_state(path: &str) -> bool {
     match path.strip_prefix("/featureops.v1.") {
         Some(method) => !ABOUT_NODE.contains(&method),
         None => {
-            is_telemetry(path) || ["/flagd.", "/ofrep/", "/v1/"].iter().any(|front| path.starts_with(front))
+            is_telemetry(path)
+                || ["/flagd.", "/ofrep/", "/v1/", "/beacon/"].iter().any(|front| path.starts_with(front))
         }
     }
 }
@@ -126,7 +127,24 @@ pub fn is_telemetry(path: &str) -> bool {
 /// Whether a path belongs to Segment's API.
 #[must_use]
 pub fn is_segment(path: &str) -> bool {
-    SEGMENT.contains(&path.strip_suffix('/').unwrap_or(path))
+    let path = path.strip_suffix('/').unwrap_or(path);
+    SEGMENT.contains(&path)
+        || [internal::BEACON, internal::SOURCE_CONFIG].contains(&path)
+        || internal::project_key(path).is_some()
+}
+
+/// For featureops' own crates. These items may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    /// Where RudderStack's browser library sends beacons, and loads its settings.
+    pub const BEACON: &str = "/beacon/v1/batch";
+    pub const SOURCE_CONFIG: &str = "/sourceConfig";
+
+    /// The write key in the address of the settings of Segment's browser library.
+    #[must_use]
+    pub fn project_key(path: &str) -> Option<&str> {
+        path.strip_prefix("/v1/projects/")?.strip_suffix("/settings").filter(|key| !key.contains('/'))
+    }
 }
 
 /// Whether the path belongs to the console.

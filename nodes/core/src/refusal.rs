@@ -218,7 +218,7 @@ pub fn draining() -> Status {
 /// A caller that reached the node by a name that is not loopback.
 pub fn foreign_host(authority: &str) -> Status {
     let message = format!(
-        "core '{}' is not loopback, and no token was sent: use localhost, 127.0.0.1 or [::1], or send a \
+        "host '{}' is not loopback, and no token was sent: use localhost, 127.0.0.1 or [::1], or send a \
          token",
         clip(authority)
     );

@@ -81,7 +81,12 @@ async fn write(
             value.offsets = std::mem::take(&mut next.offsets);
         };
         let ingested = checkpoint.commit(batches, advance).await?;
-        guarded.into_iter().for_each(|batch| host.guards.push(batch));
+        for (at, mut batch) in guarded {
+            let verdicts = ingested.batches.get(at).into_iter().flat_map(|reply| &reply.verdicts);
+            let repeats = verdicts.filter(|event| event.verdict() == Verdict::Duplicate);
+            batch.drop_duplicates(&repeats.map(|event| event.index).collect::<Vec<_>>());
+            host.guards.push(batch);
+        }
         for reply in ingested.batches {
             host.observation.judged(Verdict::Counted.into(), reply.counted.into());
             for event in reply.verdicts {

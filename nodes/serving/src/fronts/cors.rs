@@ -98,6 +98,18 @@ pub fn preflight() -> Response<Body> {
     response
 }
 
+/// The preflight response for an admitted origin. A listed one may send any header, since libraries add their own.
+pub(crate) fn preflight_of<B>(request: &Request<B>, origin: Option<&HeaderValue>) -> Response<Body> {
+    let mut response = preflight();
+    let requested =
+        request.headers().get(header::ACCESS_CONTROL_REQUEST_HEADERS).filter(|_| origin != Some(&ANY));
+    let all = requested.map(|own| [ALLOWED.as_bytes(), b", ", own.as_bytes()].concat());
+    if let Some(all) = all.and_then(|all| HeaderValue::from_bytes(&all).ok()) {
+        response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_HEADERS, all);
+    }
+    response
+}
+
 /// Lets the page of this origin read an answer.
 pub fn open(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

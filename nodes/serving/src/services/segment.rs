@@ -1,6 +1,9 @@
-//! Segment's HTTP tracking API. The write key is a token, sent as the user of basic authentication or in the body.
+//! Segment's HTTP tracking API. The write key is a token, sent as the user of basic authentication, in the query or in the body.
+//!
+//! Every address takes one message, a list or a batch, and reads each message's `type`.
 
-mod messages;
+pub(crate) mod messages;
+mod settings;
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -14,11 +17,12 @@ use base64::Engine as _;
 use featureops_core::access::grant::Grant;
 use featureops_core::access::{Admitted, Now, rules};
 use featureops_core::paths::SEGMENT;
+use featureops_core::paths::internal::BEACON;
 use featureops_core::refusal;
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::Verdict;
-use featureops_text::json::has_more_objects_than;
-use serde_json::{Map, Value, json};
+use featureops_text::internal::segment::{Body, Call};
+use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use crate::alarms::webhook::plain;
@@ -27,13 +31,10 @@ use crate::host::Host;
 use crate::services::facts::Facts;
 use crate::transport::budget::{Account, Held};
 use crate::transport::reply;
-use messages::{Call, Converted};
+use messages::{Arrival, Converted};
 
-/// Segment's limits.
+/// Segment's limit.
 const MAX_BATCH_BYTES: usize = 500 << 10;
-const MAX_MESSAGE_BYTES: usize = 32 << 10;
-const MAX_MESSAGES: usize = 2_500;
-const MAX_OBJECTS: usize = 100_000;
 /// The memory that the batch's context may take, over all messages that inherit it.
 const MAX_INHERITED_BYTES: usize = 16 << 20;
 /// Rejected messages that a response names.
@@ -51,8 +52,10 @@ pub(crate) fn routes(host: &Arc<Host>) -> Router {
             Err(status) => plain(&status),
         }
     };
-    let paths = SEGMENT.into_iter().flat_map(|path| [path.to_owned(), format!("{path}/")]);
-    paths.fold(Router::new(), |router, path| router.route(&path, post(handler))).with_state(Arc::clone(host))
+    let paths = SEGMENT.into_iter().chain([BEACON]).flat_map(|path| [path.to_owned(), format!("{path}/")]);
+    paths
+        .fold(settings::routes(), |router, path| router.route(&path, post(handler)))
+        .with_state(Arc::clone(host))
 }
 
 fn invalid(message: impl ToString) -> Status {
@@ -65,11 +68,7 @@ fn hold(request: &Parts, bytes: usize) -> Result<Option<Held>, Status> {
     held.map_err(|full| Status::unavailable(Status::from(full).message()))
 }
 
-async fn read(
-    headers: &HeaderMap,
-    body: axum::body::Body,
-    limit: usize,
-) -> Result<Map<String, Value>, Status> {
+async fn read(headers: &HeaderMap, body: axum::body::Body, limit: usize) -> Result<Vec<u8>, Status> {
     let too_large =
         || invalid(format!("the body is incomplete or exceeds {} KB; send smaller batches", limit >> 10));
     let mut bytes: Vec<u8> = match axum::body::to_bytes(body, limit).await {
@@ -91,19 +90,10 @@ async fn read(
         }
         Some(_) => return Err(invalid("content-encoding must be gzip, or absent")),
     }
-    if bytes.len() > limit || has_more_objects_than(&bytes, MAX_OBJECTS) {
-        return Err(too_large());
-    }
-    serde_json::from_slice(&bytes).map_err(|error| {
-        invalid(format!("the body is not a JSON object (line {}, column {})", error.line(), error.column()))
-    })
+    if bytes.len() > limit { Err(too_large()) } else { Ok(bytes) }
 }
 
-fn authenticate(
-    host: &Host,
-    request: &Parts,
-    body: &Map<String, Value>,
-) -> Result<Option<Arc<Grant>>, Status> {
+fn authenticate(host: &Host, request: &Parts, body: &Body<'_>) -> Result<Option<Arc<Grant>>, Status> {
     let header =
         request.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let in_header = header.and_then(|(scheme, text)| {
@@ -114,8 +104,13 @@ fn authenticate(
             String::from_utf8(base64::engine::general_purpose::STANDARD.decode(text.trim()).ok()?).ok()?;
         decoded.split(':').next().map(str::to_owned)
     });
-    let key =
-        in_header.filter(|key| !key.is_empty()).or_else(|| Some(body.get("writeKey")?.as_str()?.to_owned()));
+    // A beacon cannot set headers.
+    let in_query =
+        || request.uri.query()?.split('&').find_map(|pair| pair.strip_prefix("writeKey=")).map(str::to_owned);
+    let key = in_header
+        .filter(|key| !key.is_empty())
+        .or_else(in_query)
+        .or_else(|| Some(body.write_key()?.into_owned()));
     let bearer = key.map(|key| {
         HeaderValue::try_from(format!("Bearer {}", key.trim()))
             .unwrap_or(HeaderValue::from_static("Bearer ?"))
@@ -150,46 +145,41 @@ fn environment<'a>(headers: &'a HeaderMap, grant: Option<&'a Grant>) -> Result<&
 
 async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
     let (request, body) = request.into_parts();
-    let call = Call::of_path(request.uri.path());
-    let mut body =
-        read(&request.headers, body, if call.is_some() { MAX_MESSAGE_BYTES } else { MAX_BATCH_BYTES })
-            .await?;
+    let bytes = read(&request.headers, body, MAX_BATCH_BYTES).await?;
+    let body = Body::read(&bytes).map_err(invalid)?;
     let grant = authenticate(&host, &request, &body)?;
     let environment = environment(&request.headers, grant.as_deref())?;
     let published = arc_swap::Guard::into_inner(host.publisher.load());
     if !published.registry.intake().is_available() {
         return Err(invalid("Segment's API needs feature level 5; see 'featureops upgrade plan'"));
     }
-    let messages = match (call, body.remove("batch")) {
-        (Some(_), _) => vec![Value::Object(std::mem::take(&mut body))],
-        (None, Some(Value::Array(messages))) if messages.len() <= MAX_MESSAGES => messages,
-        (None, _) => return Err(invalid("'batch' must be a list of at most 2,500 messages")),
-    };
-    let now_ms = host.plausible_time_ms(published.snapshot.log_time_ms());
-    let mut converted = Converted::new(&published.registry, environment, body, now_ms);
-    if converted.inherited_bytes().saturating_mul(messages.len()) > MAX_INHERITED_BYTES {
+    let (route, now_ms) =
+        (Call::of_path(request.uri.path()), host.plausible_time_ms(published.snapshot.log_time_ms()));
+    let mut converted = Converted::new(&published.registry, environment);
+    let inherited = body.batch.as_ref().map_or(Some(0), |batch| converted.inherit(batch));
+    if inherited.is_none_or(|bytes| bytes.saturating_mul(body.messages().len()) > MAX_INHERITED_BYTES) {
         return Err(invalid(
             "the batch's context is too large to copy into each message; send fewer or shorter traits, or smaller batches",
         ));
     }
-    let mut rejected: Vec<(usize, String)> = Vec::new();
-    for (index, message) in messages.into_iter().enumerate() {
-        let is_large =
-            call.is_none() && serde_json::to_vec(&message).is_ok_and(|text| text.len() > MAX_MESSAGE_BYTES);
-        let added = if is_large {
-            Err("the message exceeds 32 KB".to_owned())
-        } else {
-            converted.add(index, call, message)
-        };
-        rejected.extend(added.err().map(|reason| (index, reason)));
-    }
-    if let Some((_, reason)) = rejected.first().filter(|_| call.is_some()) {
-        return Err(invalid(reason));
-    }
-    let (batch, envelope, sources) = converted.finish(&rejected);
     // The budget has only counted the bytes on the wire, and many requests may wait for the log at once.
-    let _held = hold(&request, messages::batch_bytes(&batch))?;
-    if !sources.is_empty() || !envelope.is_empty() {
+    let (mut rejected, mut held) = (Vec::<(usize, String)>::new(), Vec::new());
+    for (index, message) in body.messages().enumerate() {
+        let added = message.and_then(|message| {
+            let skew_ms = message.skew_ms(body.batch.as_ref(), now_ms);
+            converted.add(&message, Arrival { index, route, skew_ms, time_ms: None })
+        });
+        match added {
+            Ok(_) => {}
+            Err(reason) if body.is_single => return Err(invalid(reason)),
+            Err(reason) => {
+                converted.list_unreadable(index, &reason);
+                rejected.push((index, reason));
+            }
+        }
+        held.push(hold(&request, converted.take_bytes())?);
+    }
+    while let Some((batch, envelope, sources)) = converted.next_batch() {
         let answer = Facts(Arc::clone(&host)).take_events(batch, &envelope, grant.as_ref()).await?;
         let faults = [
             Verdict::Oversized,

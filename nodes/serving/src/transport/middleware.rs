@@ -165,7 +165,7 @@ impl Front {
         let mut lasts: Option<Lasting> = None;
         let mut response =
             if page.is_some() && cors::is_preflight(&request) && self.foreign(&request).is_none() {
-                cors::preflight()
+                cors::preflight_of(&request, page.as_ref())
             } else {
                 match self.admit(&mut request, json.as_ref()) {
                     Err(refusal) => {

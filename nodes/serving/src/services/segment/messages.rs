@@ -1,111 +1,29 @@
-//! Turns Segment's messages into exposures, outcomes and links.
+//! Turns Segment's messages into exposures, outcomes and links, whether they came over HTTP or from Kafka.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use featureops_core::ingest::events::Envelope;
 use featureops_core::ingest::properties::fit;
+use featureops_core::ingest::validation::detail;
+use featureops_core::limits::EVENTS_MAX;
+use featureops_core::publish::intake::Definitions;
 use featureops_core::publish::registry::Registry;
-use featureops_evaluation::events::number;
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE};
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::log::event_log::Source;
-use featureops_proto::v1::{Exposure, FactBatch, Outcome};
-use featureops_proto::{timestamp, unix_ms};
-use featureops_text::json;
-use prost_types::Timestamp;
+use featureops_proto::timestamp;
+use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict, metric};
+use featureops_text::internal::segment::{self, Call, Message, TRAITS_EVENT};
 use prost_types::value::Kind;
-use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 const EXPOSURE_EVENT: &str = "Experiment Viewed";
-/// In the order in which they are tried.
 const VALUES: [&str; 3] = ["value", "revenue", "total"];
-const EXPERIMENTS: [&str; 4] = ["experiment_id", "experiment_name", "experimentId", "experimentName"];
-const VARIANTS: [&str; 4] = ["variation_id", "variation_name", "variationId", "variationName"];
-/// Attributes, and where a context has them.
-const CONTEXT_FIELDS: [(&str, &str); 6] = [
-    ("locale", "/locale"),
-    ("country", "/location/country"),
-    ("os", "/os/name"),
-    ("device", "/device/type"),
-    ("appVersion", "/app/version"),
-    ("groupId", "/groupId"),
-];
-/// A smaller difference between two clocks may be the request's time on the way.
-const MIN_SKEW_MS: i64 = 2_000;
+const RECEIPT_BYTES: usize = 32;
 /// Lists a message that cannot be read among the received events.
 const UNREADABLE: &str = "(invalid Segment message)";
 
-type Object = Map<String, Value>;
 type Attributes = BTreeMap<String, prost_types::Value>;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Call {
-    Track,
-    Identify,
-    Alias,
-    Page,
-    Screen,
-    Group,
-}
-
-const CALLS: [(&str, Call); 6] = [
-    ("track", Call::Track),
-    ("identify", Call::Identify),
-    ("alias", Call::Alias),
-    ("page", Call::Page),
-    ("screen", Call::Screen),
-    ("group", Call::Group),
-];
-
-impl Call {
-    /// `None` for a batch.
-    pub fn of_path(path: &str) -> Option<Self> {
-        let name = path.trim_end_matches('/').rsplit('/').next()?;
-        CALLS
-            .iter()
-            .find(|(own, _)| *own == name || name.len() == 1 && own.starts_with(name))
-            .map(|(_, call)| *call)
-    }
-}
-
-/// Text, or a number as its digits.
-fn text(object: &Object, name: &str) -> Option<String> {
-    match object.get(name)? {
-        Value::String(text) if !text.is_empty() => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        _ => None,
-    }
-}
-
-fn time_ms(object: &Object, name: &str) -> Result<Option<i64>, String> {
-    let parse = |text: String| {
-        text.parse::<Timestamp>()
-            .map(|time| unix_ms(&time))
-            .map_err(|_| format!("'{name}' is not an ISO 8601 time"))
-    };
-    text(object, name).map(parse).transpose()
-}
-
-fn is_unit(registry: &Registry, environment: &str, name: &str) -> bool {
-    registry.intake().definitions(environment).is_some_and(|own| own.unit_attributes().any(|own| own == name))
-}
-
-/// Takes the context out of a message or a batch, and returns what of it is kept or randomized by.
-fn categories(registry: &Registry, environment: &str, object: &mut Object) -> Attributes {
-    let mut context = object.remove("context").unwrap_or_default();
-    let mut found = match context.get_mut("traits").map(Value::take) {
-        Some(Value::Object(traits)) => traits,
-        _ => Object::new(),
-    };
-    for (name, path) in CONTEXT_FIELDS {
-        if let Some(value) = context.pointer_mut(path) {
-            found.entry(name).or_insert(value.take());
-        }
-    }
-    let keep = registry.intake().keep(environment);
-    found.retain(|name, _| keep.has(name) || is_unit(registry, environment, name));
-    json::object(found).fields
-}
 
 /// An estimate of the memory that attributes take. A map has room for 11 entries at least.
 fn attribute_bytes(attributes: &Attributes) -> usize {
@@ -124,174 +42,290 @@ fn value_bytes(value: &prost_types::Value) -> usize {
         }
 }
 
-/// An estimate of the memory that a batch takes.
-pub fn batch_bytes(batch: &FactBatch) -> usize {
-    let exposures = batch
-        .exposures
-        .iter()
-        .map(|own| size_of_val(own) + own.unit.len() + attribute_bytes(&own.attributes));
-    let outcome = |own: &Outcome| {
-        size_of_val(own) + own.unit.len() + own.metric.len() + attribute_bytes(&own.attributes)
-    };
-    exposures.chain(batch.outcomes.iter().map(outcome)).sum()
-}
-
 /// An event, its message's index, and its id.
 type Numbered<T> = (T, usize, u64);
+
+/// What the way of a message adds to it.
+#[derive(Clone, Copy, Default)]
+pub struct Arrival {
+    pub index: usize,
+    /// The call that the address names.
+    pub route: Option<Call>,
+    /// Added to the message's time.
+    pub skew_ms: i64,
+    /// For a message without a time.
+    pub time_ms: Option<i64>,
+}
 
 pub struct Converted<'a> {
     registry: &'a Registry,
     environment: &'a str,
+    /// A topic has names of its own, and may hold records of any other shape. Over HTTP every message is meant for the node.
+    topic: Option<&'a featureops_connectors::kafka::Settings>,
     /// What the batch's messages inherit from it.
     inherited: Attributes,
-    sent_ms: Option<i64>,
-    now_ms: i64,
     exposures: Vec<Numbered<Exposure>>,
     outcomes: Vec<Numbered<Outcome>>,
-    envelope: Envelope,
+    /// Anonymous id and user id.
+    links: Vec<(String, String)>,
+    bytes: usize,
 }
 
 impl<'a> Converted<'a> {
-    pub fn new(registry: &'a Registry, environment: &'a str, mut shared: Object, now_ms: i64) -> Self {
-        Self {
-            registry,
-            environment,
-            inherited: categories(registry, environment, &mut shared),
-            sent_ms: time_ms(&shared, "sentAt").ok().flatten(),
-            now_ms,
-            exposures: Vec::new(),
-            outcomes: Vec::new(),
-            envelope: Envelope::from(Source::Segment),
-        }
+    pub fn new(registry: &'a Registry, environment: &'a str) -> Self {
+        let (inherited, exposures, outcomes, links, bytes) = Default::default();
+        Self { registry, environment, topic: None, inherited, exposures, outcomes, links, bytes }
     }
 
-    /// As Segment does, a time is corrected by how far the sender's clock is off.
-    fn event_time(&self, message: &Object) -> Result<Option<Timestamp>, String> {
-        let own = time_ms(message, "timestamp")?.or(time_ms(message, "originalTimestamp")?);
-        // A message that was forwarded has been corrected already.
-        let sent = if message.contains_key("receivedAt") {
-            None
-        } else {
-            self.sent_ms.or(time_ms(message, "sentAt").ok().flatten())
-        };
-        let skew = sent.map(|sent| self.now_ms - sent).filter(|skew| skew.abs() >= MIN_SKEW_MS);
-        Ok(own.map(|own| timestamp(own + skew.unwrap_or(0))))
+    pub fn of_topic(registry: &'a Registry, settings: &'a featureops_connectors::kafka::Settings) -> Self {
+        Self { topic: Some(settings), ..Self::new(registry, &settings.environment) }
     }
 
-    /// The memory that each message takes for the batch's context.
-    pub fn inherited_bytes(&self) -> usize {
-        attribute_bytes(&self.inherited)
+    /// Whether an attribute is kept, read by a metric, or randomized by.
+    fn wants(&self, name: &str) -> bool {
+        let intake = self.registry.intake();
+        intake.keep(self.environment).reaches(name)
+            || intake
+                .definitions(self.environment)
+                .is_some_and(|own| own.unit_attributes().any(|own| own == name))
     }
 
-    /// The message's properties, completed by the categories in its context and in the batch's.
-    fn attributes(&self, message: &mut Object) -> Attributes {
-        let mut attributes = match message.remove("properties") {
-            Some(Value::Object(properties)) => json::object(properties).fields,
-            _ => Attributes::new(),
-        };
-        for (name, value) in categories(self.registry, self.environment, message) {
-            attributes.entry(name).or_insert(value);
-        }
+    /// Gives the batch's context to all messages. Returns the memory that each takes for it, or `None` if it is too large.
+    pub fn inherit(&mut self, batch: &Message<'_>) -> Option<usize> {
+        let inherited = segment::Attributes::new(&|name| self.wants(name)).context(batch).finish();
+        self.inherited = inherited.ok()?;
+        Some(attribute_bytes(&self.inherited))
+    }
+
+    /// An estimate of the memory that the events took since the last call.
+    pub fn take_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.bytes)
+    }
+
+    /// The message's properties or traits, completed by the categories in its context and in the batch's.
+    fn attributes(
+        &self,
+        message: &Message<'_>,
+        call: Call,
+        is_declared: &dyn Fn(&str) -> bool,
+    ) -> Result<Attributes, String> {
+        let wanted = |name: &str| self.wants(name) || is_declared(name);
+        let own = segment::Attributes::new(&wanted);
+        let own = if call == Call::Identify { own.traits(message) } else { own.properties(message) };
+        let mut attributes = own.context(message).finish()?;
         for (name, value) in &self.inherited {
             attributes.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        let keep = self.registry.intake().keep(self.environment);
-        fit(&mut attributes, &|name| {
-            keep.reaches(name) || is_unit(self.registry, self.environment, name) || VALUES.contains(&name)
-        });
-        attributes
+        fit(&mut attributes, &|name| wanted(name) || VALUES.contains(&name));
+        let page = message.name().filter(|_| matches!(call, Call::Page | Call::Screen));
+        attributes.extend(page.map(|page| ("name".to_owned(), page.into_owned().into())));
+        Ok(attributes)
     }
 
+    fn missing(&self, field: &str, over_http: &str) -> String {
+        self.topic
+            .map_or_else(|| over_http.to_owned(), |_| format!("{field} is missing; check kafka.mapping"))
+    }
+
+    /// An outcome with what every call has, and without attributes.
+    fn common(&self, message: &Message<'_>, arrival: Arrival) -> Result<Outcome, String> {
+        let unit = message
+            .user()
+            .ok_or_else(|| self.missing("user", "the message needs a userId or an anonymousId"))?;
+        let time_ms = message.time_ms()?.map(|own| own.saturating_add(arrival.skew_ms)).or(arrival.time_ms);
+        Ok(Outcome {
+            unit: unit.into_owned(),
+            event_time: time_ms.map(timestamp),
+            receipt: message
+                .receipts()
+                .find(|own| own.len() == RECEIPT_BYTES)
+                .unwrap_or_default()
+                .into_owned(),
+            ..Outcome::default()
+        })
+    }
+
+    fn push(&mut self, outcome: Outcome, index: usize, id: u64) {
+        self.bytes += size_of_val(&outcome)
+            + outcome.unit.len()
+            + outcome.metric.len()
+            + attribute_bytes(&outcome.attributes);
+        self.outcomes.push((outcome, index, id));
+    }
+
+    /// Returns whether the message is about a known experiment or metric, or tells who a user is.
+    ///
     /// # Errors
     /// What is wrong with the message.
-    pub fn add(&mut self, index: usize, call: Option<Call>, message: Value) -> Result<(), String> {
-        let Value::Object(mut message) = message else {
-            return Err("the message is not an object".to_owned());
+    pub fn add(&mut self, message: &Message<'_>, arrival: Arrival) -> Result<bool, String> {
+        let intake = self.registry.intake();
+        let link = message.anonymous().zip(message.user());
+        let link = link.filter(|(anonymous, user)| anonymous != user && intake.is_available());
+        let call = match message.call(arrival.route) {
+            Ok(call) => call,
+            Err(reason) if self.topic.is_none() => return Err(reason.to_owned()),
+            Err(_) if message.batch().is_some() => {
+                return Err("the record is a batch; produce each message as a record".to_owned());
+            }
+            // A record of another shape may still name two ids.
+            Err(_) => Call::Group,
         };
-        let stated = || {
-            CALLS
-                .iter()
-                .find(|(name, _)| message.get("type").is_some_and(|own| own == name))
-                .map(|(_, call)| *call)
-        };
-        let call = call.or_else(stated).or(message.contains_key("event").then_some(Call::Track));
-        let call = call.ok_or("'type' must be track, identify, alias, page, screen or group")?;
-        let (user, anonymous) = (text(&message, "userId"), text(&message, "anonymousId"));
-        let unit =
-            user.clone().or(anonymous.clone()).ok_or("the message needs a userId or an anonymousId")?;
+        let anonymous =
+            link.as_ref().map(|(anonymous, _)| (ANONYMOUS_ID_ATTRIBUTE.to_owned(), (&**anonymous).into()));
+        self.links.extend(link.map(|(anonymous, user)| (anonymous.into_owned(), user.into_owned())));
+        let id = message.id().map_or(0, |id| xxh3_64(id.as_bytes()));
         let name = match call {
-            Call::Track => text(&message, "event").ok_or("a track call needs an event")?,
-            Call::Page => "page".to_owned(),
-            Call::Screen => "screen".to_owned(),
-            Call::Identify | Call::Group | Call::Alias => {
-                let previous = text(&message, "previousId").filter(|_| call == Call::Alias);
-                if call == Call::Alias && (previous.is_none() || user.is_none()) {
-                    return Err("an alias call needs a previousId and a userId".to_owned());
+            Call::Track => message.event().unwrap_or_default(),
+            Call::Page => Cow::Borrowed("page"),
+            Call::Screen => Cow::Borrowed("screen"),
+            Call::Identify | Call::Group | Call::Alias if message.user().is_none() => {
+                return if self.topic.is_some() {
+                    Ok(false)
+                } else {
+                    self.common(message, arrival).map(|_| false)
+                };
+            }
+            Call::Identify if intake.records_history() => {
+                let mut attributes = self.attributes(message, call, &|_| false)?;
+                if attributes.is_empty() {
+                    return Ok(anonymous.is_some());
                 }
-                self.envelope.links.extend(previous.or(anonymous).zip(user));
-                return Ok(());
+                attributes.extend(anonymous);
+                let traits =
+                    Outcome { metric: TRAITS_EVENT.to_owned(), attributes, ..self.common(message, arrival)? };
+                self.push(traits, arrival.index, id);
+                return Ok(true);
             }
+            Call::Identify | Call::Group | Call::Alias => return Ok(anonymous.is_some()),
         };
-        let id = text(&message, "messageId").map_or(0, |id| xxh3_64(id.as_bytes()));
-        let event_time = self.event_time(&message)?;
-        let properties = message.get("properties").and_then(Value::as_object);
-        let own = |name: &&str| text(properties?, name);
-        let receipt = ["receipt", RECEIPT_ATTRIBUTE]
-            .iter()
-            .find_map(own)
-            .filter(|own| own.len() == 32)
-            .unwrap_or_default();
-        let experiment = EXPERIMENTS
-            .iter()
-            .filter_map(own)
-            .find_map(|key| Some((self.registry.experiment(self.environment, &key)?, key)));
-        let exposure = experiment.filter(|_| name == EXPOSURE_EVENT).map(|(known, key)| {
-            let variant = VARIANTS.iter().filter_map(own).find(|variant| known.arm(variant).is_some());
-            (key, variant.unwrap_or_default())
-        });
-        let page = text(&message, "name").filter(|_| call != Call::Track);
-        let mut attributes = self.attributes(&mut message);
-        attributes.extend(page.map(|page| ("name".to_owned(), page.into())));
-        attributes.extend(
-            anonymous.filter(|_| user.is_some()).map(|id| (ANONYMOUS_ID_ATTRIBUTE.to_owned(), id.into())),
-        );
-        match exposure {
-            Some((experiment, variant)) => self.exposures.push((
-                Exposure { experiment, unit, variant, event_time, attributes, receipt, forced: false },
-                index,
-                id,
-            )),
-            None => {
-                let value = VALUES.iter().find_map(|name| number(attributes.get(*name)?));
-                self.outcomes.push((
-                    Outcome { metric: name, unit, value, event_time, attributes, receipt, id: String::new() },
-                    index,
-                    id,
-                ));
-            }
+        let is_exposure = self
+            .topic
+            .map_or(name == EXPOSURE_EVENT, |own| own.exposure_events.iter().any(|own| *own == name));
+        if is_exposure && let Some(mut exposure) = self.exposure(message, call, arrival)? {
+            exposure.attributes.extend(anonymous);
+            self.bytes +=
+                size_of_val(&exposure) + exposure.unit.len() + attribute_bytes(&exposure.attributes);
+            self.exposures.push((exposure, arrival.index, id));
+            return Ok(true);
         }
-        Ok(())
+        let mapped = self.topic.iter().flat_map(|own| &own.metrics).filter(|(from, _)| *from == name);
+        let mapped: Vec<&str> = mapped.map(|(_, metric)| metric.as_str()).collect();
+        let definitions = intake.definitions(self.environment);
+        let readers = definitions.map(|own| own.readers(&name)).unwrap_or_default();
+        let is_used = !readers.is_empty() || !mapped.is_empty();
+        let is_foreign = !is_used && self.topic.is_some();
+        if is_foreign && !intake.records_history() {
+            return Ok(false);
+        }
+        let reads_properties = self.topic.is_none()
+            || intake.records_history()
+            || definitions.is_some_and(Definitions::reads_properties);
+        let outcome = || -> Result<Outcome, String> {
+            let common = self.common(message, arrival)?;
+            let mut attributes = if reads_properties {
+                self.attributes(message, call, &|_| false)?
+            } else {
+                Attributes::new()
+            };
+            attributes.extend(anonymous);
+            // From feature level 5, only a metric that needs the value misses it.
+            let value =
+                message.value().or_else(|error| if intake.is_available() { Ok(None) } else { Err(error) })?;
+            Ok(Outcome { metric: name.clone().into_owned(), value, attributes, ..common })
+        };
+        let outcome = match outcome() {
+            Err(_) if is_foreign => return Ok(false),
+            outcome => outcome?,
+        };
+        for metric in &mapped {
+            let kind = self.registry.metric(self.environment, metric).map(|known| known.kind);
+            if kind.is_none() && intake.is_available() {
+                return Err(detail(Verdict::UnknownMetric.into()).to_owned());
+            }
+            // A mapped event converts whatever its amount.
+            let value = outcome.value.filter(|_| kind != Some(metric::Kind::Proportion));
+            self.push(Outcome { metric: (*metric).to_owned(), value, ..outcome.clone() }, arrival.index, id);
+        }
+        // A metric with the event's name counts it only if the event is not mapped, but a definition always does.
+        let is_defined = readers.iter().all(|own| !own.reader.is_plain());
+        if mapped.is_empty()
+            || is_defined && (!readers.is_empty() || intake.records_history()) && !mapped.contains(&&*name)
+        {
+            self.push(outcome, arrival.index, id);
+        }
+        Ok(is_used)
     }
 
-    /// The batch, and each event's message. The libraries ignore the response, so `rejected` messages are listed as events too.
-    pub fn finish(mut self, rejected: &[(usize, String)]) -> (FactBatch, Envelope, Vec<usize>) {
-        let unreadable = |(index, reason): &(usize, String)| {
-            (Outcome { metric: format!("{UNREADABLE} {reason}"), ..Outcome::default() }, *index, 0)
+    /// `None` if the message names no known experiment. It is then an event like any other.
+    fn exposure(
+        &self,
+        message: &Message<'_>,
+        call: Call,
+        arrival: Arrival,
+    ) -> Result<Option<Exposure>, String> {
+        let find =
+            |key: Cow<'_, str>| Some((self.registry.experiment(self.environment, &key)?, key.into_owned()));
+        let Some((known, experiment)) = message.experiments().find_map(find) else {
+            let is_unmapped = self.topic.is_some() && message.experiments().next().is_none();
+            return if is_unmapped { Err(self.missing("experiment", "")) } else { Ok(None) };
         };
-        self.outcomes.extend(rejected.iter().map(unreadable));
-        let numbers = self
-            .exposures
-            .iter()
-            .map(|own| (own.1, own.2))
-            .chain(self.outcomes.iter().map(|own| (own.1, own.2)));
-        let (sources, message_ids) = numbers.unzip();
-        self.envelope.message_ids = message_ids;
+        let Outcome { unit, event_time, receipt, .. } = self.common(message, arrival)?;
+        let variant = message
+            .variants()
+            .find(|variant| known.arm(variant).is_some())
+            .or_else(|| message.variants().next());
+        if variant.is_none() && self.topic.is_some() {
+            return Err(self.missing("variant", ""));
+        }
+        let intake = self.registry.intake();
+        let reads = intake.records_history()
+            || known.attributes().chain(intake.unit_attribute(known.number)).next().is_some();
+        let is_declared = |name: &str| known.attributes().any(|own| own == name);
+        let attributes =
+            if reads { self.attributes(message, call, &is_declared)? } else { Attributes::new() };
+        let variant = variant.unwrap_or_default().into_owned();
+        Ok(Some(Exposure {
+            experiment,
+            unit,
+            variant,
+            event_time,
+            attributes,
+            receipt,
+            ..Exposure::default()
+        }))
+    }
+
+    /// The libraries ignore the response, so a message that cannot be read is listed as an event.
+    pub fn list_unreadable(&mut self, index: usize, reason: &str) {
+        self.push(Outcome { metric: format!("{UNREADABLE} {reason}"), ..Outcome::default() }, index, 0);
+    }
+
+    /// The next batch, and the message of each of its events.
+    pub fn next_batch(&mut self) -> Option<(FactBatch, Envelope, Vec<usize>)> {
+        fn take<T>(events: &mut Vec<Numbered<T>>, numbers: &mut (Vec<usize>, Vec<u64>)) -> Vec<T> {
+            let taken = events.drain(..events.len().min(EVENTS_MAX - numbers.0.len()));
+            let event = |(event, index, id)| {
+                numbers.0.push(index);
+                numbers.1.push(id);
+                event
+            };
+            taken.map(event).collect()
+        }
+        let mut numbers = (Vec::new(), Vec::new());
+        let (exposures, outcomes) =
+            (take(&mut self.exposures, &mut numbers), take(&mut self.outcomes, &mut numbers));
+        let (sources, ids) = numbers;
+        let mut envelope = Envelope::from(if self.topic.is_some() { Source::Kafka } else { Source::Segment });
+        envelope.links = std::mem::take(&mut self.links);
+        if ids.iter().any(|id| *id != 0) {
+            envelope.message_ids = ids;
+        }
         let batch = FactBatch {
             environment: self.environment.to_owned(),
-            exposures: self.exposures.into_iter().map(|own| own.0).collect(),
-            outcomes: self.outcomes.into_iter().map(|own| own.0).collect(),
+            exposures,
+            outcomes,
             ..FactBatch::default()
         };
-        (batch, self.envelope, sources)
+        (!sources.is_empty() || !envelope.is_empty()).then_some((batch, envelope, sources))
     }
 }
