@@ -133,8 +133,9 @@ impl<'a> Job<'a> {
 
     pub fn order(&mut self, part: Part, directory: &Directory, room: usize) -> Order<'_> {
         let subject = &self.plan.subject;
+        let with_traits = self.is_selective();
         let with_attributes =
-            self.is_selective() || self.purpose == Purpose::Sample || !subject.covariates.is_empty();
+            with_traits || self.purpose == Purpose::Sample || !subject.covariates.is_empty();
         let (rows, row_bytes, directory) = (self.rows, self.row_bytes(), Directory::clone(directory));
         Order {
             subject,
@@ -142,6 +143,7 @@ impl<'a> Job<'a> {
             part,
             directory,
             with_attributes,
+            with_traits,
             rows,
             row_bytes,
             room,

@@ -2,6 +2,8 @@
 //!
 //! An id stands for the unit of its last link, for all of its events. It therefore does not matter when a link arrives.
 
+pub mod traits;
+
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
@@ -233,6 +235,7 @@ pub struct Order<'a> {
     pub part: Part,
     pub directory: Directory,
     pub with_attributes: bool,
+    pub with_traits: bool,
     /// In all parts.
     pub rows: Size,
     /// With what the metrics will hold.
@@ -434,9 +437,11 @@ pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Popula
     links(&mut all, true)?;
     pass(source, Table::Exposures, &mut all, |_| true, Loading::add_exposures)?;
     links(&mut all, false)?;
-    let finish = |Loading { mut population, is_full, .. }: Loading<'_>| {
+    for loading in &mut all {
+        let population = &mut loading.population;
         population.links.iter_mut().for_each(|link| link.unit = population.units.find(link.target));
-        (!is_full).then_some(population)
-    };
+        loading.apply_traits(source)?;
+    }
+    let finish = |Loading { population, is_full, .. }: Loading<'_>| (!is_full).then_some(population);
     Ok(all.into_iter().map(finish).collect())
 }

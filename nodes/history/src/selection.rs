@@ -123,8 +123,8 @@ impl Selection {
         };
         let have = Vec::from_iter(self.seen.iter().map(String::as_str)).join(", ");
         Err(format!(
-            "no exposure has the user attribute '{missing:.128}' (they have: {}). If evaluations send it, keep it from now on \
-             with 'featureops history set --keep'. To filter by an event's property, use --event-where",
+            "no exposure has the user attribute '{missing:.128}' (they have: {}). If evaluations or earlier identify calls \
+             send it, keep it from now on with 'featureops history set --keep'. To filter by an event's property, use --event-where",
             if have.is_empty() { "none" } else { &have }
         ))
     }

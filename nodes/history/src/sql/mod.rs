@@ -10,11 +10,13 @@ pub use answer::analyze;
 use answer::ladder;
 pub use dialect::Dialect;
 use dialect::{Property, joined};
+use featureops_text::internal::segment::TRAITS_EVENT;
 
 use crate::MINUTE_MS;
 use crate::audience::Rule;
 use crate::grouping::{Cohorts, STAMP_SLACK_MS};
 use crate::plan::{EARLY_MINUTES, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Shape, TICK_MS};
+use crate::population::traits::TRAITS_SLACK_MS;
 use crate::selection::{ALL, NONE};
 
 /// Where the files are, and whether there are any of each table. Both engines fail on a pattern that matches nothing.
@@ -180,9 +182,53 @@ impl Writer<'_> {
         let last_ms = Some(plan.last_enrollment_ms(metric)).filter(|ms| *ms != i64::MAX);
         let rules = plan.audience.rules.iter().map(|rule| self.rule(rule));
         let kept = joined(rules.chain(last_ms.map(|ms| format!("start_ms <= {ms}"))), "and", "true");
+        let users =
+            if plan.by.is_empty() && plan.audience.is_everyone() { "enrolled" } else { self.traits() };
         self.add("units", format!(
-            "select unit, arm, start_ms, traits, {stratum} as layer, {segment} as label\n  from enrolled where {kept}"
+            "select unit, arm, start_ms, traits, {stratum} as layer, {segment} as label\n  from {users} where {kept}"
         ));
+    }
+
+    /// Appends earlier `identify` calls to each exposure's attributes, latest first: of a repeated name, the first is read. Returns the table.
+    fn traits(&mut self) -> &'static str {
+        let (dialect, subject) = (self.dialect, &self.plan.subject);
+        let (link, target) = if self.location.has_links {
+            ("\n  left join identities as i on i.id = e.user_hash", "i.target, ")
+        } else {
+            ("", "")
+        };
+        let time = dialect.milliseconds("e.event_time");
+        self.add("calls", format!(
+            "select coalesce(a.unit, {target}e.user_hash) as caller, {time} as call_ms,\n  \
+             substring(e.properties, 2, length(e.properties) - 2) as told\n  from {} as e\n  \
+             left join enrolled as a on a.unit = e.anonymous_hash{link}\n  \
+             where e.environment = {} and e.event = '{TRAITS_EVENT}' and length(e.properties) > 2 and {time} >= {}",
+            dialect.files(&self.location.root, "events"), dialect.literal(&subject.environment), subject.period().0
+        ));
+        let all = dialect.pick(
+            "string_agg(told, ',' order by call_ms desc, told desc)",
+            "arrayStringConcat(arrayMap(x -> x.2, arrayReverseSort(groupArray((call_ms, told)))), ',')",
+        );
+        self.add(
+            "reported",
+            format!(
+                "select caller, {all} as all_told from calls join enrolled on unit = caller\n  \
+             where call_ms < start_ms + {TRAITS_SLACK_MS} group by caller"
+            ),
+        );
+        self.add(
+            "completed",
+            "select unit, arm, start_ms, known_ms, version, case when all_told is null then traits\n  \
+             when traits = '{}' then concat('{', all_told, '}')\n  \
+             else concat(substring(traits, 1, length(traits) - 1), ',', all_told, '}') end as merged\n  \
+             from enrolled left join reported on caller = unit"
+                .to_owned(),
+        );
+        self.add(
+            "described",
+            "select unit, arm, start_ms, known_ms, version, merged as traits from completed".to_owned(),
+        );
+        "described"
     }
 
     fn value(&self, measure: &Measure) -> String {

@@ -1,0 +1,92 @@
+//! Completes the attributes of exposures with the traits that `identify` calls had reported by then.
+//!
+//! A later trait is left out, because the variant may have caused it.
+
+use std::cmp::Reverse;
+
+use featureops_text::internal::segment::TRAITS_EVENT;
+use parking_lot::Mutex;
+use serde_json::{Map, Value};
+
+use super::Loading;
+use crate::Result;
+use crate::format::{Columns, Key, Read, Table};
+use crate::source::Source;
+
+/// An exposure's time is cut to the second, and a sender's clock is corrected only if it is two seconds off.
+pub const TRAITS_SLACK_MS: i64 = 3_000;
+
+/// A unit, the time of a call, and the index of its traits.
+type Reported = (u32, Reverse<i64>, u32);
+
+impl Loading<'_> {
+    fn add_traits(&mut self, reported: &mut Vec<Reported>, columns: &Columns) {
+        let since_ms = self.order.subject.period().0;
+        for (at, row) in columns.rows().enumerate().filter(|(_, row)| row.event_time >= since_ms) {
+            let population = &self.population;
+            let ids = (population.units.find(row.user), population.links.find(row.user));
+            let Some(unit) = population.find(&row, ids, None, false).map(|own| own.unit) else { continue };
+            let exposed = population.units.get(unit as usize);
+            if exposed.is_some_and(|own| row.event_time < own.time_ms + TRAITS_SLACK_MS) {
+                let row = (unit, Reverse(row.event_time), self.intern(columns.json_at(at)));
+                super::push(reported, row, 0);
+            }
+        }
+        let room = self.order.room.saturating_sub(self.bytes());
+        if size_of_val(reported.as_slice()) > room {
+            // Applications repeat the same call on every visit.
+            reported.sort_unstable_by_key(|&(unit, time, traits)| (unit, traits, time));
+            reported.dedup_by_key(|&mut (unit, _, traits)| (unit, traits));
+            self.is_full = size_of_val(reported.as_slice()) > room - room / 16;
+        }
+    }
+
+    /// The exposure's own value of an attribute wins, and then the latest trait.
+    fn merge_traits(&mut self, mut reported: Vec<Reported>) {
+        let objects = &self.population.attributes;
+        reported.sort_unstable_by_key(|&(unit, time, traits)| {
+            (unit, time, Reverse(objects.get(traits as usize)))
+        });
+        for same in reported.chunk_by(|a, b| a.0 == b.0) {
+            let at = same.first().map_or(0, |own| own.0 as usize);
+            let own = self.population.units.get(at).map_or(0, |unit| unit.attributes);
+            let mut all = Map::new();
+            for object in [own].into_iter().chain(same.iter().map(|own| own.2)) {
+                let json = self.population.attributes.get(object as usize);
+                let fields = json.and_then(|json| serde_json::from_slice::<Map<String, Value>>(json).ok());
+                for (name, value) in fields.unwrap_or_default() {
+                    all.entry(name).or_insert(value);
+                }
+            }
+            let merged = self.intern(Value::Object(all).to_string().as_bytes());
+            self.population.units.get_mut(at).into_iter().for_each(|unit| unit.attributes = merged);
+            if self.bytes() > self.order.room {
+                self.is_full = true;
+                return;
+            }
+        }
+    }
+
+    /// Call it when the links know their units.
+    pub(super) fn apply_traits(&mut self, source: &Source) -> Result<()> {
+        if self.is_full || !self.order.with_traits {
+            return Ok(());
+        }
+        let environment = &self.order.subject.environment;
+        let wanted = |key: &Key| {
+            (key.name == TRAITS_EVENT && key.environment == *environment).then_some(Read::WithJson)
+        };
+        let locked = Mutex::new((self, Vec::new()));
+        source.each(Table::Events, &wanted, &|_, columns| {
+            let (loading, reported) = &mut *locked.lock();
+            if !loading.is_full {
+                loading.add_traits(reported, columns);
+            }
+        })?;
+        let (loading, reported) = locked.into_inner();
+        if !loading.is_full {
+            loading.merge_traits(reported);
+        }
+        Ok(())
+    }
+}
