@@ -43,6 +43,7 @@ const KINDS: [&str; 29] = [
     "guardrail sums",
     "guardrails",
     "history upkeep",
+    "history watch",
     "history writer",
     "impact learner",
     "incidents",

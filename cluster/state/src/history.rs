@@ -5,8 +5,8 @@
 use featureops_proto::ErrorCode;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{
-    Batch, GenerationRecord, HistoryEntry, HistoryErasure, HistoryHeader, HistoryIdentity, HistoryPart,
-    HistoryProgress, Ingested, OutboxEntry, Refusal, history_entry,
+    Batch, GenerationRecord, HistoryCheck, HistoryEntry, HistoryErasure, HistoryHeader, HistoryIdentity,
+    HistoryPart, HistoryProgress, Ingested, OutboxEntry, Refusal, history_entry,
 };
 use featureops_proto::v1::HistorySettings;
 use prost::Message as _;
@@ -14,12 +14,15 @@ use prost::Message as _;
 use crate::State;
 use crate::apply::refuse;
 use crate::optimizer::has_phases;
-use crate::store::{CLUSTER, Change, Resource};
+use crate::store::{CLUSTER, Change, Resource, WhenFull};
 
 pub use crate::apply::linking::attribute_id;
 
 /// The feature level of links, metric definitions and the history.
 pub const LEVEL: u32 = 5;
+/// The feature level from which the history checks its store.
+#[doc(hidden)]
+pub const CHECK_LEVEL: u32 = 6;
 /// The id of the outbox, and of the settings.
 pub const HISTORY: &str = "history";
 /// The id of the writer's [`HistoryProgress`].
@@ -128,6 +131,15 @@ impl Resource for HistoryProgress {
     }
 }
 
+impl Resource for HistoryCheck {
+    const COLLECTION: &'static str = "history-checks";
+    const LEVEL: u32 = CHECK_LEVEL;
+    const MAX_RECORDS: usize = 128;
+    const MAX_BYTES: usize = 64 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const ESSENTIAL: bool = true;
+}
+
 /// When one phase of an experiment ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -146,6 +158,14 @@ impl State {
     #[must_use]
     pub fn history_progress(&self, id: &str) -> HistoryProgress {
         self.stored(CLUSTER, id).map(|stored| stored.value).unwrap_or_default()
+    }
+
+    /// The part with the latest events.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_newest_part(&self) -> Option<HistoryPart> {
+        let (_, record) = self.store.tables.get(HistoryPart::COLLECTION)?.by_key.iter().next_back()?;
+        HistoryPart::decode(&*record.value).ok()
     }
 
     /// `None` if the history was never on.

@@ -1,4 +1,4 @@
-//! `history status|set|flush`.
+//! `history status|set|flush|check`.
 
 use clap::{Args, Subcommand};
 use featureops_api::rpc::history_service_client::HistoryServiceClient;
@@ -21,6 +21,12 @@ pub enum HistoryCommand {
     Set(Box<SetArgs>),
     /// Write buffered events to files now, for tools that read the files.
     Flush,
+    /// Compare the list of files with storage, repair what can be repaired, and report the rest. Exits with 1 if a problem remains.
+    Check {
+        /// Turn missing and damaged files into gaps, and stop watching earlier places. It cannot be undone.
+        #[arg(long)]
+        give_up: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -35,7 +41,7 @@ pub struct SetArgs {
     /// Stop keeping events. Existing files stay until their retention ends.
     #[arg(long)]
     off: bool,
-    /// A folder that all nodes share, or s3://bucket/prefix. An empty value selects a single node's data folder.
+    /// A folder that all nodes share, or s3://bucket/prefix. An empty value selects a single node's data folder. The files move there.
     #[arg(long)]
     url: Option<String>,
     /// How long events are kept, 1d to 400d [initially: 90d].
@@ -86,7 +92,9 @@ fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failure> {
+    let is_check = matches!(command, HistoryCommand::Check { .. });
     let history = match command {
+        HistoryCommand::Check { give_up } => check(session, give_up).await?,
         HistoryCommand::Status => fetch(session).await?,
         HistoryCommand::Set(args) => set(session, *args).await?,
         HistoryCommand::Flush => {
@@ -96,7 +104,17 @@ pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failu
             session.client.stream(v1::FlushHistoryRequest {}, call).await?
         }
     };
-    session.show(&history, |page| describe(page, &history))
+    session.show(&history, |page| describe(page, &history))?;
+    if is_check && !history.problem.is_empty() {
+        return Err(Failure::found("the history has a problem"));
+    }
+    Ok(())
+}
+
+async fn check(session: &Session, give_up: bool) -> Result<v1::History, Failure> {
+    let call =
+        |channel, request| async move { HistoryServiceClient::new(channel).check_history(request).await };
+    session.client.stream(v1::CheckHistoryRequest { give_up }, call).await
 }
 
 async fn fetch(session: &Session) -> Result<v1::History, Failure> {
@@ -115,6 +133,10 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
         old.keep.into_iter().chain(args.keep).filter(|name| !args.no_keep.contains(name)).collect();
     keep.sort();
     keep.dedup();
+    // A cluster that checks its store also moves its files.
+    let moves = args.url.as_ref().is_some_and(|url| *url != old.url && (!url.is_empty() || !args.off))
+        && current.check_time.is_some()
+        && !args.write.dry_run;
     let settings = v1::HistorySettings {
         enabled: args.on || (old.enabled && !args.off),
         url: args.url.unwrap_or(old.url),
@@ -133,13 +155,14 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
     };
     let call =
         |channel, request| async move { HistoryServiceClient::new(channel).set_history(request).await };
-    session.client.write(&id, request, call).await
+    let history = session.client.write(&id, request, call).await?;
+    if moves && history.files > 0 { check(session, false).await } else { Ok(history) }
 }
 
 fn describe(page: &mut Page, history: &v1::History) {
     let settings = history.settings.clone().unwrap_or_default();
     if !history.problem.is_empty() {
-        page.line(Tone::Bad, format!("events are not being written: {}", history.problem));
+        page.line(Tone::Bad, format!("the event history has a problem: {}", history.problem));
     } else if settings.enabled {
         page.line(Tone::Good, "the event history is on");
     } else {
@@ -156,10 +179,19 @@ fn describe(page: &mut Page, history: &v1::History) {
         ("buffered events", count_text(history.buffered_events)),
         ("lost events", some(history.lost_events)),
         ("pending erasures", some(history.pending_erasures)),
+        ("last check", moment_text(history.check_time.as_ref())),
         ("kept by default", history.default_keep.join(", ")),
         ("also kept", settings.keep.join(", ")),
         ("ClickHouse", settings.clickhouse_url),
     ]);
+    if !history.check_problems.is_empty() || !history.check_notes.is_empty() {
+        page.heading("Storage");
+    }
+    for (tone, lines) in [(Tone::Bad, &history.check_problems), (Tone::Plain, &history.check_notes)] {
+        for line in lines {
+            page.line(tone, format!("- {line}"));
+        }
+    }
     gaps(page, &history.gaps);
 }
 

@@ -1,5 +1,6 @@
 //! `unit erase|hash`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
@@ -18,18 +19,25 @@ use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
 
 #[derive(Debug, Subcommand)]
 pub enum UnitCommand {
-    /// Erase a unit from experiments, samples, segment lists and the event history. Requires a human caller.
+    /// Erase units from experiments, samples, segment lists and the event history. Requires a human caller.
     #[command(
         after_help = "Deletes the unit's exposures, metric values and pending events, and removes its contribution to experiment results. The audit log records the erasure but not the key. A new exposure enrolls the unit again, so stop sending its events first.
 
 Examples:
   featureops unit erase --key user-17 --dry-run
-  featureops unit erase --key user-17 --all-environments"
+  featureops unit erase --key user-17 --all-environments
+  featureops unit erase --file requests.csv --column user_id"
     )]
     Erase {
-        /// The unit's targeting key.
-        #[arg(long)]
-        key: String,
+        /// The unit's targeting key. Repeatable.
+        #[arg(long, required_unless_present = "file", conflicts_with = "file")]
+        key: Vec<String>,
+        /// A table with the keys.
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        /// The table's column with the keys.
+        #[arg(long, default_value = "user_id")]
+        column: String,
         /// The key is a value of this attribute, which an experiment is randomized by.
         #[arg(long)]
         attribute: Option<String>,
@@ -38,6 +46,8 @@ Examples:
         all_environments: bool,
         #[command(flatten)]
         write: WriteArgs,
+        #[command(flatten)]
+        table: TableArgs,
     },
     /// Print the hashes that stand for user ids in the history and the export, as CSV, to join them to your tables.
     Hash {
@@ -60,8 +70,9 @@ Examples:
 
 pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure> {
     match command {
-        UnitCommand::Erase { key, attribute, all_environments, write } => {
-            erase(session, key, attribute.unwrap_or_default(), all_environments, write).await
+        UnitCommand::Erase { key, file, column, attribute, all_environments, write, table } => {
+            let keys = file.map_or(Ok(key), |path| read_keys(&path, &column, &table))?;
+            erase(session, keys, attribute.unwrap_or_default(), all_environments, write).await
         }
         UnitCommand::Hash { keys, file, column, attribute, table } => {
             let keys = file.map_or(Ok(keys), |path| read_keys(&path, &column, &table))?;
@@ -99,30 +110,62 @@ async fn hash(session: &Session, keys: &[String], attribute: &str) -> Result<(),
     print(&text)
 }
 
+fn add(sum: &mut v1::EraseUnitResponse, one: v1::EraseUnitResponse) {
+    sum.experiments += one.experiments;
+    sum.stays += one.stays;
+    sum.sums += one.sums;
+    sum.marks += one.marks;
+    sum.sampled += one.sampled;
+    sum.waiting += one.waiting;
+    sum.segments += one.segments;
+    (sum.position, sum.history) = (one.position, one.history);
+    for line in one.stays_until {
+        if !sum.stays_until.contains(&line) {
+            sum.stays_until.push(line);
+        }
+    }
+}
+
 async fn erase(
     session: &Session,
-    key: String,
+    mut keys: Vec<String>,
     attribute: String,
     all_environments: bool,
     write: WriteArgs,
 ) -> Result<(), Failure> {
-    let id = write.id()?;
-    let request = v1::EraseUnitRequest {
-        parent: if all_environments { "environments/-".to_owned() } else { session.parent() },
-        unit: key,
-        attribute,
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    let erased = session
-        .client
-        .write(&id, request, |channel, request| async move {
-            LedgerServiceClient::new(channel).erase_unit(request).await
-        })
-        .await?;
+    let (id, mut seen) = (write.id()?, BTreeSet::new());
+    keys.retain(|key| seen.insert(key.clone()));
+    if keys.is_empty() {
+        return Err(Failure::usage("the file has no keys"));
+    }
+    let parent = if all_environments { "environments/-".to_owned() } else { session.parent() };
+    let (total, mut erased, mut found) = (keys.len(), v1::EraseUnitResponse::default(), 0_u64);
+    for (at, unit) in keys.into_iter().enumerate() {
+        let request = v1::EraseUnitRequest {
+            parent: parent.clone(),
+            unit,
+            attribute: attribute.clone(),
+            request_id: if total == 1 { id.clone() } else { format!("{at}-{id}") },
+            validate_only: write.dry_run,
+        };
+        let call =
+            |channel, request| async move { LedgerServiceClient::new(channel).erase_unit(request).await };
+        let one = session.client.write(&id, request, call).await.map_err(|mut failure| {
+            if total > 1 {
+                failure.message =
+                    format!("key {} of {total}: {}; those before it are done", at + 1, failure.message);
+            }
+            failure
+        })?;
+        found += u64::from(one.experiments + one.waiting + one.segments > 0);
+        add(&mut erased, one);
+    }
     session.show(&erased, |page| {
         let verb = verb(write.dry_run, "erased", "would erase");
-        if erased.experiments + erased.waiting + erased.segments == 0 {
+        if total > 1 {
+            let (tone, total) = (if found == 0 { Tone::Warn } else { Tone::Good }, count_text(total as u64));
+            page.line(tone, format!("{verb} {total} units; live experiments or segments had {} of them", count_text(found)));
+        } else if found == 0 {
             page.line(
                 Tone::Warn,
                 if erased.history {

@@ -38,6 +38,16 @@ pub struct Summed {
     pub unreadable: Vec<HistoryGap>,
 }
 
+/// Checks a file's checksum.
+///
+/// # Errors
+/// It is damaged.
+pub fn verify(file: bytes::Bytes) -> Result<()> {
+    // The reader may panic on a damaged footer.
+    let open = std::panic::AssertUnwindSafe(|| crate::format::File::open(file).map(drop));
+    std::panic::catch_unwind(open).unwrap_or_else(|_| Err("is damaged".to_owned()))
+}
+
 /// Replaces the memory that a pass may hold about users.
 pub fn set_budget(source: &mut Source, bytes: usize) {
     source.budget = bytes;

@@ -424,6 +424,7 @@ impl Node {
 fn own_tasks(host: &Arc<Host>, health: &HealthReporter) -> Vec<Task> {
     let mut tasks = connectors::tasks(host);
     tasks.extend(history::tasks(host));
+    tasks.push(history::internal::watch(host));
     tasks.push(crate::telemetry::task(host));
     tasks.push(Task::with("readiness", &(Arc::clone(host), health.clone()), |(host, health)| {
         follow_readiness(host, health)

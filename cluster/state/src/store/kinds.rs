@@ -30,6 +30,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::HistorySettings>(),
     RecordKind::of::<featureops_proto::log::HistoryPart>(),
     RecordKind::of::<featureops_proto::log::HistoryProgress>(),
+    RecordKind::of::<featureops_proto::log::HistoryCheck>(),
     RecordKind::of::<featureops_proto::log::ChangeRecord>(),
     RecordKind::of::<featureops_proto::v1::ChangePolicy>(),
     RecordKind::of::<featureops_proto::v1::HistorySums>(),

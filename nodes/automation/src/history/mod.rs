@@ -18,6 +18,7 @@ use featureops_proto::v1::HistoryGap;
 use featureops_proto::{ErrorCode, timestamp, timestamp_if_set};
 use featureops_state::State;
 use featureops_state::history::{HISTORY, WRITER};
+use featureops_state::store::CLUSTER;
 use featureops_text::format::plural;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -56,7 +57,7 @@ pub fn unavailable(message: impl ToString) -> Status {
 
 /// The parts whose files were written, oldest first.
 pub fn parts(state: &State) -> impl Iterator<Item = HistoryPart> {
-    state.all_stored::<HistoryPart>().map(|stored| stored.value).filter(|part| !part.pending)
+    state.stored_in::<HistoryPart>(CLUSTER, "").map(|stored| stored.value).filter(|part| !part.pending)
 }
 
 /// What was received from `since_ms` on and is not kept, oldest first. Neighbors with one cause are merged.

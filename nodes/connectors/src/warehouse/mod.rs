@@ -1,5 +1,6 @@
 //! The export's destination: a folder or an S3 bucket.
 
+mod listing;
 mod table;
 
 use std::path::PathBuf;

@@ -385,6 +385,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[
             ("GetHistory", view(Whole, All)),
             ("SetHistory", ADMIN),
+            ("CheckHistory", ADMIN),
             ("FlushHistory", view(Whole, All)),
             ("QueryExperiment", view(Names(&["name"]), Flags::Left)),
             ("StreamQuery", view(Handler, Flags::Left)),

@@ -14,9 +14,9 @@ use featureops_history::source::Progress;
 use featureops_history::sql::Dialect;
 use featureops_proto::v1::query_experiment_request::Dialect as Asked;
 use featureops_proto::v1::{
-    FlushHistoryRequest, GetHistoryRequest, HashUnitsRequest, HashUnitsResponse, History, ListEventsRequest,
-    ListEventsResponse, QueryExperimentRequest, QueryResult, QueryUpdate, SetHistoryRequest,
-    TailEventsRequest, TailEventsResponse,
+    CheckHistoryRequest, FlushHistoryRequest, GetHistoryRequest, HashUnitsRequest, HashUnitsResponse,
+    History, ListEventsRequest, ListEventsResponse, QueryExperimentRequest, QueryResult, QueryUpdate,
+    SetHistoryRequest, TailEventsRequest, TailEventsResponse,
 };
 use featureops_proto::{Collection, Name, environment_of};
 use featureops_serving::history::{self, clickhouse};
@@ -178,6 +178,12 @@ impl HistoryService for Histories {
             featureops_connectors::clickhouse::check(&settings.clickhouse_url)
                 .map_err(|fix| refusal::invalid("clickhouse_url", "", fix))?;
         }
+        let old = host.replica.read(State::history_settings);
+        if !settings.url.is_empty() && (settings.url != old.url || settings.enabled && !old.enabled) {
+            Box::pin(history::internal::prove(host, &settings.url, request.validate_only))
+                .await
+                .map_err(|fix| refusal::invalid("url", &settings.url, fix))?;
+        }
         let command = put_record(CLUSTER, HISTORY, &settings, &request.etag);
         let write = Write {
             from: &from,
@@ -191,6 +197,14 @@ impl HistoryService for Histories {
 
     async fn flush_history(&self, _: Request<FlushHistoryRequest>) -> Result<Response<History>, Status> {
         history::flush(&self.0).await?;
+        self.status().await
+    }
+
+    async fn check_history(
+        &self,
+        request: Request<CheckHistoryRequest>,
+    ) -> Result<Response<History>, Status> {
+        history::internal::check(&self.0, request.get_ref().give_up).await?;
         self.status().await
     }
 

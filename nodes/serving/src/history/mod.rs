@@ -1,12 +1,30 @@
 //! The event history's files: where they are, who writes them, and how that is going.
 
+mod check;
 pub mod clickhouse;
+mod erasure;
+mod probe;
 mod upkeep;
 mod writer;
 
-use std::collections::BTreeMap;
+/// Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use super::check::request as check;
+    pub use super::probe::prove;
+
+    /// The task that tells whether this node can use the history's store.
+    #[must_use]
+    pub fn watch(host: &std::sync::Arc<super::Host>) -> super::Task {
+        super::Task::with("history watch", host, super::probe::run).deadline(super::DEADLINE)
+    }
+}
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +34,9 @@ use featureops_connectors::Result;
 use featureops_connectors::warehouse::{Destination, Settings};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::store;
+use featureops_history::format::Table;
 use featureops_history::source::Files;
-use featureops_proto::log::{HistoryPart, HistoryProgress};
+use featureops_proto::log::{HistoryCheck, HistoryPart, HistoryProgress};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{History, HistorySettings};
 use featureops_state::State;
@@ -46,12 +65,23 @@ pub struct Store {
     warehouse: Settings,
     runtime: Handle,
     opened: Mutex<BTreeMap<String, Arc<Destination>>>,
+    /// The root that files are moved to.
+    home: Mutex<String>,
+    /// This node's number, once it has looked at the store.
+    node: AtomicU64,
 }
 
 impl Store {
     #[must_use]
     pub fn new(data: PathBuf, warehouse: Settings) -> Arc<Self> {
-        Arc::new(Self { data, warehouse, runtime: Handle::current(), opened: Mutex::default() })
+        Arc::new(Self {
+            data,
+            warehouse,
+            runtime: Handle::current(),
+            opened: Mutex::default(),
+            home: Mutex::default(),
+            node: AtomicU64::new(0),
+        })
     }
 
     /// # Errors
@@ -97,7 +127,15 @@ impl Store {
 
 impl Files for Store {
     fn read(&self, root: &str, path: &str) -> Result<Bytes> {
-        let found = self.open(root).and_then(|destination| self.runtime.block_on(destination.get(path)));
+        let get = |root: &str| self.open(root).and_then(|place| self.runtime.block_on(place.get(path)));
+        let mut found = get(root);
+        // The file may have moved since the query began, or a restore may have left it in the data folder.
+        let home = self.home.lock().clone();
+        for other in [home, String::new()] {
+            if other != root && !matches!(found, Ok(Some(_))) {
+                found = get(&other).ok().flatten().map_or(found, |bytes| Ok(Some(bytes)));
+            }
+        }
         found.map_err(|error| format!("cannot be read ({error})"))?.ok_or_else(|| "is missing".to_owned())
     }
 
@@ -127,11 +165,36 @@ pub fn settings(state: &State) -> HistorySettings {
 /// This cluster's folder below a url. A cluster that is restored from a backup gets another one.
 #[must_use]
 pub fn root_in(state: &State, url: &str) -> String {
+    root_of(state.cluster(), url)
+}
+
+fn root_of(cluster: &str, url: &str) -> String {
     if url.is_empty() {
         return String::new();
     }
-    let name: String = state.cluster().chars().filter(char::is_ascii_alphanumeric).collect();
+    let name: String = cluster.chars().filter(char::is_ascii_alphanumeric).collect();
     format!("{}/cluster-{name}", url.strip_prefix("file://").unwrap_or(url).trim_end_matches('/'))
+}
+
+/// The root where all files belong.
+fn home(state: &State) -> String {
+    root_in(state, &state.history_settings().url)
+}
+
+/// The tables that a part has files of.
+fn files(part: &HistoryPart) -> impl Iterator<Item = Table> {
+    Table::ALL.into_iter().filter(|table| part.files.contains_key(table.name()))
+}
+
+/// A record of the checks. Those from before a restore count as absent.
+fn record(state: &State, id: &str) -> HistoryCheck {
+    let stored = state.stored::<HistoryCheck>(CLUSTER, id).map(|stored| stored.value);
+    stored.filter(|own| own.cluster == state.cluster()).unwrap_or_default()
+}
+
+/// Cuts a message to what a record holds.
+fn shorten(text: &str) -> String {
+    text.chars().take(500).collect()
 }
 
 fn lacks_url(host: &Host, state: &State) -> bool {
@@ -208,6 +271,7 @@ pub async fn flush(host: &Host) -> std::result::Result<(), Status> {
     }
     let is_done = |state: &State| {
         oldest(state).zip(last).is_none_or(|(oldest, last)| oldest > last)
+            && (state.history_header().is_none() || !check::is_outdated(state) || lacks_url(host, state))
             && state
                 .history_header()
                 .is_none_or(|header| header.erasures.iter().all(|erasure| erasure.position > position))
@@ -226,14 +290,23 @@ pub async fn flush(host: &Host) -> std::result::Result<(), Status> {
     })
 }
 
-/// Why events are not being written or erased. Empty: nothing is wrong.
+/// What the latest checks found, by the leader and by each member.
+fn check_problems(host: &Host, state: &State) -> Vec<String> {
+    let members = state.members().iter().filter_map(|own| own.member.as_ref()).map(|member| member.node);
+    let nodes: BTreeSet<u64> = members.chain([host.history_store.node.load(Relaxed)]).collect();
+    let ids = nodes.into_iter().flat_map(|node| [probe::node_id(node), check::folder_id(node)]);
+    [check::REPORT.to_owned()].into_iter().chain(ids).flat_map(|id| record(state, &id).problems).collect()
+}
+
+/// Why events are not being written, erased or found. Empty: nothing is wrong.
 #[must_use]
 pub fn problem(host: &Host, state: &State) -> String {
-    if state.records_history() && lacks_url(host, state) {
+    let is_erasing = state.history_header().is_some_and(|header| !header.erasures.is_empty());
+    if (state.records_history() || is_erasing) && lacks_url(host, state) {
         return NEEDS_URL.to_owned();
     }
     let errors = [writer::ERRORS, WRITER].map(|id| state.history_progress(id).error);
-    errors.into_iter().find(|error| !error.is_empty()).unwrap_or_default()
+    errors.into_iter().chain(check_problems(host, state)).find(|error| !error.is_empty()).unwrap_or_default()
 }
 
 /// It reads the record of every file.
@@ -245,6 +318,7 @@ pub fn status(host: &Host, state: &State) -> History {
         .map_or(0, |header| header.start_ms.max(state.history_progress(WRITER).deleted_ms));
     let mut gaps = gaps(state, start_ms + 1, i64::MAX);
     gaps.drain(..gaps.len().saturating_sub(MAX_GAPS));
+    let report = record(state, check::REPORT);
     let mut history = History {
         etag: state
             .stored::<HistorySettings>(CLUSTER, HISTORY)
@@ -256,6 +330,9 @@ pub fn status(host: &Host, state: &State) -> History {
         lost_events: lost(state),
         pending_erasures: state.history_header().map_or(0, |header| header.erasures.len() as u64),
         problem: problem(host, state),
+        check_time: timestamp_if_set(report.time_ms),
+        check_problems: check_problems(host, state),
+        check_notes: report.notes,
         gaps,
         default_keep: DEFAULT_KEEP.iter().map(|&name| name.to_owned()).collect(),
         ..History::default()

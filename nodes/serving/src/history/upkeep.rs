@@ -1,84 +1,124 @@
-//! Deletes the history's oldest files, and removes erased users from the others.
+//! Keeps the history's files in order, one job at a time: checks the store, deletes the oldest files, and erases users.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use featureops_actors::supervisor;
 use featureops_automation::history::parts;
 use featureops_connectors::Result;
 use featureops_core::store;
 use featureops_history::entries::{part_id, path};
-use featureops_history::erase::Erased;
-use featureops_history::format::Table;
-use featureops_history::source::Files as _;
 use featureops_proto::log::{HistoryErasure, HistoryPart, HistoryProgress};
-use featureops_state::State;
-use featureops_state::history::{HISTORY, MAX_PARTS, WRITER};
+use featureops_state::history::{CHECK_LEVEL, HISTORY, MAX_PARTS, WRITER};
 use featureops_state::learning::DAY_MS;
 use featureops_state::store::{CLUSTER, delete_record};
 
-use super::{POLL_INTERVAL, in_background, lacks_url, may_run, save, settings};
+use super::{POLL_INTERVAL, check, erasure, files, home, lacks_url, record, save, settings, shorten};
 use crate::host::Host;
 
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Each attempt at an erasure reads every file, so the pause grows to this many intervals.
-const MAX_RETRY_INTERVALS: u32 = 24;
+/// The pause after a failure, in polls. Each attempt at an erasure reads every file, so it grows to `MAX_RETRY_POLLS`.
+const RETRY_POLLS: u32 = 20;
+const MAX_RETRY_POLLS: u32 = 480;
+/// Erasures share a pass. It starts when none has come for so many polls, or the first has waited long, or many wait.
+const QUIET_POLLS: u32 = 3;
+const MAX_GATHER_POLLS: u32 = 1_200;
+const MAX_GATHERED: usize = 50_000;
 /// Retention is checked when the files or the settings change, and this often.
-const CHECK_INTERVAL_MS: i64 = 3_600_000;
+const EXPIRY_INTERVAL_MS: i64 = 3_600_000;
 
-pub(super) async fn run(host: Arc<Host>) {
-    let (mut checked, mut failures) = (None, 0);
-    loop {
-        supervisor::sleep(POLL_INTERVAL * 2).await;
-        if !may_run(&host) {
-            continue;
-        }
-        let (version, erasures) = host.replica.read(|state| {
-            let version = (
-                state.stored_revision::<HistoryPart>(),
-                state.history_settings(),
-                state.log_time_ms() / CHECK_INTERVAL_MS,
-            );
-            (Some(version), due_erasures(&host, state))
-        });
-        if version == checked && erasures.is_empty() {
-            continue;
-        }
-        let mut progress = host.replica.read(|state| state.history_progress(WRITER));
-        let before = progress.clone();
-        let expired = expire(&host, &mut progress).await;
-        let erased = erase(&host, erasures, &mut progress).await;
-        progress.error = expired.and(erased).err().unwrap_or_default().chars().take(500).collect();
-        if progress.error.is_empty() {
-            checked = version;
-        } else if progress.error != before.error {
-            tracing::warn!(error = progress.error, "the event history cannot be maintained");
-        }
-        let is_saved = progress == before || save(&host, WRITER, &progress, "").await.is_ok();
-        failures =
-            if is_saved && progress.error.is_empty() { 0 } else { MAX_RETRY_INTERVALS.min(failures + 1) };
-        if failures > 0 {
-            supervisor::sleep(RETRY_INTERVAL * failures).await;
-        }
+/// Decides when the erasures that wait get their pass.
+#[derive(Default)]
+struct Gathering {
+    count: usize,
+    quiet: u32,
+    waited: u32,
+}
+
+impl Gathering {
+    fn is_over(&mut self, count: usize) -> bool {
+        self.quiet = if count == self.count { self.quiet.saturating_add(1) } else { 0 };
+        self.waited = if count == 0 { 0 } else { self.waited.saturating_add(1) };
+        self.count = count;
+        count > 0 && (self.quiet >= QUIET_POLLS || self.waited >= MAX_GATHER_POLLS || count >= MAX_GATHERED)
     }
 }
 
-/// Those whose earlier events are all in files.
-fn due_erasures(host: &Host, state: &State) -> Vec<HistoryErasure> {
-    let oldest = state
-        .outbox(HISTORY)
-        .and_then(|outbox| outbox.entries().next())
-        .map_or(u64::MAX, |entry| entry.sequence);
-    let all = state.history_header().filter(|header| !header.erasures.is_empty() && !lacks_url(host, state));
-    all.into_iter()
-        .flat_map(|header| &header.erasures)
-        .take_while(|erasure| erasure.sequence < oldest)
-        .cloned()
-        .collect()
+pub(super) async fn run(host: Arc<Host>) {
+    let (mut checked, mut expired, mut gathering) = (None, None, Gathering::default());
+    let (mut backoff, mut pause) = (0, 0_u32);
+    loop {
+        supervisor::sleep(POLL_INTERVAL).await;
+        if host.replica.read(|state| state.history_header().is_none()) || host.accepts_writes().is_err() {
+            continue;
+        }
+        let leads = host.replica.health().leads;
+        let (occasion, version, waiting, can_check) = host.replica.read(|state| {
+            let (now_ms, has_place) = (state.log_time_ms(), !lacks_url(&host, state));
+            let can_check = has_place && state.feature_level() >= CHECK_LEVEL;
+            let asked = record(state, check::REQUEST).request;
+            let version = (
+                state.stored_revision::<HistoryPart>(),
+                state.history_settings(),
+                now_ms / EXPIRY_INTERVAL_MS,
+            );
+            let waiting = if leads && has_place { erasure::due(state).count() } else { 0 };
+            (Some((leads, can_check, home(state), asked, now_ms / DAY_MS)), Some(version), waiting, can_check)
+        });
+        let (is_new, erases) = (occasion != checked, gathering.is_over(waiting));
+        pause = pause.saturating_sub(1);
+        if !is_new && (pause > 0 || backoff == 0 && !erases && (!leads || version == expired)) {
+            continue;
+        }
+        // Taken first, so that the check sees every file from before them.
+        let mut erasures = Vec::new();
+        if erases || is_new && backoff > 0 && waiting > 0 {
+            erasures = host.replica.read(|state| erasure::due(state).cloned().collect());
+            gathering = Gathering::default();
+        }
+        let must_check =
+            can_check && (is_new || backoff > 0 || !erasures.is_empty() || has_strays(&host).await);
+        let outcome = if must_check { Some(check::run(&host, leads).await) } else { None };
+        let (mut is_fine, obstacle) = match outcome {
+            None => (true, None),
+            Some(Ok(found)) => (!found.has_problems, found.obstacle),
+            Some(Err(error)) => (false, Some(error)),
+        };
+        if leads {
+            is_fine &= Box::pin(maintain(&host, &erasures, obstacle)).await;
+        }
+        (checked, expired) = (occasion, version);
+        backoff =
+            if is_fine { 0 } else { MAX_RETRY_POLLS.min(if is_new { 0 } else { backoff } + RETRY_POLLS) };
+        pause = backoff;
+    }
 }
 
-fn files(part: &HistoryPart) -> impl Iterator<Item = Table> {
-    Table::ALL.into_iter().filter(|table| part.files.contains_key(table.name()))
+/// Whether a part was finished under an earlier url.
+async fn has_strays(host: &Host) -> bool {
+    let replica = host.replica.clone();
+    let look = move || {
+        let state = replica.copy();
+        let home = home(&state);
+        Ok(parts(&state).any(|part| part.root != home))
+    };
+    crate::connectors::compute(look).await.unwrap_or(true)
+}
+
+/// Returns whether all went well.
+async fn maintain(host: &Arc<Host>, erasures: &[HistoryErasure], obstacle: Option<String>) -> bool {
+    let mut progress = host.replica.read(|state| state.history_progress(WRITER));
+    let before = progress.clone();
+    let mut done = expire(host, &mut progress).await;
+    if let Some(last) = erasures.last() {
+        match erasure::run(host, erasures).await.and(obstacle.map_or(Ok(()), Err)) {
+            Ok(()) => progress.erased_position = last.position,
+            Err(cause) => done = done.and(Err(format!("an erasure cannot finish: {cause}"))),
+        }
+    }
+    progress.error = shorten(&done.err().unwrap_or_default());
+    if !progress.error.is_empty() && progress.error != before.error {
+        tracing::warn!(error = progress.error, "the event history cannot be maintained");
+    }
+    (progress == before || save(host, WRITER, &progress, "").await.is_ok()) && progress.error.is_empty()
 }
 
 async fn expire(host: &Arc<Host>, progress: &mut HistoryProgress) -> Result<()> {
@@ -114,54 +154,5 @@ async fn expire(host: &Arc<Host>, progress: &mut HistoryProgress) -> Result<()> 
         store::propose(&host.replica, HISTORY, forget).await.map_err(|status| status.message().to_owned())?;
         bytes -= size(part);
     }
-    Ok(())
-}
-
-async fn erase(
-    host: &Arc<Host>,
-    erasures: Vec<HistoryErasure>,
-    progress: &mut HistoryProgress,
-) -> Result<()> {
-    let Some(position) = erasures.last().map(|erasure| erasure.position) else { return Ok(()) };
-    let all: Vec<HistoryPart> = parts(&host.replica.copy()).collect();
-    let with = |table: Table| all.iter().filter(move |part| part.files.contains_key(table.name()));
-    let asked = Erased::new(&erasures);
-    let mut erased = asked.clone();
-    for part in with(Table::Links) {
-        supervisor::idle(std::future::ready(())).await;
-        if let Some(links) = host.history_store.open(&part.root)?.get(&path(part, Table::Links)).await? {
-            // A damaged file is reported below.
-            let _ = erased.follow_links(&asked, links);
-        }
-    }
-    let (erased, mut unreadable) = (Arc::new(erased), None);
-    for table in Table::ALL {
-        // Links come last and wait for the rest, because a repeated attempt finds the users' devices in them.
-        if table == Table::Links && unreadable.is_some() {
-            break;
-        }
-        for part in with(table) {
-            let (destination, path, erased) =
-                (host.history_store.open(&part.root)?, path(part, table), Arc::clone(&erased));
-            let rewritten = match destination.get(&path).await? {
-                // The file may exist elsewhere, and come back with the user in it.
-                None => Err("is missing".to_owned()),
-                Some(bytes) if bytes.is_empty() => Ok(None),
-                Some(bytes) => in_background(host, move || erased.rewrite(table, bytes)).await.flatten(),
-            };
-            match rewritten {
-                Ok(Some(rewritten)) => destination.put(&path, rewritten.into()).await?,
-                Ok(None) => {}
-                Err(cause) => unreadable = unreadable.or(Some((part, path, cause))),
-            }
-        }
-    }
-    if let Some((part, path, cause)) = unreadable {
-        return Err(format!(
-            "an erasure cannot finish: {}/{path} {cause}; put back a copy of it, or an empty file if it is lost for good",
-            host.history_store.location(&part.root)
-        ));
-    }
-    progress.erased_position = position;
     Ok(())
 }

@@ -14,7 +14,7 @@ use featureops_state::State;
 use featureops_state::history::{FLUSH, HISTORY};
 use featureops_state::store::{ABSENT, CLUSTER};
 
-use super::{POLL_INTERVAL, lacks_url, may_run, root_in, save};
+use super::{POLL_INTERVAL, home, lacks_url, may_run, save, shorten};
 use crate::host::Host;
 
 /// The id of this task's [`HistoryProgress`].
@@ -40,7 +40,7 @@ pub(super) async fn run(host: Arc<Host>) {
                 format!("events are being lost, because {DISK_FULL}; free some space, or lower --max-size"),
                 *lost,
             ),
-            Err(error) => (error.chars().take(500).collect(), 0),
+            Err(error) => (shorten(error), 0),
         };
         if error != before.error && !error.is_empty() {
             tracing::warn!(%error, "the event history cannot be written");
@@ -73,7 +73,7 @@ fn due(host: &Host, state: &State) -> Option<(HistoryPart, String)> {
         first_ms: first.time_ms,
         last_sequence: outbox.oldest(PART_BYTES).last()?.sequence,
         pending: true,
-        root: root_in(state, &state.history_settings().url),
+        root: home(state),
         ..HistoryPart::default()
     };
     let Some(begun) = state.stored::<HistoryPart>(CLUSTER, &part_id(&part)) else {
