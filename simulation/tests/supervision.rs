@@ -32,7 +32,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 29] = [
+const KINDS: [&str; 30] = [
     "bandit learner",
     "campaign",
     "campaign placement",

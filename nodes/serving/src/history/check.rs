@@ -327,11 +327,7 @@ impl Check<'_> {
                     continue;
                 }
             }
-            let parent = host.replica.read(|state| {
-                let url = state.history_settings().url;
-                let is_new = record(state, REPORT).time_ms == 0;
-                state.restored().filter(|_| is_new).map(|from| super::root_of(&from.from_cluster, &url))
-            });
+            let parent = host.replica.read(|state| parent_root(state).filter(|_| is_outdated(state)));
             return Ok(parts.into_iter().map(|part| part.value.root).chain(parent).collect());
         }
     }
@@ -556,6 +552,11 @@ impl Check<'_> {
             }
         }
     }
+}
+
+/// Where the cluster that this one was restored from has its files, if it uses the same url.
+fn parent_root(state: &State) -> Option<String> {
+    state.restored().map(|from| super::root_of(&from.from_cluster, &state.history_settings().url))
 }
 
 /// The url that a root is below.

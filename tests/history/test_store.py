@@ -1,0 +1,179 @@
+"""The history's check of its store: moves, restores, strays and erasures of many users."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import duckdb
+from local_cluster import LocalCluster, free_address, spawn, wait_for
+
+from node import BINARY, Node, NodeTest, event, exposure, gaps, totals
+
+ORDER = "Order Completed"
+
+
+def parquet(folder):
+    return sorted(Path(folder).rglob("*.parquet"))
+
+
+def users_in(files):
+    statement = "SELECT DISTINCT user_hash FROM read_parquet(?, union_by_name = true)"
+    return {str(row[0]) for row in duckdb.execute(statement, [list(map(str, files))]).fetchall()} if files else set()
+
+
+def hashes(node, users):
+    return {unit["userHash"] for unit in node.read(f"unit hash {' '.join(users)}")["units"]} if users else set()
+
+
+def outcome(node, line, number=None):
+    """The exit code and the JSON of a command that may find a problem."""
+    address = node.nodes[number][0] if number else node.address
+    command = [BINARY, "--server", address, *line.split(), "-o", "json"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    return ended.returncode, json.loads(ended.stdout)
+
+
+def doctor(node, number=None):
+    """What `doctor` finds wrong with the history."""
+    (check,) = (one for one in outcome(node, "doctor", number)[1]["checks"] if one["name"] == "event history")
+    return "" if check.get("ok") else check["detail"]
+
+
+class Store(NodeTest):
+    def setUp(self):
+        super().setUp()
+        self.node.start_experiment("--primary-metric orders")
+        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        self.node.run("history flush")
+        self.folder = Path(self.node.folder)
+
+    def assert_exact(self, expected=((1, 1), (1, 1))):
+        result = self.node.query()
+        self.assertEqual((totals(result), gaps(result)), (list(expected), ""))
+
+    def test_a_url_that_cannot_be_written_is_refused(self):
+        (self.folder / "file").touch()
+        self.assertIn("cannot write a test file", self.node.error(f"history set --url {self.folder}/file/below"))
+        self.assertNotIn("url", self.node.read("history status")["settings"])
+
+    def test_files_move_with_the_url_but_not_onto_themselves(self):
+        node, first = self.node, self.folder / "first"
+        node.run(f"history set --url {first}")
+        self.assertEqual((len(parquet(first)), node.files()), (2, []))
+        (self.folder / "link").symlink_to(first)
+        node.run(f"history set --url {self.folder}/link")
+        self.assertEqual(len(parquet(first)), 2)
+        self.assert_exact()
+        first.rename(self.folder / "second")
+        (self.folder / "link").unlink()
+        node.run(f"history set --url {self.folder}/second")
+        self.assert_exact()
+        node.run("history set --url ''")
+        self.assertEqual((parquet(self.folder / "second"), len(node.files()), doctor(node)), ([], 2, ""))
+
+    def test_an_erasure_waits_for_a_folder_that_is_away(self):
+        node, home = self.node, self.folder / "data/history"
+        away = home.rename(self.folder / "away")
+        node.run("unit erase --key u")
+        wait_for("the fault", lambda: "an erasure cannot finish" in doctor(node))
+        code, status = outcome(node, "history check")
+        self.assertEqual((code, status["pendingErasures"]), (1, "1"))
+        away.rename(home)
+        node.run("history check")
+        node.run("history flush")
+        self.assertEqual((users_in(node.files()), doctor(node)), (hashes(node, "v"), ""))
+
+    def test_a_lost_file_is_given_up_and_stays_gone(self):
+        node, (path,) = self.node, self.node.files("events")
+        away = path.rename(self.folder / "away")
+        node.run("unit erase --key u")
+        self.assertIn(path.name, outcome(node, "history check")[1]["checkProblems"][0])
+        node.run("history check --give-up")
+        node.run("history flush")
+        self.assertIn("was lost", gaps(node.query()))
+        away.rename(path)
+        node.run("history check")
+        self.assertEqual(users_in(parquet(self.folder)), hashes(node, "v"))
+
+    def test_a_copy_from_before_an_erasure_is_reported(self):
+        node, (path,) = self.node, self.node.files("events")
+        old = path.read_bytes()
+        node.run("unit erase --key u")
+        node.run("history flush")
+        path.write_bytes(old)
+        self.assertIn("before an erasure", outcome(node, "history check")[1]["problem"])
+
+    def test_leftovers_go_at_the_start_and_foreign_files_stay(self):
+        node, (path,) = self.node, self.node.files("events")
+        expired = self.folder / "data/history/events/date=2001-09-09/1000000000000-000000000001.parquet"
+        expired.parent.mkdir()
+        unfinished, foreign = Path(f"{path}#1"), path.with_name("notes.txt")
+        for copy in (expired, unfinished, foreign):
+            shutil.copy(path, copy)
+        node.kill_and_restart()
+        wait_for("the report", lambda: "notes.txt" in str(node.read("history status").get("checkNotes")))
+        self.assertEqual([one.exists() for one in (expired, unfinished, foreign)], [False, False, True])
+        self.assert_exact()
+
+    def test_files_from_after_the_backup_are_set_aside_and_erased(self):
+        node, data = self.node, self.folder / "data"
+        node.run(f"backup create {self.folder}/one.fobackup --with-unit-key")
+        node.send([exposure("w", "a"), exposure("x", "a")], [event(ORDER, "w")])
+        node.run("history flush")
+        address, process = node.nodes[1]
+        process.kill()
+        process.wait()
+        old = data.rename(self.folder / "old")
+        node.run(f"restore {self.folder}/one.fobackup --data {data}")
+        shutil.copytree(old / "history", data / "history", dirs_exist_ok=True)
+        node.start(address)
+        self.assertEqual(users_in(node.files()), hashes(node, "uv"))
+        self.assertEqual(users_in(parquet(data / "history/unlisted")), hashes(node, "wx"))
+        node.run("unit erase --key w")
+        node.run("history flush")
+        self.assertEqual(users_in(parquet(data)), hashes(node, "uvx"))
+
+    def test_many_users_are_erased_from_a_file(self):
+        node, users = self.node, [f"user-{n}" for n in range(200)]
+        node.send([exposure(user, "a") for user in users], [event(ORDER, user) for user in users])
+        node.run("history flush")
+        (self.folder / "keys.csv").write_text("\n".join(["user_id", *users, "user-0", "nobody"]))
+        self.assertIn(
+            "201 units; live experiments or segments had 200", node.run(f"unit erase --file {self.folder}/keys.csv")
+        )
+        self.assert_exact()
+        node.run("history flush")
+        self.assertEqual(users_in(node.files()), hashes(node, "uv"))
+
+
+class Nodes(NodeTest):
+    def test_every_node_must_share_the_folder(self):
+        node = self.node
+        LocalCluster.__init__(node, BINARY, self.stack, size=1)
+        node.run(f"metric set orders --event '{ORDER}' --kind count")
+        node.run("history set --on")
+        Node.start_experiment(node, "--primary-metric orders")
+        node.send([exposure("u", "a"), exposure("v", "b")])
+        node.run("history flush")
+        elsewhere = Path(node.folder, "elsewhere")
+        elsewhere.mkdir()
+        join(node, 2, elsewhere)
+        # Each node resolves this path to a folder of its own.
+        unshared = "/proc/self/cwd/shared"
+        self.assertIn("node 2 does not see", node.error(f"history set --url {unshared}"))
+        (elsewhere / "shared").symlink_to(Path(node.folder, "shared"))
+        node.run(f"history set --url {unshared}")
+        self.assertEqual((len(parquet(Path(node.folder, "shared"))), parquet(Path(node.folder, "1"))), (1, []))
+        wait_for("both nodes", lambda: not doctor(node, 1) + doctor(node, 2))
+        (elsewhere / "shared").unlink()
+        wait_for("the fault", lambda: "node 2 cannot use the history" in doctor(node, 1))
+
+
+def join(node, number, folder):
+    """Adds a voter, which runs in `folder`."""
+    peer = node.read("cluster status")["members"][0]["address"]
+    line = f"serve --data {number} --node {number} --peer-listen {free_address()} --join {peer} --set log_filter=error"
+    address = free_address()
+    node.nodes[number] = (address, spawn(node.stack, [BINARY, *line.split(), "--listen", address], folder))
+    node.run(f"cluster promote {number}", attempts=60)
