@@ -46,6 +46,7 @@ impl Resource for ConnectorCheckpoint {
             let outbox = state.store.outboxes.entry(id.to_owned()).or_default();
             outbox.header.max_bytes = stored.value.outbox_bytes;
             outbox.acknowledge(stored.value.delivered);
+            outbox.header.erasures.retain(|erasure| erasure.position > stored.value.erased_position);
         }
     }
 }

@@ -32,6 +32,7 @@ mod effect;
 mod enrollments;
 mod environments;
 mod experiments;
+mod exported;
 mod feature_levels;
 mod flags;
 mod forwarded;

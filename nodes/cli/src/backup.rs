@@ -63,8 +63,10 @@ pub enum BackupCommand {
     #[command(
         after_help = "A backup contains secrets: receipt signing keys and token hashes. The unit key, which hashes targeting keys,
 is included only with --with-unit-key; otherwise restoring requires --unit-key FILE.
+The event history's files are included only with --with-history.
 With a passphrase the file is encrypted in the age format.
   featureops backup create /backups       # generates the file name
+  featureops backup create /backups --with-history --with-unit-key --passphrase-file FILE   # everything
   featureops backup verify /backups/NAME.fobackup
   featureops restore /backups/NAME.fobackup --data ./new --unit-key unit.key"
     )]
@@ -75,6 +77,9 @@ With a passphrase the file is encrypted in the age format.
         /// Include the unit key. Anyone with the backup can then check whether a given user is in it.
         #[arg(long)]
         with_unit_key: bool,
+        /// Include the event history's files. If one cannot be read, the backup is saved without it and the command fails.
+        #[arg(long)]
+        with_history: bool,
         /// Back up the node's local state, even if it cannot reach a leader.
         #[arg(long)]
         local: bool,
@@ -129,12 +134,13 @@ pub struct RestoreArgs {
 
 pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failure> {
     match command {
-        BackupCommand::Create { to, with_unit_key, local, passphrase, request } => {
+        BackupCommand::Create { to, with_unit_key, with_history, local, passphrase, request } => {
+            let asked = v1::StreamBackupRequest { with_unit_key, local, with_history };
             let passphrase = passphrase.read()?;
             // With their handlers a file that may not grow is an error, and an interrupt leaves no half file.
             let mut signals = Signals::install()?;
             tokio::select! {
-                created = create(session, &to, with_unit_key, local, passphrase.as_ref(), &request) => created,
+                created = create(session, &to, asked, passphrase.as_ref(), &request) => created,
                 () = signals.next() => Err(refused("interrupted: nothing was saved".to_owned())),
             }
         }
@@ -159,13 +165,11 @@ fn refused(why: String) -> Failure {
 async fn create(
     session: &Session,
     to: &Path,
-    with_unit_key: bool,
-    local: bool,
+    asked: v1::StreamBackupRequest,
     passphrase: Option<&Passphrase>,
     request: &RequestArgs,
 ) -> Result<(), Failure> {
     let request_id = request.id()?;
-    let asked = v1::StreamBackupRequest { with_unit_key, local };
     let mut frames = session
         .client
         .stream(asked, |channel, request| async move {
@@ -183,6 +187,12 @@ async fn create(
     };
     let first = next().await?;
     let Some(Frame::Head(head)) = first.frame.clone() else { return Err(ended()) };
+    if asked.with_history && !head.has_history {
+        return Err(refused(format!(
+            "the node (release {}) cannot back up the history's files: upgrade it, or omit --with-history",
+            head.release
+        )));
+    }
     let suffix = if passphrase.is_some() { ".age" } else { "" };
     let path = if to.is_dir() { to.join(name_of(&head) + suffix) } else { to.to_owned() };
     let written = |error: std::io::Error| refused(format!("'{}' cannot be written: {error}", path.display()));
@@ -203,8 +213,11 @@ async fn create(
         frame = next().await?;
     }
     let manifest = draft.finish().map_err(refused)?;
-    note(session, &manifest, &request_id).await;
-    if with_unit_key && passphrase.is_none() {
+    // An incomplete one must not satisfy the check of the last backup's age.
+    if gap(&manifest).is_none() {
+        note(session, &manifest, &request_id).await;
+    }
+    if asked.with_unit_key && passphrase.is_none() {
         progress(
             "THIS FILE CONTAINS THE UNIT KEY: anyone who has it can check whether a given user is in it. \
              Protect it like unit.key.",
@@ -220,7 +233,39 @@ async fn create(
             ),
         }
         describe(page, &manifest);
+    })?;
+    gap(&manifest).map_or(Ok(()), |gap| {
+        Err(refused(format!(
+            "the backup was saved and can be restored, but {gap}. Put back a copy of each, or an empty file \
+             if it is lost for good, and back up again"
+        )))
     })
+}
+
+fn history_of(manifest: &BackupManifest) -> Option<&v1::BackupHistory> {
+    manifest.tail.as_ref()?.history.as_ref()
+}
+
+/// Names the history's files that a backup should have and does not.
+fn gap(manifest: &BackupManifest) -> Option<String> {
+    let history = history_of(manifest).filter(|history| history.missing_files > 0)?;
+    Some(format!("it lacks {} of the history's files: {}", history.missing_files, history.missing.join("; ")))
+}
+
+/// What a backup holds of the history, or else `absent`.
+fn describe_history(page: &mut Page, manifest: &BackupManifest, absent: &str) {
+    let Some(history) = history_of(manifest) else { return page.line(Tone::Warn, absent) };
+    let (files, bytes) = (count_text(history.files), count_text(history.bytes));
+    page.line(Tone::Plain, format!("event history: {files} files, {bytes} bytes"));
+    if let Some(gap) = gap(manifest) {
+        page.line(Tone::Bad, format!("INCOMPLETE: {gap}"));
+    }
+    if history.expired_files > 0 {
+        page.line(Tone::Warn, format!("{} files expired while the backup ran", history.expired_files));
+    }
+    if history.erased_meanwhile {
+        page.line(Tone::Warn, "a user was erased while the backup ran: erase them again after a restore");
+    }
 }
 
 /// Notes it in the log; a backup that is not noted is one all the same.
@@ -281,6 +326,9 @@ fn describe(page: &mut Page, manifest: &BackupManifest) {
         ("digest", format!("{:016x}", tail.digest)),
         ("sha256", hex(&tail.sha256)),
     ]);
+    let absent =
+        "the event history's files are not included, and queries and results need them: use --with-history";
+    describe_history(page, manifest, absent);
 }
 
 fn list(
@@ -332,10 +380,16 @@ fn list(
                 Cell::new(moment_text(head.log_time.as_ref())),
                 Cell::new(&head.release),
                 Cell::number(count_text(manifest.file_bytes)),
+                Cell::new(match history_of(manifest) {
+                    _ if manifest.head.is_none() => String::new(),
+                    None => "no".to_owned(),
+                    Some(history) if history.missing_files == 0 => "yes".to_owned(),
+                    Some(history) => format!("lacks {}", history.missing_files),
+                }),
                 Cell::new(&manifest.fault).tone(Tone::Bad),
             ]
         });
-        let heads = ["FILE", "CLUSTER", "POSITION", "CLUSTER TIME", "RELEASE", "BYTES", "FAULT"];
+        let heads = ["FILE", "CLUSTER", "POSITION", "CLUSTER TIME", "RELEASE", "BYTES", "HISTORY", "FAULT"];
         page.table(&heads, rows.collect(), "no backups");
     })?;
     match all.backups.iter().filter(|manifest| !manifest.fault.is_empty()).count() {
@@ -377,6 +431,11 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         "data": data.display().to_string(),
         "node": node,
         "tokens": tokens,
+        "history": tail.history.as_ref().map(|history| serde_json::json!({
+            "files": history.files,
+            "missingFiles": history.missing_files,
+            "missing": history.missing,
+        })),
     });
     session.show_value(&value, |page| {
         page.line(Tone::Good, format!("cluster {} restored to {}", restored.cluster, data.display()));
@@ -393,6 +452,11 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
                 ),
             ),
         ]);
+        let absent = format!(
+            "this backup has no history files: if the cluster kept them in its data folder, copy them to {}",
+            data.join("history").display()
+        );
+        describe_history(page, &restored.manifest, &absent);
         let number = if node == 1 { String::new() } else { format!(" --node {node}") };
         page.line(Tone::Plain, format!("start it: featureops serve --data {}{number}", data.display()));
     })

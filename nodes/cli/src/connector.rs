@@ -67,6 +67,12 @@ fn describe(page: &mut Page, connectors: &[v1::Connector]) {
         if !connector.rejections.is_empty() {
             page.heading("Latest invalid records");
         }
+        if connector.pending_erasures > 0 {
+            page.line(
+                Tone::Warn,
+                format!("{}: {} erasures pending", connector.id, connector.pending_erasures),
+            );
+        }
         for v1::ConnectorRejection { topic, partition, offset, reason } in &connector.rejections {
             page.line(Tone::Warn, format!("{topic}/{partition} offset {offset}: {reason}"));
         }

@@ -5,18 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use parquet::basic::{Compression, Encoding};
+use featureops_columns::internal::{Kind, Sink, Spread};
 use parquet::column::reader::{ColumnReaderImpl, get_typed_column_reader};
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, DoubleType, Int64Type};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::KeyValue;
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
-use parquet::file::writer::SerializedFileWriter;
-use parquet::schema::parser::parse_message_type;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,7 +23,6 @@ const CHECKSUM_KEY: &str = "featureops.checksum";
 /// The columns before the integers, and the integers' number.
 const KEYS: usize = 3;
 const INTEGERS: usize = 7;
-const PAGE_ROWS: usize = 8_192;
 /// A reader decodes this many rows at a time.
 const CHUNK_ROWS: usize = 4_096;
 pub const NO_PROPERTIES: &str = "{}";
@@ -144,62 +139,64 @@ pub(crate) fn json_cell(json: Bytes) -> ByteArray {
 /// A table in memory.
 pub(crate) type Groups = BTreeMap<Key, Columns>;
 
-pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
-    write(table, groups).map_err(|error| format!("cannot encode Parquet: {error}"))
-}
-
 fn checksum(data: &[u8], index: &str) -> String {
     format!("{}:{:016x}", data.len(), xxh3_64(data) ^ xxh3_64(index.as_bytes()))
 }
 
-fn write(table: Table, groups: &Groups) -> parquet::errors::Result<Vec<u8>> {
+pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
     let [name, tag, other, kind, detail, json] = table.columns();
-    let schema = parse_message_type(&format!(
-        "message row {{
-            required binary environment (STRING); required binary {name} (STRING); required binary {tag} (STRING);
-            required int64 time (TIMESTAMP(MILLIS,true)); required int64 event_time (TIMESTAMP(MILLIS,true));
-            required int64 log_position; required int64 user_hash; required int64 {other}; required int64 {kind};
-            required int64 {detail}; optional double value; required binary {json} (STRING);
-        }}"
-    ))?;
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::SNAPPY)
-        .set_statistics_enabled(EnabledStatistics::None)
-        .set_data_page_row_count_limit(PAGE_ROWS)
-        .set_column_dictionary_enabled("user_hash".into(), false)
-        .set_column_dictionary_enabled("unit_hash".into(), false)
-        .set_column_dictionary_enabled("event_time".into(), false)
-        .set_column_encoding("event_time".into(), Encoding::DELTA_BINARY_PACKED);
-    let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::new(properties.build()))?;
-    let (mut row_group, mut at) = (file.next_row_group()?, 0_usize);
-    while let Some(mut column) = row_group.next_column()? {
+    let repeated = Kind::Integer(Spread::Repeated);
+    let schema = [
+        ("environment", Kind::Text),
+        (name, Kind::Text),
+        (tag, Kind::Text),
+        ("time", Kind::Time(Spread::Repeated)),
+        ("event_time", Kind::Time(Spread::Close)),
+        ("log_position", repeated),
+        ("user_hash", Kind::Integer(Spread::Distinct)),
+        (other, if table == Table::Events { repeated } else { Kind::Integer(Spread::Distinct) }),
+        (kind, repeated),
+        (detail, repeated),
+        ("value", Kind::OptionalNumber),
+        (json, Kind::Text),
+    ];
+    let mut fill = |at: usize, column: &mut Sink<'_>| {
         for (key, columns) in groups {
             if let Some(text) = [&key.environment, &key.name, &key.tag].get(at) {
                 let page = vec![ByteArray::from(text.as_str()); columns.values.len().min(1_024)];
                 for rows in columns.values.chunks(1_024) {
-                    column.typed::<ByteArrayType>().write_batch(page.split_at(rows.len()).0, None, None)?;
+                    column.texts(page.split_at(rows.len()).0, None)?;
                 }
             } else if let Some(integers) = columns.integers.get(at - KEYS) {
-                column.typed::<Int64Type>().write_batch(integers, None, None)?;
+                column.integers(integers)?;
             } else if at == KEYS + INTEGERS {
                 let levels: Vec<i16> = columns.values.iter().map(|value| (!value.is_nan()).into()).collect();
                 let present: Vec<f64> =
                     columns.values.iter().copied().filter(|value| !value.is_nan()).collect();
-                column.typed::<DoubleType>().write_batch(&present, Some(&levels), None)?;
+                column.numbers(&present, &levels)?;
             } else {
-                column.typed::<ByteArrayType>().write_batch(&columns.json, None, None)?;
+                column.texts(&columns.json, None)?;
             }
         }
-        column.close()?;
-        at += 1;
-    }
-    row_group.close()?;
-    file.flush()?;
+        Ok(())
+    };
     let index: Vec<(&Key, usize)> = groups.iter().map(|(key, columns)| (key, columns.values.len())).collect();
-    let index = serde_json::to_string(&index).map_err(|error| ParquetError::General(error.to_string()))?;
-    file.append_key_value_metadata(KeyValue::new(CHECKSUM_KEY.to_owned(), checksum(file.inner(), &index)));
-    file.append_key_value_metadata(KeyValue::new(GROUPS_KEY.to_owned(), index));
-    file.into_inner()
+    let index = serde_json::to_string(&index).map_err(|error| error.to_string())?;
+    featureops_columns::internal::encode(&schema, &mut fill, &|data| {
+        vec![
+            KeyValue::new(CHECKSUM_KEY.to_owned(), checksum(data, &index)),
+            KeyValue::new(GROUPS_KEY.to_owned(), index.clone()),
+        ]
+    })
+}
+
+/// Compares a file with its checksum.
+///
+/// # Errors
+/// How it is damaged, as the rest of a sentence about it.
+#[doc(hidden)]
+pub fn verify(bytes: Bytes) -> Result<()> {
+    File::open(bytes).map(drop)
 }
 
 #[derive(Debug)]

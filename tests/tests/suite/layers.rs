@@ -55,6 +55,7 @@ const LAYERS: &[(&str, Names, &[Names])] = &[
             "nodes/api",
             "nodes/client",
             "nodes/coderefs",
+            "nodes/columns",
             "nodes/connectors",
             "nodes/console",
             "nodes/datafile",

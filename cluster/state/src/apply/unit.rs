@@ -42,6 +42,7 @@ impl State {
             return refuse(ErrorCode::WrongUnitKey, "unit_key_id", given, message);
         }
         self.check_room_for_erasure()?;
+        self.check_room_for_export_erasure()?;
         let unit = c.unit_hash;
         let mut ids = std::collections::BTreeSet::from([unit]);
         let covers = |environment: &str| only.as_deref().is_none_or(|only| only == environment);
@@ -90,6 +91,7 @@ impl State {
         }
         self.devices.retain(|_, user| user != unit);
         erased.history = self.erase_from_history(only.as_deref(), unit);
+        self.erase_from_export(only.as_deref(), &ids);
         erased.segments = self.take_off_lists(ctx, unit, covers, effects)?;
         let took_effect = erased.experiments + erased.waiting + erased.segments > 0;
         self.erasures.count += u64::from(took_effect);

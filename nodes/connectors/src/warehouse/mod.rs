@@ -1,5 +1,7 @@
 //! The export's destination: a folder or an S3 bucket.
 
+#[doc(hidden)]
+pub mod internal;
 mod listing;
 mod table;
 

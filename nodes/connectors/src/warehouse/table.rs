@@ -1,13 +1,14 @@
-//! Collects rows and encodes them as one Parquet file.
+//! Collects rows and encodes them as one Parquet file, and removes users from such a file.
 
-use std::sync::Arc;
+use bytes::Bytes;
+use featureops_columns::internal::{Kind, Sink, Spread, encode};
+use parquet::basic::{ConvertedType, Type};
+use parquet::column::reader::ColumnReader;
+use parquet::data_type::ByteArray;
+use parquet::errors::ParquetError;
+use parquet::file::reader::{FileReader as _, RowGroupReader, SerializedFileReader};
 
-use parquet::basic::Compression;
-use parquet::data_type::{ByteArray, ByteArrayType, DoubleType, Int64Type};
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use parquet::file::writer::SerializedFileWriter;
-use parquet::schema::parser::parse_message_type;
-
+use super::internal::Erased;
 use crate::Result;
 
 /// A value. Its variant is the column's type.
@@ -26,8 +27,8 @@ pub enum Cell<'a> {
 const RECENT_TEXTS: usize = 8;
 
 struct Column {
-    name: &'static str,
-    declaration: String,
+    name: String,
+    kind: Kind,
     /// For nullable columns, 1 per value and 0 per null.
     levels: Vec<i16>,
     values: Values,
@@ -40,14 +41,73 @@ enum Values {
 }
 
 impl Column {
-    fn new(name: &'static str, cell: Cell<'_>) -> Self {
-        let (physical, logical, values) = match cell {
-            Cell::Integer(_) => ("required int64", "", Values::Integers(Vec::new())),
-            Cell::Time(_) => ("required int64", "(TIMESTAMP(MILLIS,true))", Values::Integers(Vec::new())),
-            Cell::Number(_) => ("optional double", "", Values::Numbers(Vec::new())),
-            Cell::Text(_) => ("optional binary", "(STRING)", Values::Texts(Vec::new())),
+    fn new(name: &str, cell: Cell<'_>) -> Self {
+        let (kind, values) = match cell {
+            Cell::Integer(_) => (Kind::Integer(Spread::Distinct), Values::Integers(Vec::new())),
+            Cell::Time(_) => (Kind::Time(Spread::Distinct), Values::Integers(Vec::new())),
+            Cell::Number(_) => (Kind::OptionalNumber, Values::Numbers(Vec::new())),
+            Cell::Text(_) => (Kind::OptionalText, Values::Texts(Vec::new())),
         };
-        Self { name, declaration: format!("{physical} {name} {logical};"), levels: Vec::new(), values }
+        Self { name: name.to_owned(), kind, levels: Vec::new(), values }
+    }
+
+    fn read(group: &dyn RowGroupReader, at: usize) -> parquet::errors::Result<Self> {
+        let foreign = || ParquetError::General("the export did not write it".to_owned());
+        let described = group.metadata().column(at).column_descr();
+        let cell = match (described.physical_type(), described.converted_type(), described.max_def_level()) {
+            (Type::INT64, ConvertedType::NONE, 0) => Cell::Integer(0),
+            (Type::INT64, ConvertedType::TIMESTAMP_MILLIS, 0) => Cell::Time(0),
+            (Type::DOUBLE, _, 1) => Cell::Number(None),
+            (Type::BYTE_ARRAY, ConvertedType::UTF8, 1) => Cell::Text(""),
+            _ => return Err(foreign()),
+        };
+        let mut column = Self::new(described.name(), cell);
+        let (rows, levels) = (group.metadata().num_rows() as usize, Some(&mut column.levels));
+        let (read, ..) = match (group.get_column_reader(at)?, &mut column.values) {
+            (ColumnReader::Int64ColumnReader(mut own), Values::Integers(to)) => {
+                own.read_records(rows, None, None, to)?
+            }
+            (ColumnReader::DoubleColumnReader(mut own), Values::Numbers(to)) => {
+                own.read_records(rows, levels, None, to)?
+            }
+            (ColumnReader::ByteArrayColumnReader(mut own), Values::Texts(to)) => {
+                own.read_records(rows, levels, None, to)?
+            }
+            _ => return Err(foreign()),
+        };
+        if read == rows { Ok(column) } else { Err(ParquetError::General("rows are missing".to_owned())) }
+    }
+
+    fn integers(&self) -> &[i64] {
+        if let Values::Integers(values) = &self.values { values } else { &[] }
+    }
+
+    /// One for each row. A null is empty.
+    fn texts(&self) -> impl Iterator<Item = &[u8]> {
+        let mut values = if let Values::Texts(values) = &self.values { values.iter() } else { [].iter() };
+        let text = move |level: &i16| if *level == 0 { None } else { values.next() };
+        self.levels.iter().map(text).map(|text| text.map(ByteArray::data).unwrap_or_default())
+    }
+
+    fn retain(&mut self, kept: &[bool]) {
+        fn retain<'k, T>(values: &mut Vec<T>, mut kept: impl Iterator<Item = &'k bool>) {
+            values.retain(|_| kept.next() == Some(&true));
+        }
+        let present = kept.iter().zip(&self.levels).filter(|(_, level)| **level != 0).map(|(kept, _)| kept);
+        match &mut self.values {
+            Values::Integers(values) => retain(values, kept.iter()),
+            Values::Numbers(values) => retain(values, present),
+            Values::Texts(values) => retain(values, present),
+        }
+        retain(&mut self.levels, kept.iter());
+    }
+
+    fn write(&self, sink: &mut Sink<'_>) -> parquet::errors::Result<()> {
+        match &self.values {
+            Values::Integers(values) => sink.integers(values),
+            Values::Numbers(values) => sink.numbers(values, &self.levels),
+            Values::Texts(values) => sink.texts(values, Some(&self.levels)),
+        }
     }
 
     fn push(&mut self, cell: Cell<'_>) {
@@ -84,33 +144,50 @@ impl Table {
     }
 
     pub fn encode(&self) -> Result<Vec<u8>> {
-        self.write().map_err(|error| format!("cannot encode Parquet: {error}"))
+        let columns: Vec<_> = self.0.iter().map(|column| (column.name.as_str(), column.kind)).collect();
+        encode(&columns, &mut |at, sink| self.0.get(at).map_or(Ok(()), |own| own.write(sink)), &|_| {
+            Vec::new()
+        })
     }
 
-    fn write(&self) -> parquet::errors::Result<Vec<u8>> {
-        let fields: String = self.0.iter().map(|column| column.declaration.as_str()).collect();
-        let schema = parse_message_type(&format!("message row {{ {fields} }}"))?;
-        // Files are small and partitioned by day, so statistics would cost more than they save.
-        let mut properties = WriterProperties::builder()
-            .set_compression(Compression::SNAPPY)
-            .set_statistics_enabled(EnabledStatistics::None);
-        for column in self.0.iter().filter(|column| matches!(column.values, Values::Integers(_))) {
-            properties = properties.set_column_dictionary_enabled(column.name.into(), false);
+    /// A file of events without the erased users' rows. `None` if it has none of them.
+    pub(super) fn without(bytes: Bytes, erased: &Erased) -> parquet::errors::Result<Option<Self>> {
+        let file = SerializedFileReader::new(bytes)?;
+        let foreign = || ParquetError::General("the export did not write it".to_owned());
+        if file.num_row_groups() != 1 {
+            return Err(foreign());
         }
-        let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::new(properties.build()))?;
-        let mut group = file.next_row_group()?;
-        for column in &self.0 {
-            let Some(mut writer) = group.next_column()? else { break };
-            let levels = Some(column.levels.as_slice());
-            match &column.values {
-                Values::Integers(values) => writer.typed::<Int64Type>().write_batch(values, None, None)?,
-                Values::Numbers(values) => writer.typed::<DoubleType>().write_batch(values, levels, None)?,
-                Values::Texts(values) => writer.typed::<ByteArrayType>().write_batch(values, levels, None)?,
-            };
-            writer.close()?;
+        let group = file.get_row_group(0)?;
+        let named = |name: &str| {
+            let at = group.metadata().columns().iter().position(|own| own.column_descr().name() == name);
+            Column::read(group.as_ref(), at.ok_or_else(foreign)?)
+        };
+        let users = named("user_hash")?;
+        if !users.integers().iter().any(|user| erased.names(*user)) {
+            return Ok(None);
         }
-        group.close()?;
-        file.into_inner()
+        let (environments, positions, times) =
+            (named("environment")?, named("log_position")?, named("time")?);
+        let rows = users
+            .integers()
+            .iter()
+            .zip(environments.texts())
+            .zip(positions.integers().iter().zip(times.integers()));
+        let kept: Vec<bool> = rows
+            .map(|((user, environment), (position, time))| {
+                !erased.holds(*user, environment, *position, *time)
+            })
+            .collect();
+        if kept.len() != users.integers().len() {
+            return Err(foreign());
+        }
+        if !kept.contains(&false) {
+            return Ok(None);
+        }
+        let columns = (0..group.num_columns()).map(|at| Column::read(group.as_ref(), at));
+        let mut columns = columns.collect::<parquet::errors::Result<Vec<_>>>()?;
+        columns.iter_mut().for_each(|column| column.retain(&kept));
+        Ok(Some(Self(columns)))
     }
 }
 

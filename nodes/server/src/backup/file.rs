@@ -15,6 +15,7 @@ use featureops_state::SectionDigest;
 use prost::Message as _;
 
 use super::encryption::{self, Passphrase, Plaintext, Writer};
+use super::history::Tally;
 use super::{FORMAT, FRAME_BYTES_MAX, Sum, encoded};
 use crate::replication::unit_key::KEY_BYTES;
 
@@ -359,13 +360,14 @@ fn checked(
     sum.add(&bytes);
     each(Frame::Head(head.clone()))?;
     let (mut pieces, mut keyed) = (0u64, false);
+    let mut history = Tally::default();
     let tail: BackupTail = loop {
         let begin = frames.at;
         let Some((bytes, frame)) = frames.next()? else {
             return Err("its trailer is missing: the file was truncated".to_owned());
         };
         match frame {
-            Frame::Piece(piece) if !keyed => {
+            Frame::Piece(piece) if !keyed && history.is_empty() => {
                 sections.add(&piece)?;
                 pieces += 1;
                 sum.add(&bytes);
@@ -375,6 +377,11 @@ fn checked(
                 keyed = true;
                 sum.add(&bytes);
                 each(Frame::UnitKey(key))?;
+            }
+            Frame::History(piece) if head.has_history && keyed == head.has_unit_key => {
+                history.add(&piece)?;
+                sum.add(&bytes);
+                each(Frame::History(piece))?;
             }
             Frame::Tail(tail) if begin == tail_at => break tail,
             _ => {
@@ -391,6 +398,7 @@ fn checked(
     if sum.finish() != tail.sha256 {
         return Err("it does not match its SHA-256: the file was changed".to_owned());
     }
+    history.finish(&head, &tail)?;
     let (bytes, digest) = sections.finish()?;
     for (what, found, said) in [("bytes", bytes, tail.bytes), ("pieces", pieces, tail.pieces)] {
         if found != said {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   file    magic "fobackup" | frame, frame, ... | offset of the tail, 8 bytes | "fobackup" again
-//!   frame   length, 4 bytes | CRC-32, 4 bytes | a BackupFrame: head, pieces, optional unit key, tail
+//!   frame   length, 4 bytes | CRC-32, 4 bytes | a BackupFrame: head, pieces, optional unit key and history, tail
 //!   pieces  the state in snapshot format: layout, then sections, each a length-prefixed name and bytes
 //! ```
 //!
@@ -14,6 +14,7 @@
 pub mod cut;
 pub mod encryption;
 pub mod file;
+pub(crate) mod history;
 pub mod restore;
 
 use featureops_proto::v1::BackupFrame;

@@ -19,6 +19,7 @@ use featureops_state::{Restoration, State, check_feature_level};
 
 use super::encryption::Passphrase;
 use super::file::check_with;
+use super::history;
 use crate::replication::unit_key::{KEY_BYTES, KeyFile, UnitKeyStore as _};
 
 /// Bytes of a receipt key.
@@ -90,6 +91,9 @@ pub async fn restore_with(
         position,
     };
     state.restore_as(&restoration).map_err(|refusal| refusal.message)?;
+    if head.has_history {
+        state.hold_history_locally();
+    }
     state.add_restore_gap(environment.clock.unix_ms());
     state.check().map_err(|violation| format!("the restored state is inconsistent: {violation}"))?;
     let encoded = state.encode();
@@ -98,7 +102,11 @@ pub async fn restore_with(
     let beginning =
         Beginning { node: order.node, incarnation, address: order.address, position, state: encoded.into() };
     let keys = KeyFile::new(&order.folder);
-    let kept = move || keys.keep(key).and_then(|()| keys.keep_peer_key(&peer_key));
+    let kept = || {
+        keys.keep(key)?;
+        keys.keep_peer_key(&peer_key)?;
+        history::unpack(&order.file, passphrase, &manifest, &order.folder).map_err(std::io::Error::other)
+    };
     let founded = found(environment, &order.folder, beginning, kept);
     founded.await.map_err(|error| error.to_string())?;
     Ok((Restored { cluster, manifest, position }, tokens))
@@ -117,7 +125,7 @@ fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<Whole, String> {
         match frame {
             Frame::Piece(piece) => bytes.extend_from_slice(&piece),
             Frame::UnitKey(found) => key = Some(found),
-            Frame::Head(_) | Frame::Tail(_) => {}
+            Frame::Head(_) | Frame::History(_) | Frame::Tail(_) => {}
         }
         Ok(())
     })?;

@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::backup::cut::Cutter;
+use crate::backup::history::Copier;
 use crate::backup::{FORMAT, Sum, encoded};
 use crate::host::{Host, Write};
 use crate::limits::BACKUP_FRAMES_MAX;
@@ -40,7 +41,7 @@ impl BackupService for Backups {
     ) -> Result<Response<Self::StreamBackupStream>, Status> {
         person(&self.0, &request)?;
         let host = Arc::clone(&self.0);
-        let StreamBackupRequest { with_unit_key, local } = request.into_inner();
+        let StreamBackupRequest { with_unit_key, local, with_history } = request.into_inner();
         host.goes_on()?;
         let Ok(permit) = Arc::clone(&host.backups).try_acquire_owned() else {
             return Err(
@@ -75,9 +76,10 @@ impl BackupService for Backups {
             create_time: Some(timestamp(host.clock.unix_ms())),
             unit_key_id: state.unit_key_id(),
             has_unit_key: key.is_some(),
+            has_history: with_history,
         };
         let (sender, receiver) = mpsc::channel(BACKUP_FRAMES_MAX);
-        tracing::info!(position = head.position, with_unit_key, "streaming a backup");
+        tracing::info!(position = head.position, with_unit_key, with_history, "streaming a backup");
         tokio::spawn(stream(Arc::clone(&host), state, head, key, sender, permit));
         Ok(Response::new(until_end(&self.0, ReceiverStream::new(receiver))))
     }
@@ -133,6 +135,7 @@ async fn stream(
         sum.add(&encoded(&frame));
         sender.send(Ok(frame)).await.is_ok()
     };
+    let mut copier = head.has_history.then(|| Copier::new(Arc::clone(&host), &state));
     if !send(Frame::Head(head), &mut sum).await {
         return;
     }
@@ -156,7 +159,18 @@ async fn stream(
         return;
     }
     let (bytes, pieces, digest) = cutter.finish();
-    let tail = BackupTail { bytes, pieces, digest, sha256: sum.finish() };
+    while let Some(own) = &mut copier
+        && let Some(piece) = tokio::select! {
+            piece = own.piece() => piece,
+            () = sender.closed() => return,
+        }
+    {
+        if !send(Frame::History(piece), &mut sum).await {
+            return;
+        }
+    }
+    let tail =
+        BackupTail { bytes, pieces, digest, sha256: sum.finish(), history: copier.map(Copier::finish) };
     let _ = sender.send(Ok(BackupFrame { frame: Some(Frame::Tail(tail)) })).await;
     drop(permit);
 }

@@ -194,8 +194,12 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
         "the unit's data remains in the log until it is purged, and in snapshots until the next one; \
          featureops doctor shows each node's progress"
             .to_owned(),
-        "existing backups and exports remain until you delete them".to_owned(),
     ];
+    stays_until.push(match state.export_erasures() {
+        Some(_) => "the warehouse export's files are being rewritten; 'featureops connector list' shows when that is \
+                    done. Existing backups, and what was copied or loaded from the export, remain until you delete them",
+        None => "existing backups and exports remain until you delete them",
+    }.to_owned());
     if erased.history {
         stays_until.push(
             "the history's files are being rewritten; 'featureops history status' shows when that is done"

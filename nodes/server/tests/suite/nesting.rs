@@ -239,7 +239,7 @@ async fn assert_survives_backup_and_restart(world: World, flag: &str) {
 
     let target = tempfile::tempdir().unwrap();
     let (file, folder) = (target.path().join("backup"), target.path().join("data"));
-    let request = v1::StreamBackupRequest { with_unit_key: true, local: false };
+    let request = v1::StreamBackupRequest { with_unit_key: true, ..Default::default() };
     let mut client = BackupServiceClient::new(world.channel.clone());
     let mut frames = client.stream_backup(request).await.unwrap().into_inner();
     let mut draft = Draft::begin(&file).unwrap();

@@ -40,7 +40,7 @@ async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked
     let frames_without =
         frames(&world, StreamBackupRequest { local: true, ..StreamBackupRequest::default() }).await;
     assert!(!frames_without.iter().any(|frame| matches!(frame, Frame::UnitKey(_))));
-    let all = frames(&world, StreamBackupRequest { with_unit_key: true, local: false }).await;
+    let all = frames(&world, StreamBackupRequest { with_unit_key: true, ..Default::default() }).await;
     let Frame::Head(head) = &all[0] else { panic!("no head") };
     let Frame::Tail(tail) = all.last().unwrap() else { panic!("no tail") };
     let state: Vec<u8> = all
@@ -62,7 +62,8 @@ async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked
 #[tokio::test]
 async fn an_agent_neither_takes_a_backup_nor_raises_the_level() {
     let world = World::start().await;
-    let mut asked = tonic::Request::new(StreamBackupRequest { with_unit_key: true, local: true });
+    let mut asked =
+        tonic::Request::new(StreamBackupRequest { with_unit_key: true, local: true, with_history: false });
     asked.metadata_mut().insert("featureops-principal", "agent:tuner".parse().unwrap());
     let refused = BackupServiceClient::new(world.channel.clone()).stream_backup(asked).await.unwrap_err();
     assert_eq!(refused.get_details_error_info().unwrap().reason, "NOT_PERMITTED", "{refused}");

@@ -1,6 +1,7 @@
 //! Runs the connectors. Redis is read by every node; Kafka and the warehouse are the leader's work.
 
 mod checkpoint;
+mod export_erasure;
 pub mod features;
 mod kafka_in;
 mod kafka_out;
@@ -125,6 +126,10 @@ fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector>
     if let Some(outbox) = state.outbox(id) {
         (status.lag_records, status.lost) = (outbox.records(), outbox.lost());
         status.lag_seconds = outbox.entries().next().map_or(0, |entry| age_ms(entry.time_ms)) as f64 / 1e3;
+    }
+    if let (Job::Warehouse, Some(pending)) = (job, state.export_erasures()) {
+        status.pending_erasures = pending.len() as u64;
+        status.healthy &= pending.is_empty() || !status.last_error.starts_with(export_erasure::STUCK);
     }
     Some(status)
 }

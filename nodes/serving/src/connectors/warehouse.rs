@@ -12,6 +12,7 @@ use featureops_state::State;
 use featureops_state::connectors::WAREHOUSE;
 
 use super::checkpoint::{Checkpoint, POLL_INTERVAL};
+use super::export_erasure::Eraser;
 use super::rows;
 use crate::host::Host;
 
@@ -19,12 +20,16 @@ const BATCH_BYTES: u64 = 2 << 20;
 
 pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
     let destination = host.connectors.destination.as_ref().ok_or("warehouse.url is not set")?;
+    let mut eraser = Eraser::default();
     loop {
+        eraser.advance(host, destination, checkpoint).await?;
         if checkpoint.value.writing <= checkpoint.value.delivered {
             let Some(last) = host.replica.read(|state| due(state, &host.connectors.settings.warehouse))
             else {
                 checkpoint.heartbeat().await?;
-                tokio::time::sleep(POLL_INTERVAL).await;
+                if !eraser.is_busy() {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
                 continue;
             };
             checkpoint.save(|value, _| value.writing = last).await?;

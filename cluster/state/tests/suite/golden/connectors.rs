@@ -24,6 +24,7 @@ fn connectors_read_and_write_their_golden_bytes() {
         outbox_bytes: 3,
         delivered: 4,
         writing: 5,
+        erased_position: 0,
     };
     golden.keeps("checkpoint", &checkpoint);
     let entry = log::OutboxEntry {
@@ -45,6 +46,7 @@ fn connectors_read_and_write_their_golden_bytes() {
             lost: 3,
             gap: Some(entry),
             history: Default::default(),
+            erasures: Vec::new(),
         },
     );
     golden.has_nothing_else();

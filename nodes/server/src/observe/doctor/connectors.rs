@@ -9,6 +9,9 @@ const REMEDY: &str =
 pub fn check(connector: Connector) -> Check {
     let Connector { id, healthy, lag_records, lag_seconds, failed, lost, last_error, .. } = connector;
     let mut detail = format!("lag {lag_records} records ({lag_seconds:.0} s), {failed} failed, {lost} lost");
+    if connector.pending_erasures > 0 {
+        detail = format!("{detail}, {} erasures pending", connector.pending_erasures);
+    }
     if !last_error.is_empty() {
         detail = format!("{detail}; last error: {last_error}");
     }

@@ -1,0 +1,147 @@
+//! Removes erased users from the exported files.
+//!
+//! One pass over the files serves all erasures that were pending when it began. The exporter runs it in short turns between
+//! its batches, so a long or failing pass does not hold up the export, and no file has two writers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_connectors::Result;
+use featureops_connectors::warehouse::Destination;
+use featureops_connectors::warehouse::internal::{Erased, names_in};
+use tokio::time::Instant;
+
+use super::checkpoint::{Checkpoint, note_error};
+use crate::host::Host;
+
+/// How the error of a failed pass begins.
+pub const STUCK: &str = "an erasure cannot finish";
+/// The tables that name users.
+const TABLES: [&str; 2] = ["exposures", "outcomes"];
+const TURN: Duration = Duration::from_millis(100);
+const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A pass reads every file, so it is followed by a pause this many times as long.
+const PAUSE_FACTOR: u32 = 4;
+
+#[derive(Default)]
+pub struct Eraser {
+    pass: Option<Pass>,
+    paused_until: Option<Instant>,
+}
+
+enum Step {
+    Table(&'static str),
+    Day(String),
+    File(String),
+    /// A temporary file of an interrupted write.
+    Leftover(String),
+}
+
+struct Pass {
+    erased: Arc<Erased>,
+    position: u64,
+    began: Instant,
+    /// A stack, so it holds one day's files at a time.
+    steps: Vec<Step>,
+    /// The first one. The pass goes on, to clean all other files.
+    error: Option<String>,
+}
+
+impl Eraser {
+    pub fn is_busy(&self) -> bool {
+        self.pass.is_some()
+    }
+
+    /// Takes one turn. Fails only if the checkpoint cannot be saved.
+    pub async fn advance(
+        &mut self,
+        host: &Host,
+        destination: &Destination,
+        checkpoint: &mut Checkpoint,
+    ) -> Result<()> {
+        if self.paused_until.is_some_and(|until| Instant::now() < until) {
+            return Ok(());
+        }
+        let Some(mut pass) = self.pass.take().or_else(|| Pass::begin(host, checkpoint.value.delivered))
+        else {
+            return Ok(());
+        };
+        let turn = Instant::now();
+        while let Some(step) = pass.steps.pop() {
+            if let Err(error) = pass.take(step, destination).await {
+                pass.error.get_or_insert(error);
+            }
+            if turn.elapsed() > TURN {
+                self.pass = Some(pass);
+                return Ok(());
+            }
+        }
+        let least = if pass.error.is_some() { MIN_RETRY_INTERVAL } else { Duration::ZERO };
+        self.paused_until = Some(Instant::now() + least.max(pass.began.elapsed() * PAUSE_FACTOR));
+        checkpoint
+            .save(|value, status| match pass.error {
+                Some(error) => note_error(host, status, &format!("{STUCK}: {error}")),
+                None => {
+                    value.erased_position = pass.position;
+                    if status.last_error.starts_with(STUCK) {
+                        (status.last_error, status.last_error_time) = (String::new(), None);
+                    }
+                }
+            })
+            .await
+    }
+}
+
+impl Pass {
+    /// With the erasures whose earlier events are all in files.
+    fn begin(host: &Host, delivered: u64) -> Option<Self> {
+        host.replica.read(|state| {
+            let (mut erased, mut position) = (Erased::default(), None);
+            for due in state.export_erasures()?.iter().take_while(|erasure| erasure.sequence <= delivered) {
+                due.user_hashes
+                    .iter()
+                    .for_each(|id| erased.add(*id, &due.environment, due.position, due.time_ms));
+                position = Some(due.position);
+            }
+            Some(Self {
+                position: position?,
+                erased: Arc::new(erased),
+                began: Instant::now(),
+                steps: TABLES.map(Step::Table).into(),
+                error: None,
+            })
+        })
+    }
+
+    async fn take(&mut self, step: Step, destination: &Destination) -> Result<()> {
+        match step {
+            Step::Table(table) => {
+                let days =
+                    names_in(destination, table).await?.into_iter().filter(|name| name.starts_with("date="));
+                self.steps.extend(days.map(|day| Step::Day(format!("{table}/{day}"))));
+            }
+            Step::Day(day) => {
+                for name in names_in(destination, &day).await? {
+                    if name.ends_with(".parquet") {
+                        self.steps.push(Step::File(format!("{day}/{name}")));
+                    } else if name.contains(".parquet#") {
+                        self.steps.push(Step::Leftover(format!("{day}/{name}")));
+                    }
+                }
+            }
+            Step::Leftover(path) => destination.delete(&path).await?,
+            Step::File(path) => {
+                // A retention rule may have deleted it.
+                let Some(bytes) = destination.get(&path).await? else { return Ok(()) };
+                let erased = Arc::clone(&self.erased);
+                let left = super::compute(move || erased.rewrite(bytes)).await;
+                if let Some(left) =
+                    left.map_err(|cause| format!("{path} {cause}; delete it, or move it out of the export"))?
+                {
+                    destination.put(&path, left).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+"""Backups with the history's files, and erasure from the warehouse export."""
+
+import json
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import duckdb
+from local_cluster import free_address, wait_for
+
+from node import BINARY, Node, NodeTest, event, exposure, gaps, totals
+
+ORDER = "Order Completed"
+UNIT = Path("nodes/deploy/systemd/featureops-backup@.service")
+
+
+def replace_machine(node: Node, backup: Path, options: str = "", lost: tuple[Path, ...] = ()) -> str:
+    """Loses the data folder, restores it, and returns what the restore said."""
+    data, (_, process) = Path(node.folder, "data"), node.nodes[1]
+    process.kill()
+    process.wait()
+    for folder in (data, *lost):
+        shutil.rmtree(folder)
+    said = node.run(f"restore {backup} --data {data} {options}")
+    node.start(free_address())
+    return said
+
+
+class Backups(NodeTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.backup = Path(self.node.folder, "one.fobackup")
+        self.node.start_experiment("--primary-metric orders")
+        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        self.node.run("history flush")
+
+    def test_the_nightly_job_brings_back_files_and_buffer(self) -> None:
+        node, rng = self.node, random.Random(1)
+        node.send(events=[event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(15_000)])
+        node.run("history flush")
+        node.send([exposure("w", "b")], [event(ORDER, "w")])
+        before, files = node.query(), {path: path.read_bytes() for path in node.files()}
+        self.assertGreater(max(map(len, files.values())), 256 << 10, "one file takes several frames")
+        (command,) = (line for line in UNIT.read_text().splitlines() if line.startswith("ExecStart="))
+        node.run(command.split(" ", 1)[1].replace("/var/lib/featureops-backups", str(self.backup)))
+        self.assertEqual(node.read(f"backup verify {self.backup}")["tail"]["history"]["files"], str(len(files)))
+        replace_machine(node, self.backup)
+        self.assertEqual({path: path.read_bytes() for path in files}, files)
+        after = node.query()
+        self.assertEqual(totals(after), [(1, 15_001), (2, 2)])
+        self.assertEqual(after["rows"], before["rows"])
+        self.assertEqual(["restored from a backup" in gap["text"] for gap in after["gaps"]], [True])
+
+    def test_an_encrypted_backup_outlives_a_shared_folder(self) -> None:
+        node, shared, secret = self.node, Path(self.node.folder, "shared"), Path(self.node.folder, "secret")
+        secret.write_text("two words")
+        node.run(f"history set --url {shared}")
+        node.send(events=[event(ORDER, "v")])
+        node.run("history flush")
+        node.run(f"backup create {self.backup} --with-history --with-unit-key --passphrase-file {secret}")
+        self.assertNotIn(b"PAR1", self.backup.read_bytes())
+        replace_machine(node, self.backup, f"--passphrase-file {secret}", lost=(shared,))
+        self.assertEqual(totals(node.query()), [(1, 1), (1, 2)])
+        node.run("unit erase --key v")
+        node.run("history flush")
+        self.assertEqual(totals(node.query()), [(1, 1), (0, 0)])
+
+    def test_a_missing_or_damaged_file_is_named_everywhere(self) -> None:
+        node, (missing,), (damaged,) = self.node, self.node.files("events"), self.node.files("exposures")
+        missing.unlink()
+        damaged.write_bytes(damaged.read_bytes().replace(b"production", b"PRODUCTION", 1))
+        line = f"--server {node.address} backup create {self.backup} --with-history --with-unit-key"
+        ended = subprocess.run([BINARY, *line.split()], capture_output=True, text=True, check=False)
+        self.assertNotEqual(ended.returncode, 0)
+        self.assertRegex(ended.stderr, rf"events/\S+/{missing.name} is missing.*exposures/\S+ is damaged")
+        self.assertIn("lacks 2", node.run(f"backup list {node.folder}"))
+        self.assertIn("INCOMPLETE", replace_machine(node, self.backup))
+        self.assertIn(missing.name, gaps(node.query()))
+
+    def test_a_plain_backup_says_what_it_omits(self) -> None:
+        self.assertIn("--with-history", self.node.run(f"backup create {self.backup} --with-unit-key"))
+        self.assertNotIn(b"PAR1", self.backup.read_bytes())
+        self.assertIn("no history files", replace_machine(self.node, self.backup))
+
+    def test_a_changed_backup_restores_nothing(self) -> None:
+        node, target = self.node, Path(self.node.folder, "other")
+        node.run(f"backup create {self.backup} --with-history --with-unit-key")
+        self.backup.write_bytes(self.backup.read_bytes().replace(b"PAR1", b"PAR2", 1))
+        with self.assertRaisesRegex(RuntimeError, "checksum"):
+            node.run(f"restore {self.backup} --data {target}")
+        self.assertFalse(target.exists())
+
+
+class Export(NodeTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.node.options = ("--set", "warehouse.url=export", "--set", "warehouse.interval_seconds=1")
+        self.node.kill_and_restart()
+        wait_for("the export", lambda: self.status().get("healthy"))
+        self.folder = Path(self.node.folder, "export")
+        self.node.start_experiment("--primary-metric orders")
+        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        self.settle()
+        self.erased = int(self.node.read("unit hash u")["units"][0]["userHash"])
+
+    def status(self) -> dict[str, object]:
+        (status,) = self.node.call("ConnectorService/ListConnectors", {})["connectors"]
+        return status
+
+    def settle(self) -> None:
+        wait_for("the files", lambda: not {"lagRecords", "pendingErasures"} & self.status().keys())
+
+    def rows(self, condition: str) -> list[object]:
+        """The columns and the rows of both tables."""
+        tables = (f"'{self.folder}/{table}/*/*-*.parquet'" for table in ("exposures", "outcomes"))
+        found = (duckdb.sql(f"FROM {table} WHERE {condition} ORDER BY log_position, log_index") for table in tables)
+        return [(one.columns, one.types, one.select("COLUMNS(*)::VARCHAR").fetchall()) for one in found]
+
+    def count(self, table: str = "outcomes") -> int:
+        query = f"SELECT count(*) FROM '{self.folder}/{table}/*/*-*.parquet' WHERE user_hash = {self.erased}"
+        return duckdb.execute(query).fetchone()[0]
+
+    def test_an_erasure_reaches_files_and_buffer_and_nothing_else(self) -> None:
+        node, others = self.node, self.rows(f"user_hash != {self.erased}")
+        first = next(self.folder.glob("outcomes/*/*.parquet"))
+        leftover = Path(shutil.copy(first, f"{first}#1"))
+        node.run("unit erase --key u --dry-run")
+        self.assertEqual((self.count(), self.status().get("pendingErasures")), (1, None))
+        node.send(events=[event(ORDER, "u")])
+        self.assertIn("export's files are being rewritten", node.run("unit erase --key u"))
+        node.kill_and_restart()
+        self.settle()
+        self.assertEqual((self.rows("true"), leftover.exists()), (others, False))
+
+    def test_events_after_the_erasure_stay(self) -> None:
+        self.node.run("unit erase --key u")
+        self.node.send([exposure("u", "b")])
+        self.settle()
+        self.assertEqual((self.count("exposures"), self.count()), (1, 0))
+
+    def test_a_damaged_file_keeps_the_erasure_pending_and_the_export_running(self) -> None:
+        node, damaged = self.node, next(self.folder.glob("outcomes/*")) / "damaged.parquet"
+        damaged.write_text("not Parquet")
+        node.run("unit erase --key u")
+        wait_for("the error", lambda: damaged.name in json.dumps(self.status()))
+        node.send(events=[event(ORDER, "v")])
+        wait_for("the export", lambda: "lagRecords" not in self.status())
+        self.assertEqual((self.count(), self.status()["pendingErasures"], self.status().get("healthy")), (0, "1", None))
+        with self.assertRaisesRegex(RuntimeError, "cannot finish"):
+            node.run("doctor")
+        damaged.unlink()
+        self.settle()
+        self.assertTrue(self.status()["healthy"])
