@@ -160,7 +160,8 @@ impl Layout {
 }
 
 /// Rejects a request that would take too much memory once decoded. Responses always pass.
-pub(crate) fn check_size(message_name: &str, bytes: &[u8]) -> Result<(), Status> {
+#[doc(hidden)]
+pub fn check_size(message_name: &str, bytes: &[u8]) -> Result<(), Status> {
     let Some(layout) = SCHEMA.request(message_name) else { return Ok(()) };
     let mut budget = DECODED_BYTES_MAX.max(bytes.len().saturating_mul(8));
     let limit_mib = budget >> 20;

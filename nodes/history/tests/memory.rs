@@ -1,45 +1,16 @@
 //! Small input, small cost: peak memory, measured by an allocator that counts.
-#![allow(unsafe_code, reason = "a global allocator cannot be written without it")]
 #![cfg(test)]
 
+mod counting;
 mod records;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
-
+use counting::peak;
 use featureops_history::erase::Erased;
 use featureops_history::plan::MetricPlan;
 use featureops_history::{internal, query};
 use featureops_proto::log::HistoryErasure;
 use featureops_proto::v1::metric::Kind;
 use records::{Event, Record, START, encode, event, exposure, link, metric, mix, plan, source};
-
-struct Counting;
-
-static HELD: AtomicUsize = AtomicUsize::new(0);
-static PEAK: AtomicUsize = AtomicUsize::new(0);
-
-// SAFETY: every call is passed on unchanged to the system's allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        PEAK.fetch_max(HELD.fetch_add(layout.size(), Relaxed) + layout.size(), Relaxed);
-        unsafe { System.alloc(layout) }
-    }
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size(), Relaxed);
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
-
-fn peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
-    let before = HELD.load(Relaxed);
-    PEAK.store(before, Relaxed);
-    (work(), PEAK.load(Relaxed) - before)
-}
 
 fn orders() -> Vec<MetricPlan> {
     vec![MetricPlan::new(&metric("order", Kind::Mean), (&[], None), &|_| None).unwrap()]

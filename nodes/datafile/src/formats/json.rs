@@ -62,6 +62,7 @@ fn push_object(value: &Value, sink: &mut Sink) -> Result<(), String> {
         sink.reject("is not an object such as {\"unit\":\"u1\"}".to_owned());
         return Ok(());
     };
+    sink.make_room(fields.len())?;
     for (name, value) in fields {
         let Some(index) = sink.column(name)? else { continue };
         match value {

@@ -143,6 +143,12 @@ impl Sink {
         }
     }
 
+    /// Ends the batch before a row with so many fields, if padding its earlier rows to that width would overfill it.
+    pub fn make_room(&mut self, fields: usize) -> Result<(), String> {
+        let padding = CELL_BYTES * fields * self.batch.lines.len();
+        if padding > BATCH_BYTES && !self.options.only_expected { self.flush() } else { Ok(()) }
+    }
+
     /// Marks the current row as malformed.
     pub fn reject(&mut self, reason: String) {
         self.batch.malformed.insert(self.batch.lines.len(), reason);
