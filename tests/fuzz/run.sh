@@ -21,6 +21,7 @@ cargo build --release --locked --bins --target "$host" --target-dir "$folder"
 for target in "$@"; do
   mkdir -p "$folder/runs/$target/corpus"
   seeds=
+  [ ! -d "seeds/$target" ] || seeds=$PWD/seeds/$target
   [ "$target" != log_entry ] || seeds=$golden
   echo "$target"
   (cd "$folder/runs/$target" && "$folder/$host/release/$target" corpus $seeds -max_total_time="$seconds" -max_len=65536 \

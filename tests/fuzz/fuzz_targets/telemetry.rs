@@ -1,0 +1,36 @@
+//! What the OTLP and remote-write targets share.
+
+use featureops_telemetry::{Catalog, Collector, Compression, Format, Scope, Signal};
+
+/// The seeds' points are from this time.
+const NOW_MS: i64 = 1_800_000_000_000;
+const PERIOD_MS: i64 = 10_000;
+
+struct Everything;
+
+impl Catalog for Everything {
+    fn has_environment(&self, _: &str) -> bool {
+        true
+    }
+
+    fn variants(&self, _: &str, _: &str) -> Option<Vec<String>> {
+        Some(vec!["on".to_owned(), "off".to_owned()])
+    }
+}
+
+/// Receives the body twice, because a repeat and a cumulative series take other paths.
+pub fn receive(signal: Signal, json: bool, compression: Compression, body: &[u8]) {
+    let (collector, attributes) = (Collector::default(), ["http.route".to_owned()]);
+    for now_ms in [NOW_MS, NOW_MS + PERIOD_MS] {
+        collector.advance(now_ms, PERIOD_MS);
+        let scope = Scope {
+            now_ms,
+            environment: "production",
+            is_environment_fixed: false,
+            segment_attributes: &attributes,
+            catalog: &Everything,
+        };
+        drop(collector.receive(&scope, Format { signal, json, compression }, body));
+        drop((collector.drain(), collector.drain_guarded()));
+    }
+}
