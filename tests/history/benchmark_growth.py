@@ -5,13 +5,12 @@ The node runs under `prlimit --data`. Every tenth visitor of variant a buys, and
 
 import argparse
 import json
-import statistics
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import duckdb
-from benchmark import evaluation_p99, seconds, status
+from benchmark import seconds, status
 
 from node import Node
 
@@ -25,14 +24,14 @@ ORDERS = "SELECT 'u' || n AS unit, 'order' AS metric FROM range({}, {}) t(n) WHE
 def send(node, line, select):
     path = Path(node.folder, "facts.csv")
     duckdb.execute(f"COPY ({select}) TO '{path}'")
-    node.run(f"{line} --file {path}", timeout=900)
+    node.run(f"{line} --file {path}")
     path.unlink()
 
 
 def report(node, users):
     node.run("history flush", attempts=20)
     start = time.monotonic()
-    result = json.loads(node.run("experiment analyze test -o json", timeout=900))
+    result = json.loads(node.run("experiment analyze test -o json"))
     analysis, peak, resident = time.monotonic() - start, status(node, "VmHWM"), status(node, "VmRSS")
     disk = sum(path.stat().st_size for path in Path(node.folder, "data").rglob("*") if path.is_file()) / 1e6
     restart = seconds(lambda: node.kill_and_restart(LIMIT))
@@ -52,7 +51,7 @@ def main():
         node.kill_and_restart(LIMIT)
         node.run("metric set order --kind proportion")
         node.run("metric set sign-in --kind proportion")
-        node.start_experiment("--primary-metric order")
+        node.start_experiment("--primary-metric order --min-duration 0s")
         for users in options.users:
             for start in range(sent, users, STEP):
                 span = (start, min(start + STEP, users))
