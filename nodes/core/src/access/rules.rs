@@ -152,7 +152,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[("ReportExposures", TRACK), ("ReportOutcomes", TRACK), ("StreamFacts", TRACK)],
     ),
     ("featureops.v1.TrackingService", &[("ReportActivity", SDK_EVENTS)]),
-    ("featureops.v1.LoadService", &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("FinishLoad", LOAD)]),
+    ("featureops.v1.LoadService", &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("ReportLoad", LOAD)]),
     (
         "featureops.v1.AdministrationService",
         &[
@@ -597,6 +597,8 @@ mod tests {
             let is_read = evaluates || reads.iter().any(|read| method.starts_with(read));
             // An admin's looks at tokens are few, and count as what else there is to do with them.
             let is_read = is_read && !path.contains(".TokenService/");
+            // A load's searches count with its events, and a check of the history repairs it.
+            let is_read = is_read && !path.contains(".LoadService/") && method != "CheckHistory";
             assert_eq!(of(&path).unwrap().kind() == Kind::Read, is_read, "{path}");
         }
     }

@@ -9,8 +9,8 @@ use featureops_core::ingest::validation::KEY_BYTES_MAX;
 use featureops_core::{offload, store};
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{
-    FindEventsRequest, FindEventsResponse, FinishLoadRequest, FinishLoadResponse, LoadedEvent, Metric,
-    PrepareLoadRequest, PrepareLoadResponse,
+    FindEventsRequest, FindEventsResponse, LoadedEvent, Metric, PrepareLoadRequest, PrepareLoadResponse,
+    ReportLoadRequest, ReportLoadResponse,
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_serving::history;
@@ -118,10 +118,10 @@ impl LoadService for Loads {
         .map(Response::new)
     }
 
-    async fn finish_load(
+    async fn report_load(
         &self,
-        request: Request<FinishLoadRequest>,
-    ) -> Result<Response<FinishLoadResponse>, Status> {
+        request: Request<ReportLoadRequest>,
+    ) -> Result<Response<ReportLoadResponse>, Status> {
         let (host, request) = (&self.0, request.into_inner());
         let environment = environment(&request.parent, "parent")?;
         let is_name = |name: &String| (1..=KEY_BYTES_MAX).contains(&name.len());
@@ -149,6 +149,6 @@ impl LoadService for Loads {
                 Box::pin(store::propose(&host.replica, "load", command)).await?;
             }
         }
-        Ok(Response::new(FinishLoadResponse {}))
+        Ok(Response::new(ReportLoadResponse {}))
     }
 }

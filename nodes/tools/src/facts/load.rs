@@ -406,9 +406,9 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let events: Vec<String> = report.names.iter().filter(is_sent).map(|(name, _)| name.clone()).collect();
     for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && refused == 0) {
         let request =
-            v1::FinishLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
+            v1::ReportLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
         let call =
-            |channel, request| async move { LoadServiceClient::new(channel).finish_load(request).await };
+            |channel, request| async move { LoadServiceClient::new(channel).report_load(request).await };
         session.client.call(Intent::Write { repeat_with: "" }, request, call).await?;
     }
     let mut warnings = report.warnings(&args, &terms);
