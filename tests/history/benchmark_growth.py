@@ -1,6 +1,6 @@
 """Measures memory, disk and restart time for one experiment whose users all sign in. Use a release build.
 
-The node runs under `prlimit --data`. Every tenth visitor of variant a buys, and 11% of variant b, each under their user id alone.
+The node runs under `prlimit --data`. In variant a 10% buy, and in b 11%, each under their user id alone.
 """
 
 import argparse
@@ -10,14 +10,15 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import duckdb
-from benchmark import seconds, status
 
+from benchmark import seconds, status
 from node import Node
 
 LIMIT = ("prlimit", f"--data={2 << 30}")
 STEP = 1_000_000
 VISITS = "SELECT 'v' || n AS unit, ['a', 'b'][1 + n % 2] AS variant FROM range({}, {}) t(n)"
-SIGN_INS = """SELECT 'u' || n AS unit, 'sign-in' AS metric, 'v' || n AS "attribute.anonymousId" FROM range({}, {}) t(n)"""
+SIGN_INS = """SELECT 'u' || n AS unit, 'sign-in' AS metric, 'v' || n AS "attribute.anonymousId"
+  FROM range({}, {}) t(n)"""
 ORDERS = "SELECT 'u' || n AS unit, 'order' AS metric FROM range({}, {}) t(n) WHERE hash(n) % 100 < 10 + n % 2"
 
 

@@ -1,7 +1,8 @@
 """Generated sequences of flushes, kills, restores, new nodes, moves and erasures, compared with a model.
 
-After every step, each node's answer is exact or names its gap. Once the history has settled, it is exact, and no file holds an
-erased user. STORE_SEEDS=FIRST..END selects the sequences. The class `S3` needs seaweedfs's `weed` and boto3.
+After every step, each node's answer is exact or names its gap. Once the history has settled, it is exact, and no
+file holds an erased user. STORE_SEEDS=FIRST..END selects the sequences.
+The class `S3` needs seaweedfs's `weed` and boto3.
 """
 
 import copy

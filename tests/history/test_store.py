@@ -134,6 +134,18 @@ class Store(NodeTest):
         node.run("history flush")
         self.assertEqual(users_in(parquet(data)), hashes(node, "uvx"))
 
+    def test_unwanted_numbers_stay_out_of_the_files(self):
+        node = self.node
+        self.assertIn("always kept", node.error("history set --no-keep country"))
+        node.run("history set --no-keep salary")
+        node.send(events=[event(ORDER, "u", salary=71_000, birthdate=19_800_101, items=3)])
+        node.run("history set --keep salary")
+        node.send(events=[event(ORDER, "u", salary=72_000)])
+        node.run("history flush")
+        stored = str(duckdb.execute("FROM read_parquet(?)", [list(map(str, node.files("events")))]).fetchall())
+        self.assertIn('{"birthdate":null,"items":3,"salary":null}', stored)
+        self.assertIn('{"salary":72000}', stored)
+
     def test_many_users_are_erased_from_a_file(self):
         node, users = self.node, [f"user-{n}" for n in range(200)]
         node.send([exposure(user, "a") for user in users], [event(ORDER, user) for user in users])

@@ -43,14 +43,16 @@ impl Resource for HistorySettings {
     const ESSENTIAL: bool = true;
 
     fn audited(&self) -> Vec<String> {
-        vec![
+        let mut lines = vec![
             format!("enabled {}", self.enabled),
             format!("url {}", self.url),
             format!("retention {}d", self.retention_days),
             format!("max bytes {}", self.max_bytes),
             format!("keep {}", self.keep.join(",")),
             format!("clickhouse {}", self.clickhouse_url),
-        ]
+        ];
+        lines.extend((!self.no_keep.is_empty()).then(|| format!("no keep {}", self.no_keep.join(","))));
+        lines
     }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
@@ -65,8 +67,10 @@ impl Resource for HistorySettings {
         if (1..1 << 20).contains(&new.max_bytes) {
             return bad("max_bytes", new.max_bytes.to_string(), "must be at least 1 MiB");
         }
-        if new.keep.len() > MAX_KEPT || new.keep.iter().any(|name| name.is_empty() || name.len() > 64) {
-            return bad("keep", new.keep.len().to_string(), "at most 128 names of 1 to 64 bytes");
+        for (field, names) in [("keep", &new.keep), ("no_keep", &new.no_keep)] {
+            if names.len() > MAX_KEPT || names.iter().any(|name| name.is_empty() || name.len() > 64) {
+                return bad(field, names.len().to_string(), "at most 128 names of 1 to 64 bytes");
+            }
         }
         match new.keep.iter().find(|name| ["targetingKey", "anonymousId"].contains(&name.as_str())) {
             Some(name) => {
@@ -164,7 +168,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn history_newest_part(&self) -> Option<HistoryPart> {
-        let (_, record) = self.store.tables.get(HistoryPart::COLLECTION)?.by_key.iter().next_back()?;
+        let record = self.store.tables.get(HistoryPart::COLLECTION)?.last_by_key()?;
         HistoryPart::decode(&*record.value).ok()
     }
 

@@ -1,5 +1,7 @@
 //! `history status|set|flush|check`.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use featureops_api::rpc::history_service_client::HistoryServiceClient;
 use featureops_proto::v1;
@@ -53,7 +55,7 @@ pub struct SetArgs {
     /// Also keep this event property or user attribute from now on. Repeatable.
     #[arg(long, value_name = "NAME")]
     keep: Vec<String>,
-    /// Undo an earlier --keep. Repeatable.
+    /// Stop keeping a property: undo its --keep, or leave out its numbers. Existing files keep it. Repeatable.
     #[arg(long, value_name = "NAME")]
     no_keep: Vec<String>,
     /// The HTTP address of a ClickHouse server that runs queries. An empty value runs them on the node.
@@ -126,9 +128,9 @@ async fn fetch(session: &Session) -> Result<v1::History, Failure> {
 async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
     let current = fetch(session).await?;
     let old = current.settings.unwrap_or_default();
-    if let Some(name) = args.no_keep.iter().find(|name| !old.keep.contains(name)) {
-        return Err(Failure::usage(format!("--no-keep {name}: it was not added with --keep")));
-    }
+    let unlisted = args.no_keep.iter().filter(|name| !old.keep.contains(name)).cloned();
+    let no_keep: BTreeSet<String> =
+        old.no_keep.into_iter().filter(|name| !args.keep.contains(name)).chain(unlisted).collect();
     let mut keep: Vec<String> =
         old.keep.into_iter().chain(args.keep).filter(|name| !args.no_keep.contains(name)).collect();
     keep.sort();
@@ -143,6 +145,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
         retention_days: args.retention.unwrap_or(old.retention_days),
         max_bytes: args.max_size.unwrap_or(old.max_bytes),
         keep,
+        no_keep: no_keep.into_iter().collect(),
         clickhouse_url: args.clickhouse.unwrap_or(old.clickhouse_url),
         clickhouse_path: args.clickhouse_path.unwrap_or(old.clickhouse_path),
     };
@@ -182,6 +185,7 @@ fn describe(page: &mut Page, history: &v1::History) {
         ("last check", moment_text(history.check_time.as_ref())),
         ("kept by default", history.default_keep.join(", ")),
         ("also kept", settings.keep.join(", ")),
+        ("not kept", settings.no_keep.join(", ")),
         ("ClickHouse", settings.clickhouse_url),
     ]);
     if !history.check_problems.is_empty() || !history.check_notes.is_empty() {

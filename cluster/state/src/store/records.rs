@@ -40,6 +40,10 @@ impl Table {
         self.by_position.values().map(AsRef::as_ref)
     }
 
+    pub fn last_by_key(&self) -> Option<&StoredRecord> {
+        self.by_key.values().next_back().map(AsRef::as_ref)
+    }
+
     pub fn written_at(&self, position: u64) -> Option<&StoredRecord> {
         self.by_position.get(&position).map(AsRef::as_ref)
     }

@@ -70,8 +70,24 @@ const MAX_TEXT_BYTES: usize = 1_024;
 const MAX_LIST_VALUES: usize = 64;
 
 fn is_identifier(name: &str) -> bool {
-    const PERSONAL: [&str; 12] =
-        ["id", "user", "uid", "phone", "zip", "postcode", "ssn", "ip", "lat", "lon", "latitude", "longitude"];
+    const PERSONAL: [&str; 16] = [
+        "id",
+        "user",
+        "uid",
+        "userid",
+        "phone",
+        "zip",
+        "postcode",
+        "ssn",
+        "ip",
+        "lat",
+        "lon",
+        "latitude",
+        "longitude",
+        "birthdate",
+        "birthday",
+        "dob",
+    ];
     let last = name.rsplit(['.', '_', '-', ' ']).next().unwrap_or(name);
     name.ends_with("Id")
         || name.ends_with("ID")
@@ -179,6 +195,8 @@ impl<'o> Object<'o> {
 #[derive(Debug, Clone, Copy)]
 pub struct Keep<'k> {
     pub(crate) listed: &'k [String],
+    /// Numbers and booleans that are kept only like text.
+    pub(crate) unwanted: &'k [String],
     pub(crate) read_by_metrics: Option<&'k BTreeSet<String>>,
 }
 
@@ -229,7 +247,9 @@ impl Keep<'_> {
                     self.write(object, &inner.fields, (name, depth + 1), seen);
                     continue;
                 }
-                Some(Kind::NumberValue(_) | Kind::BoolValue(_)) => !is_identifier(name) || self.has(name),
+                Some(Kind::NumberValue(_) | Kind::BoolValue(_)) => {
+                    !(is_identifier(name) || self.unwanted.contains(name)) || self.has(name)
+                }
                 _ => self.has(name),
             } && fits(value, false);
             let names = if is_kept {
@@ -259,7 +279,7 @@ mod tests {
         let fields = featureops_text::json::object(sent.as_object().unwrap().clone()).fields;
         let (mut out, mut seen) = (String::new(), Name::default());
         let mut object = Object::new(&mut out);
-        Keep { listed: &["coupon".to_owned()], read_by_metrics: None }.write(
+        Keep { listed: &["coupon".to_owned()], unwanted: &[], read_by_metrics: None }.write(
             &mut object,
             &fields,
             ("", 0),

@@ -83,6 +83,7 @@ pub struct Intake {
     /// The cluster's feature level keeps event ids in the history.
     pub(crate) keeps_ids: bool,
     keep: Arc<[String]>,
+    no_keep: Arc<[String]>,
     settings_revision: (usize, u64),
     pub(super) identities: Identities,
     served: Arc<Served>,
@@ -113,7 +114,11 @@ impl Intake {
     /// The event properties that are kept.
     #[must_use]
     pub fn keep(&self, environment: &str) -> Keep<'_> {
-        Keep { listed: &self.keep, read_by_metrics: self.definitions(environment).map(|own| &own.properties) }
+        Keep {
+            listed: &self.keep,
+            unwanted: &self.no_keep,
+            read_by_metrics: self.definitions(environment).map(|own| &own.properties),
+        }
     }
 
     pub(super) fn note_served(&self, experiment: u32, generation: u32, unit_hash: u64) {
@@ -134,7 +139,8 @@ impl Intake {
         self.records_history = state.records_history();
         let revision = state.stored_revision::<HistorySettings>();
         if std::mem::replace(&mut self.settings_revision, revision) != revision {
-            self.keep = state.history_settings().keep.into();
+            let settings = state.history_settings();
+            (self.keep, self.no_keep) = (settings.keep.into(), settings.no_keep.into());
         }
         self.identities.refresh(state);
     }
@@ -180,7 +186,7 @@ impl Published {
         if !intake.records_history {
             return out;
         }
-        let keep = Keep { listed: &intake.keep, read_by_metrics: None };
+        let keep = Keep { listed: &intake.keep, unwanted: &[], read_by_metrics: None };
         let find = |name: &str| {
             context.attribute(name).or_else(|| {
                 let (first, rest) = name.split_once('.')?;

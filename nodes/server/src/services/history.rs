@@ -8,6 +8,7 @@ use featureops_api::rpc::history_service_server::HistoryService;
 use featureops_automation::history::{OwnEvents, Question, unavailable};
 use featureops_automation::internal::{add_to_query, is_plain};
 use featureops_core::access::grant::{Grant, check, granted};
+use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::detail;
 use featureops_core::offload;
 use featureops_history::source::Progress;
@@ -21,7 +22,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name, environment_of};
 use featureops_serving::history::{self, clickhouse};
 use featureops_state::State;
-use featureops_state::history::HISTORY;
+use featureops_state::history::{CHECK_LEVEL, HISTORY};
 use featureops_state::store::{CLUSTER, put_record};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -177,6 +178,14 @@ impl HistoryService for Histories {
         if !settings.clickhouse_url.is_empty() {
             featureops_connectors::clickhouse::check(&settings.clickhouse_url)
                 .map_err(|fix| refusal::invalid("clickhouse_url", "", fix))?;
+        }
+        if !settings.no_keep.is_empty() && host.replica.read(State::feature_level) < CHECK_LEVEL {
+            return Err(unavailable(
+                "leaving out a number needs feature level 6; see 'featureops upgrade plan'",
+            ));
+        }
+        if let Some(name) = settings.no_keep.iter().find(|name| DEFAULT_KEEP.contains(&name.as_str())) {
+            return Err(refusal::invalid("no_keep", name, "is always kept; send it under another name"));
         }
         let old = host.replica.read(State::history_settings);
         if !settings.url.is_empty() && (settings.url != old.url || settings.enabled && !old.enabled) {

@@ -101,6 +101,7 @@ fn the_history_reads_and_writes_its_golden_bytes() {
         keep: vec![text("coupon")],
         clickhouse_url: text("http://clickhouse"),
         clickhouse_path: text("history"),
+        no_keep: Vec::new(),
     };
     golden.keeps("settings", &settings);
     golden.has_nothing_else();
