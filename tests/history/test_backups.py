@@ -9,7 +9,7 @@ from pathlib import Path
 import duckdb
 from local_cluster import free_address, wait_for
 
-from node import BINARY, Node, NodeTest, event, exposure, gaps, totals
+from node import BINARY, Node, NodeTest, event, exposure, totals
 
 ORDER = "Order Completed"
 UNIT = Path("nodes/deploy/systemd/featureops-backup@.service")
@@ -76,7 +76,7 @@ class Backups(NodeTest):
         self.assertRegex(ended.stderr, rf"events/\S+/{missing.name} is missing.*exposures/\S+ is damaged")
         self.assertIn("lacks 2", node.run(f"backup list {node.folder}"))
         self.assertIn("INCOMPLETE", replace_machine(node, self.backup))
-        self.assertIn(missing.name, gaps(node.query()))
+        self.assertRegex(node.error("experiment query test"), f"restored from a backup.*{damaged.name}")
 
     def test_a_plain_backup_says_what_it_omits(self) -> None:
         self.assertIn("--with-history", self.node.run(f"backup create {self.backup} --with-unit-key"))
@@ -109,7 +109,7 @@ class Export(NodeTest):
         return status
 
     def settle(self) -> None:
-        wait_for("the files", lambda: not {"lagRecords", "pendingErasures"} & self.status().keys())
+        wait_for("the files", lambda: (self.status()["lagRecords"], self.status()["pendingErasures"]) == ("0", "0"))
 
     def rows(self, condition: str) -> list[object]:
         """The columns and the rows of both tables."""
@@ -126,12 +126,35 @@ class Export(NodeTest):
         first = next(self.folder.glob("outcomes/*/*.parquet"))
         leftover = Path(shutil.copy(first, f"{first}#1"))
         node.run("unit erase --key u --dry-run")
-        self.assertEqual((self.count(), self.status().get("pendingErasures")), (1, None))
+        self.assertEqual((self.count(), self.status()["pendingErasures"]), (1, "0"))
         node.send(events=[event(ORDER, "u")])
         self.assertIn("export's files are being rewritten", node.run("unit erase --key u"))
         node.kill_and_restart()
         self.settle()
         self.assertEqual((self.rows("true"), leftover.exists()), (others, False))
+
+    def test_both_stores_erase_every_device_and_earlier_id(self) -> None:
+        node, gone = self.node, ["phone", "tablet", "first", "second", "third"]
+        node.send([exposure("phone", "a"), exposure("other", "a")])
+        messages = [{"type": "track", "event": ORDER, "anonymousId": one} for one in ("phone", "tablet", "other")]
+        for device, user in (("phone", "first"), ("tablet", "first"), ("other", "stays")):
+            messages.append({"type": "identify", "anonymousId": device, "userId": user})
+        for earlier, user in (("first", "second"), ("second", "third")):
+            messages.append({"type": "alias", "previousId": earlier, "userId": user})
+        messages += [{"type": "track", "event": ORDER, "userId": user} for user in (*gone[2:], "stays")]
+        self.assertEqual(node.post("/v1/batch", {"batch": messages})[0], 200)
+        node.run("history flush")
+        self.settle()
+        hashes = ", ".join(own["userHash"] for own in node.read(f"unit hash {' '.join(gone)}")["units"])
+        others = self.rows(f"user_hash NOT IN ({hashes})")
+        self.assertEqual(len(self.rows(f"user_hash IN ({hashes})")[1][2]), len(gone))
+        node.run("unit erase --key third")
+        node.run("history flush")
+        self.settle()
+        self.assertEqual(self.rows("true"), others)
+        kept = f"FROM read_parquet({list(map(str, node.files()))}, union_by_name = true) WHERE user_hash IN ({hashes})"
+        self.assertEqual(duckdb.sql(kept).fetchall(), [])
+        self.assertEqual((node.live(), totals(node.query())), ([(2, 3), (1, 1)],) * 2)
 
     def test_events_after_the_erasure_stay(self) -> None:
         self.node.run("unit erase --key u")
@@ -145,8 +168,8 @@ class Export(NodeTest):
         node.run("unit erase --key u")
         wait_for("the error", lambda: damaged.name in json.dumps(self.status()))
         node.send(events=[event(ORDER, "v")])
-        wait_for("the export", lambda: "lagRecords" not in self.status())
-        self.assertEqual((self.count(), self.status()["pendingErasures"], self.status().get("healthy")), (0, "1", None))
+        wait_for("the export", lambda: self.status()["lagRecords"] == "0")
+        self.assertEqual((self.count(), self.status()["pendingErasures"], self.status()["healthy"]), (0, "1", False))
         with self.assertRaisesRegex(RuntimeError, "cannot finish"):
             node.run("doctor")
         damaged.unlink()

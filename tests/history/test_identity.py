@@ -1,8 +1,10 @@
 """Sign-ins, accounts, event definitions and Segment's libraries."""
 
+import itertools
 import os
 import subprocess
 import time
+from datetime import datetime
 
 from local_cluster import wait_for
 from segment.analytics import Client
@@ -133,10 +135,12 @@ class Identity(NodeTest):
         for user in users:
             node.evaluate(user)
         wait_for("the evaluations", lambda: sum(count for count, _ in counted()) == len(users))
-        node.send(events=[event(ORDER, user, time.time()) for user in users])
+        sent = time.time()
+        node.send(events=[event(ORDER, user, sent) for user in users])
+        # The ship and the exposures get the cluster's time, which lags on a busy machine.
+        clocks = (node.read(f"metric set clock-{n} --kind count")["updateTime"] for n in itertools.count())
+        wait_for("the cluster's time", lambda: datetime.fromisoformat(next(clocks)).timestamp() > sent + 1)
         node.run("experiment stop test --ship b")
-        # An exposure's time is a few seconds early, and more on a busy machine.
-        time.sleep(10)
         shipped = [user for user in users[:80] if node.evaluate(user) == "b"]
         node.send(events=[event(ORDER, user) for user in shipped[:20]])
         expected = [(80 - len(shipped), 0), (len(shipped), 20)]

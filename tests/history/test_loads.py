@@ -170,6 +170,26 @@ class Loads(LoadTest):
         self.assertEqual(users("--backfill"), (False, 1_200, False))
         self.assertEqual(int(self.result()["users"]), 1_200)
 
+    def test_orders_that_arrived_live_under_other_ids_are_refused(self):
+        self.enroll([30] * 2)
+        at = self.now - HOUR
+        order = {"type": "track", "event": ORDER, "userId": "test-0", "properties": {"total": 5}}
+        live = [{**order, "messageId": "random", "timestamp": stamp(at + 2)}]
+        live.append({**order, "messageId": "o3", "timestamp": stamp(at + 600)})
+        self.assertEqual(self.node.post("/v1/batch", {"batch": live})[0], 200)
+        earlier, twin = f"o1,test-0,{stamp(at - 9 * HOUR)},1\n", f"o2,test-0,{stamp(at)},5\n"
+        self.assertIn("1 event of this name and period under other ids", self.refused(HEADER + earlier + twin))
+        self.assertEqual(self.load(HEADER + earlier, f"- --event '{ORDER}' --backfill")["loaded"], 1)
+        matching = f"{HEADER}o3,test-0,{stamp(at + 600)},5\no4,test-1,{stamp(at + 700)},2\n"
+        self.assertEqual(self.load(matching, f"- --event '{ORDER}' --backfill")["loaded"], 1)
+        self.assertEqual(self.load(HEADER + twin, f"- --event '{ORDER}' --allow-overlap")["loaded"], 1)
+
+    def test_a_user_id_from_a_column_of_floats_is_the_whole_number(self):
+        self.node.start_experiment("--primary-metric revenue")
+        self.node.send([exposure("1001", "a", self.now - 30 * HOUR), exposure("1002", "b", self.now - 30 * HOUR)])
+        self.load(f"{HEADER}1.0,1001.0,{stamp(self.now - 29 * HOUR)},7\n")
+        self.assertEqual(totals(self.node.query()), [(1, 7), (1, 0)])
+
     def test_a_load_after_the_final_result_changes_only_queries(self):
         users = self.enroll([30] * 100)
         self.load(self.orders(users))

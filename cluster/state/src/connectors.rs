@@ -111,6 +111,13 @@ impl Outbox {
         self.restore(OutboxEntry { sequence: self.header.last_sequence, ..entry });
     }
 
+    /// Makes the entries after a sequence one millisecond later.
+    pub(crate) fn delay_after(&mut self, sequence: u64) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.sequence > sequence) {
+            Arc::make_mut(entry).time_ms += 1;
+        }
+    }
+
     pub(crate) fn restore(&mut self, entry: OutboxEntry) {
         self.bytes += size(&entry);
         self.records = self.records.saturating_add(entry.records);

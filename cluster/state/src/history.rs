@@ -219,9 +219,13 @@ impl State {
     #[doc(hidden)]
     pub fn add_restore_gap(&mut self, now_ms: i64) {
         let (time_ms, is_recording) = (self.log_time_ms(), self.records_history());
+        let begun =
+            self.history_newest_part().filter(|part| part.pending).map_or(0, |part| part.last_sequence);
         if let Some(outbox) = self.store.outboxes.get_mut(HISTORY).filter(|_| is_recording) {
-            let (kind, end_ms, value) = (Kind::Gap.into(), now_ms.max(time_ms), b"restore".to_vec());
+            let (kind, end_ms, value) = (Kind::Gap.into(), now_ms.max(time_ms + 1), b"restore".to_vec());
             outbox.append(OutboxEntry { kind, time_ms, end_ms, value, ..OutboxEntry::default() });
+            // A file is named after its first entry, and the backup's cluster may have written files from these entries.
+            outbox.delay_after(begun);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Which rows belong to erased users: their own, and those of the devices that they were the first user of.
+//! Which rows belong to erased users: their own, and those of the devices and earlier ids that they were the first user of.
 
 use bytes::Bytes;
 use featureops_proto::log::HistoryErasure;
@@ -7,6 +7,10 @@ use crate::Result;
 use crate::entries::SIGN_IN;
 use crate::format::{Columns, File, Groups, Key, Read, Row, Table, encode, json_cell};
 use crate::ids::IdMap;
+
+/// How many links may lie between an id and its erased user. Each step reads all files of links.
+#[doc(hidden)]
+pub const MAX_CHAIN: usize = 32;
 
 #[derive(Debug, Clone, Default)]
 pub struct Erased {
@@ -46,9 +50,23 @@ impl Erased {
                 if let Some(until) =
                     asked.until(row.user, &key.environment).filter(|until| row.position < *until)
                 {
-                    self.ids.entry(row.other).or_default().push((key.environment.clone(), until));
+                    self.add(row.other, &key.environment, until);
                 }
             }
+        })
+    }
+
+    fn add(&mut self, id: i64, environment: &str, until: i64) {
+        if self.until(id, environment).is_none_or(|known| known < until) {
+            self.ids.entry(id).or_default().push((environment.to_owned(), until));
+        }
+    }
+
+    /// Each id with its environment, or empty for all, and the position of its erasure.
+    #[doc(hidden)]
+    pub fn ids(&self) -> impl Iterator<Item = (u64, &str, u64)> {
+        self.ids.iter().flat_map(|(id, own)| {
+            own.iter().map(|(only, until)| (id.cast_unsigned(), only.as_str(), until.cast_unsigned()))
         })
     }
 

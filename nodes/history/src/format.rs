@@ -190,15 +190,6 @@ pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
     })
 }
 
-/// Compares a file with its checksum.
-///
-/// # Errors
-/// How it is damaged, as the rest of a sentence about it.
-#[doc(hidden)]
-pub fn verify(bytes: Bytes) -> Result<()> {
-    File::open(bytes).map(drop)
-}
-
 #[derive(Debug)]
 pub(crate) struct Group {
     pub key: Key,

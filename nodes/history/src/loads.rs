@@ -3,13 +3,53 @@
 //! An event's id is a row of the links table, from the id to the event's user. So a search reads no event files, and an
 //! erasure or the retention removes the id together with its event.
 
+use std::ops::RangeInclusive;
+
+use featureops_proto::log::event_log;
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::entries::EVENT_ID;
+use crate::entries::{EVENT_ID, source_of};
 use crate::format::{Key, Read, Table};
 use crate::ids::IdSet;
 use crate::source::Source;
+
+/// Selects the events that a load may repeat.
+pub struct Overlap<'a> {
+    pub environment: &'a str,
+    pub names: &'a [String],
+    pub period: RangeInclusive<i64>,
+    /// Besides those from Segment and Kafka. Earlier loads are among them.
+    pub with_api: bool,
+}
+
+impl Overlap<'_> {
+    /// How many there are, and the time of the first.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn count(&self, source: &Source) -> Result<(u64, Option<i64>)> {
+        let found = Mutex::new((0, None));
+        let wanted = |key: &Key| {
+            let is_source = self.with_api || source_of(&key.tag) != event_log::Source::Api;
+            (is_source && key.environment == self.environment && self.names.contains(&key.name))
+                .then_some(Read::Numbers)
+        };
+        source.each(Table::Events, &wanted, &|_, columns| {
+            let (count, first) = &mut *found.lock();
+            for time in columns.rows().map(|row| row.event_time).filter(|time| self.period.contains(time)) {
+                (*count, *first) = (*count + 1, Some(time.min(first.unwrap_or(time))));
+            }
+        })?;
+        require_all_files(source)?;
+        Ok(found.into_inner())
+    }
+}
+
+fn require_all_files(source: &Source) -> Result<()> {
+    let refuse = |text| Err(format!("cannot tell which events were loaded before, because {text}"));
+    source.gaps().into_iter().next().map_or(Ok(()), |gap| refuse(gap.text))
+}
 
 /// For each of these keyed ids, whether the files have it.
 ///
@@ -23,9 +63,7 @@ pub fn known_ids(source: &Source, environment: &str, ids: &[u64]) -> Result<Vec<
         let own: Vec<i64> = columns.rows().map(|row| row.other).filter(|id| asked.contains(id)).collect();
         found.lock().extend(own);
     })?;
-    if let Some(gap) = source.gaps().first() {
-        return Err(format!("cannot tell which events were loaded before, because {}", gap.text));
-    }
+    require_all_files(source)?;
     let found = found.into_inner();
     Ok(ids.iter().map(|id| found.contains(&id.cast_signed())).collect())
 }

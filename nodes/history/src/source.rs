@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::Result;
 use crate::entries::{Encoded, FILE, path};
-use crate::erase::Erased;
+use crate::erase::{Erased, MAX_CHAIN};
 use crate::format::{Columns, File, Key, Read, Table, Wanted};
 
 const MAX_THREADS: usize = 8;
@@ -110,12 +110,31 @@ impl Source {
 
     /// Leaves out users whose erasure has not reached the files yet. Call it after all files were added.
     pub fn leave_out(&mut self, asked: &Erased) {
+        self.erased = self.linked_to(asked);
+    }
+
+    /// These users with their devices and earlier ids. A file of links that cannot be read becomes a gap.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn linked_to(&self, asked: &Erased) -> Erased {
         let mut erased = asked.clone();
-        for entry in self.entries.iter().filter(|entry| entry.table == Table::Links && !asked.is_empty()) {
-            // The query itself reports a file that cannot be read.
-            let _ = self.load(entry).and_then(|bytes| erased.follow_links(asked, bytes));
+        for _ in (0..MAX_CHAIN).take_while(|_| !asked.is_empty()) {
+            let known = erased.clone();
+            for (at, entry) in self.entries.iter().enumerate().filter(|(_, own)| own.table == Table::Links) {
+                let follow = AssertUnwindSafe(|| match self.load(entry)? {
+                    // It stands for a lost file.
+                    links if links.is_empty() => Ok(()),
+                    links => erased.follow_links(&known, links),
+                });
+                if let Err(cause) = catch_unwind(follow).unwrap_or_else(|_| Err("is damaged".to_owned())) {
+                    self.failures.lock().insert(at, cause);
+                }
+            }
+            if erased.ids().count() == known.ids().count() {
+                break;
+            }
         }
-        self.erased = erased;
+        erased
     }
 
     pub(crate) fn bytes(&self, table: Table) -> u64 {

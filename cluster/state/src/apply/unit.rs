@@ -2,6 +2,7 @@
 //!
 //! A person asks for it. The audit tells that it happened and how much went, never of whom: neither key nor hash.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_proto::log::{Done, EraseUnit, Refusal, UnitErased};
@@ -14,6 +15,7 @@ use crate::state::Key;
 
 /// Stands for every environment.
 const EVERYWHERE: &str = "environments/-";
+const ALIAS_LEVEL: u32 = 6;
 
 impl State {
     pub(super) fn erase_unit(
@@ -44,16 +46,21 @@ impl State {
         self.check_room_for_erasure()?;
         self.check_room_for_export_erasure()?;
         let unit = c.unit_hash;
-        let mut ids = std::collections::BTreeSet::from([unit]);
         let covers = |environment: &str| only.as_deref().is_none_or(|only| only == environment);
+        let names = self.names_of(unit, covers);
+        let mut ids = names.clone();
         let mut erased = UnitErased { position: ctx.position, ..UnitErased::default() };
         let mut touched = Vec::new();
         for (number, ledger) in &mut self.ledgers {
             if !self.experiments.get(number).is_some_and(|record| covers(&record.environment)) {
                 continue;
             }
-            let (sums, (devices, mut found)) = (ledger.entries, ledger.unlink(unit));
-            for id in devices.iter().copied().chain([unit]) {
+            let (sums, mut devices, mut found) = (ledger.entries, Vec::new(), false);
+            for (own, had_links) in names.iter().map(|name| ledger.unlink(*name)) {
+                devices.extend(own);
+                found |= had_links;
+            }
+            for id in devices.iter().chain(&names).copied() {
                 let gone = ledger.erase(id);
                 found |= gone != crate::ledger::Erased::default();
                 self.rows = self.rows.saturating_sub(u64::from(gone.stays > 0));
@@ -79,7 +86,7 @@ impl State {
         self.erase_dropped(covers, |id| ids.contains(&id));
         // A held-out visitor is in no ledger, which would have named their devices.
         let known = self.devices.young.iter().chain(self.devices.old.iter());
-        let devices: Vec<u64> = known.filter(|(_, user)| *user == unit).map(|(key, _)| key).collect();
+        let devices: Vec<u64> = known.filter(|(_, user)| names.contains(user)).map(|(key, _)| key).collect();
         self.holdout_slots.erase(|environment, id| {
             let is_device = || devices.iter().any(|key| super::linking::scoped(environment, *key) == id);
             (ids.contains(&id) || is_device()) && covers(environment)
@@ -89,7 +96,7 @@ impl State {
             ids.iter().for_each(|id| Arc::make_mut(catalog).forget(*id));
             self.devices.retain(|key, _| !ids.contains(&super::linking::scoped(environment, key)));
         }
-        self.devices.retain(|_, user| user != unit);
+        self.devices.retain(|_, user| !names.contains(&user));
         erased.history = self.erase_from_history(only.as_deref(), unit);
         self.erase_from_export(only.as_deref(), &ids);
         erased.segments = self.take_off_lists(ctx, unit, covers, effects)?;
@@ -111,6 +118,17 @@ impl State {
         );
         let done = Done { name: c.parent.clone(), took_effect, erased: Some(erased), ..Done::default() };
         Ok(Outcome { done, detail, touched })
+    }
+
+    /// The unit and, from feature level 6, the ids that it had before an alias.
+    fn names_of(&self, unit: u64, covers: impl Fn(&str) -> bool) -> BTreeSet<u64> {
+        let is_covered =
+            |number: &u32| self.experiments.get(number).is_some_and(|own| covers(&own.environment));
+        let ledgers = self
+            .ledgers
+            .iter()
+            .filter(|(number, _)| self.feature_level() >= ALIAS_LEVEL && is_covered(number));
+        ledgers.filter_map(|(_, ledger)| ledger.first_alias(unit)).chain([unit]).collect()
     }
 
     /// Takes the unit off every list that it is on.

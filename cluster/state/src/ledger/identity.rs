@@ -237,6 +237,14 @@ impl Ledger {
         (is_stored && earliest != own).then_some(Linked { id: user, unit, is_new: false, is_device: false })
     }
 
+    /// The id that first signed in on this id's device, if an alias leads from that id to this one.
+    pub fn first_alias(&self, id: u64) -> Option<u64> {
+        let device =
+            self.identity.links.get(id).filter(|link| matches!(link.kind, Kind::User | Kind::Ambiguous))?;
+        let first = self.identity.links.get(device.target).filter(|link| link.kind == Kind::Claimed)?;
+        Some(first.target).filter(|first| *first != id)
+    }
+
     /// Removes an id's links. Returns the enrolled devices that it was the first user of, and whether there was any link.
     pub fn unlink(&mut self, id: u64) -> (Vec<u64>, bool) {
         let claimed = |(_, link): &(u64, Link)| link.kind == Kind::Claimed && link.target == id;

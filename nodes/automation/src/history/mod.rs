@@ -11,6 +11,7 @@ use featureops_core::refusal;
 use featureops_history::entries::{encode_entries, gap_of};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
+use featureops_history::loads::Overlap;
 use featureops_history::source::{Files, Progress, Source};
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{HistoryPart, history_part};
@@ -168,6 +169,45 @@ impl History {
         add_buffer(&mut source, state)?;
         featureops_history::loads::known_ids(&source, environment, ids).map_err(unavailable)
     }
+
+    /// The events that the history has of a load's names and period. It blocks.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn overlap(&self, state: &State, asked: &Overlap<'_>) -> Result<(u64, Option<i64>), Status> {
+        let mut source = Source::new(Arc::clone(self.files(state)?), Arc::default());
+        source.progress.leaves_core_free.store(true, std::sync::atomic::Ordering::Relaxed);
+        let (from_ms, until_ms) = (*asked.period.start(), *asked.period.end());
+        for part in parts(state).filter(|part| part.max_event_ms >= from_ms && part.min_event_ms <= until_ms)
+        {
+            source.add_stored(&part, Table::Events);
+        }
+        add_buffer(&mut source, state)?;
+        asked.count(&source).map_err(unavailable)
+    }
+}
+
+/// The users whose erasure up to a log position is pending, with their devices and earlier ids, and why some may be missing.
+/// It blocks.
+///
+/// # Errors
+/// The buffer is damaged.
+#[doc(hidden)]
+pub fn erased_with_links(
+    state: &State,
+    files: Arc<dyn Files>,
+    position: u64,
+) -> Result<(Erased, Option<String>), String> {
+    let pending = state.history_header().map_or(&[][..], |header| &header.erasures);
+    let (asked, _) = pending.split_at(pending.partition_point(|erasure| erasure.position <= position));
+    let mut source = Source::new(files, Arc::default());
+    if !asked.is_empty() {
+        parts(state).for_each(|part| source.add_stored(&part, Table::Links));
+        add_buffer(&mut source, state).map_err(|status| status.message().to_owned())?;
+    }
+    let erased = source.linked_to(&Erased::new(asked));
+    Ok((erased, source.gaps().into_iter().next().map(|gap| gap.text)))
 }
 
 /// Adds what is in no file yet.

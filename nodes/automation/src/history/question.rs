@@ -32,6 +32,8 @@ use tonic::Status;
 use super::{History, gaps, ledger, parts, unavailable};
 
 const MAX_METRICS: usize = 16;
+/// Gaps that a refusal names.
+const MAX_CAUSES: usize = 4;
 const MAX_OWN_EVENTS: usize = 5_000_000;
 const MAX_OWN_BYTES: usize = 256 << 20;
 const MAX_OWN_NAMES: usize = 1_000;
@@ -463,10 +465,13 @@ impl Question {
             let text = ledger::missing_users(&self.state, &self.plan.subject, phase, enrolled);
             result.gaps.extend(text.map(|text| HistoryGap { text, ..HistoryGap::default() }));
         }
-        if let Some(gap) =
-            result.gaps.first().filter(|_| result.rows.is_empty() && self.plan.audience.is_everyone())
-        {
-            return Err(unavailable(format!("the history has no user of this experiment; {}", gap.text)));
+        if !result.gaps.is_empty() && result.rows.is_empty() && self.plan.audience.is_everyone() {
+            let causes: Vec<&str> =
+                result.gaps.iter().take(MAX_CAUSES).map(|gap| gap.text.as_str()).collect();
+            return Err(unavailable(format!(
+                "the history has no user of this experiment; {}",
+                causes.join("; ")
+            )));
         }
         (result.name, result.engine, result.phase) =
             (self.request.name.clone(), engine.to_owned(), self.phase_number());

@@ -152,7 +152,10 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[("ReportExposures", TRACK), ("ReportOutcomes", TRACK), ("StreamFacts", TRACK)],
     ),
     ("featureops.v1.TrackingService", &[("ReportActivity", SDK_EVENTS)]),
-    ("featureops.v1.LoadService", &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("ReportLoad", LOAD)]),
+    (
+        "featureops.v1.LoadService",
+        &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("GetOverlap", LOAD), ("ReportLoad", LOAD)],
+    ),
     (
         "featureops.v1.AdministrationService",
         &[

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use featureops_automation::history::parts;
 use featureops_history::entries::{part_id, path};
-use featureops_history::format::{Table, verify};
+use featureops_history::format::Table;
+use featureops_history::internal::verify;
 use featureops_history::source::Files as _;
 use featureops_proto::log::HistoryPart;
 use featureops_proto::v1::{

@@ -7,10 +7,11 @@ use featureops_automation::history::unavailable;
 use featureops_core::ingest::ids::keyed_id;
 use featureops_core::ingest::validation::KEY_BYTES_MAX;
 use featureops_core::{offload, store};
+use featureops_history::loads::Overlap;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{
-    FindEventsRequest, FindEventsResponse, LoadedEvent, Metric, PrepareLoadRequest, PrepareLoadResponse,
-    ReportLoadRequest, ReportLoadResponse,
+    FindEventsRequest, FindEventsResponse, GetOverlapRequest, GetOverlapResponse, LoadedEvent, Metric,
+    PrepareLoadRequest, PrepareLoadResponse, ReportLoadRequest, ReportLoadResponse,
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_serving::history;
@@ -44,6 +45,15 @@ fn check_history(state: &State) -> Result<(), Status> {
         return Err(unavailable(
             "loads need the event history, which is off; turn it on with 'featureops history set --on'",
         ));
+    }
+    Ok(())
+}
+
+fn check_names(events: &[String]) -> Result<(), Status> {
+    let is_name = |name: &String| (1..=KEY_BYTES_MAX).contains(&name.len());
+    if events.len() > MAX_NAMES || !events.iter().all(is_name) {
+        let fix = "name at most 1,000 events, each with 1 to 1,024 bytes";
+        return Err(refusal::invalid("events", events.len(), fix));
     }
     Ok(())
 }
@@ -118,17 +128,34 @@ impl LoadService for Loads {
         .map(Response::new)
     }
 
+    async fn get_overlap(
+        &self,
+        request: Request<GetOverlapRequest>,
+    ) -> Result<Response<GetOverlapResponse>, Status> {
+        let GetOverlapRequest { parent, events, start_time, end_time, all_sources } = request.into_inner();
+        let environment = environment(&parent, "parent")?.to_owned();
+        check_names(&events)?;
+        self.0.replica.read(check_history)?;
+        let period =
+            start_time.as_ref().map_or(i64::MIN, unix_ms)..=end_time.as_ref().map_or(i64::MAX, unix_ms);
+        let turn = Arc::clone(&self.0.history.searches).acquire_owned().await;
+        offload(&self.0, move |host| {
+            let _turn = turn;
+            let asked = Overlap { environment: &environment, names: &events, period, with_api: all_sources };
+            let (count, first_ms) = host.history.overlap(&host.replica.copy(), &asked)?;
+            Ok(GetOverlapResponse { count, first_time: first_ms.map(timestamp) })
+        })
+        .await
+        .map(Response::new)
+    }
+
     async fn report_load(
         &self,
         request: Request<ReportLoadRequest>,
     ) -> Result<Response<ReportLoadResponse>, Status> {
         let (host, request) = (&self.0, request.into_inner());
         let environment = environment(&request.parent, "parent")?;
-        let is_name = |name: &String| (1..=KEY_BYTES_MAX).contains(&name.len());
-        if request.events.len() > MAX_NAMES || !request.events.iter().all(is_name) {
-            let fix = "name at most 1,000 events, each with 1 to 1,024 bytes";
-            return Err(refusal::invalid("events", request.events.len(), fix));
-        }
+        check_names(&request.events)?;
         host.accepts_writes()?;
         host.replica.read(check_history)?;
         let now_ms = host.plausible_time_ms(host.replica.read(State::log_time_ms));

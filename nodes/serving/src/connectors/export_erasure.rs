@@ -3,9 +3,12 @@
 //! One pass over the files serves all erasures that were pending when it began. The exporter runs it in short turns between
 //! its batches, so a long or failing pass does not hold up the export, and no file has two writers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use featureops_actors::supervisor;
+use featureops_automation::history::erased_with_links;
 use featureops_connectors::Result;
 use featureops_connectors::warehouse::Destination;
 use featureops_connectors::warehouse::internal::{Erased, names_in};
@@ -62,10 +65,10 @@ impl Eraser {
         if self.paused_until.is_some_and(|until| Instant::now() < until) {
             return Ok(());
         }
-        let Some(mut pass) = self.pass.take().or_else(|| Pass::begin(host, checkpoint.value.delivered))
-        else {
-            return Ok(());
-        };
+        if self.pass.is_none() {
+            self.pass = Pass::begin(host, checkpoint.value.delivered).await;
+        }
+        let Some(mut pass) = self.pass.take() else { return Ok(()) };
         let turn = Instant::now();
         while let Some(step) = pass.steps.pop() {
             if let Err(error) = pass.take(step, destination).await {
@@ -94,23 +97,29 @@ impl Eraser {
 
 impl Pass {
     /// With the erasures whose earlier events are all in files.
-    fn begin(host: &Host, delivered: u64) -> Option<Self> {
+    async fn begin(host: &Host, delivered: u64) -> Option<Self> {
+        let (began, mut erased, mut times) = (Instant::now(), Erased::default(), BTreeMap::new());
         host.replica.read(|state| {
-            let (mut erased, mut position) = (Erased::default(), None);
-            for due in state.export_erasures()?.iter().take_while(|erasure| erasure.sequence <= delivered) {
+            let pending = state.export_erasures().unwrap_or_default();
+            for due in pending.iter().take_while(|erasure| erasure.sequence <= delivered) {
                 due.user_hashes
                     .iter()
                     .for_each(|id| erased.add(*id, &due.environment, due.position, due.time_ms));
-                position = Some(due.position);
+                times.insert(due.position, due.time_ms);
             }
-            Some(Self {
-                position: position?,
-                erased: Arc::new(erased),
-                began: Instant::now(),
-                steps: TABLES.map(Step::Table).into(),
-                error: None,
-            })
-        })
+        });
+        let position = *times.last_key_value()?.0;
+        // The ledgers know only the devices that enrolled. The history knows all.
+        let (replica, files) = (host.replica.clone(), host.history.files.get().cloned());
+        let find = move || files.map(|files| erased_with_links(&replica.copy(), files, position)).transpose();
+        let (linked, error) = match supervisor::idle(super::compute(find)).await {
+            Ok(found) => found.map_or((None, None), |(linked, gap)| (Some(linked), gap)),
+            Err(error) => (None, Some(error)),
+        };
+        for (id, environment, position) in linked.iter().flat_map(featureops_history::erase::Erased::ids) {
+            erased.add(id, environment, position, times.get(&position).copied().unwrap_or(0));
+        }
+        Some(Self { erased: Arc::new(erased), position, began, steps: TABLES.map(Step::Table).into(), error })
     }
 
     async fn take(&mut self, step: Step, destination: &Destination) -> Result<()> {

@@ -103,6 +103,10 @@ pub fn status(host: &Host) -> Vec<Connector> {
         .collect()
 }
 
+pub(crate) fn export_works(state: &State) -> bool {
+    job_status(state, Job::Warehouse, &Settings::default()).is_some_and(|status| status.healthy)
+}
+
 fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector> {
     let id = job.id();
     let Some(stored) = state.stored::<ConnectorCheckpoint>(CLUSTER, id) else {

@@ -4,6 +4,7 @@
 //! repeats an interrupted export therefore replaces its files with the same ones.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use featureops_connectors::Result;
 use featureops_connectors::warehouse::Settings;
@@ -17,6 +18,8 @@ use super::rows;
 use crate::host::Host;
 
 const BATCH_BYTES: u64 = 2 << 20;
+/// An erasure waits until the events before it are in files.
+const ERASING_INTERVAL: Duration = Duration::from_secs(2);
 
 pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
     let destination = host.connectors.destination.as_ref().ok_or("warehouse.url is not set")?;
@@ -47,7 +50,9 @@ pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
 fn due(state: &State, settings: &Settings) -> Option<u64> {
     let outbox = state.outbox(WAREHOUSE)?;
     let age_ms = state.log_time_ms().abs_diff(outbox.entries().next()?.time_ms);
-    if u128::from(age_ms) < settings.interval.as_millis()
+    let is_erasing = state.export_erasures().is_some_and(|pending| !pending.is_empty());
+    let interval = if is_erasing { settings.interval.min(ERASING_INTERVAL) } else { settings.interval };
+    if u128::from(age_ms) < interval.as_millis()
         && outbox.bytes() < BATCH_BYTES.min(settings.buffer_bytes / 4)
     {
         return None;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use featureops_automation::history::parts;
 use featureops_connectors::Result;
 use featureops_history::entries::{part_id, path};
-use featureops_history::erase::Erased;
+use featureops_history::erase::{Erased, MAX_CHAIN};
 use featureops_history::format::Table;
 use featureops_history::source::Files as _;
 use featureops_proto::log::{HistoryErasure, HistoryPart};
@@ -17,14 +17,23 @@ use super::check::{FileName, UNLISTED, go_on};
 use super::{files, home, in_background, save};
 use crate::host::Host;
 
-/// Those whose earlier events are all in files.
+/// The export goes first, because it finds the users' devices in the history's links.
+fn is_owed_to_export(state: &State, erasure: &HistoryErasure) -> bool {
+    let pending = state.export_erasures().unwrap_or_default();
+    pending.binary_search_by_key(&erasure.position, |own| own.position).is_ok()
+}
+
+/// Those whose earlier events are all in files, and that do not wait for a working export.
 pub(super) fn due(state: &State) -> impl Iterator<Item = &HistoryErasure> {
     let oldest = state
         .outbox(HISTORY)
         .and_then(|outbox| outbox.entries().next())
         .map_or(u64::MAX, |entry| entry.sequence);
     let all = state.history_header().into_iter().flat_map(|header| &header.erasures);
-    all.take_while(move |erasure| erasure.sequence < oldest)
+    let export_works = crate::connectors::export_works(state);
+    all.take_while(move |erasure| {
+        erasure.sequence < oldest && !(export_works && is_owed_to_export(state, erasure))
+    })
 }
 
 struct Target {
@@ -66,8 +75,7 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
         .iter()
         .map(|own| HistoryErasure { position: i64::MAX.cast_unsigned(), ..own.clone() })
         .collect();
-    let asked = [Erased::new(erasures), Erased::new(&always)];
-    let [mut listed, mut aside] = asked.clone();
+    let (mut listed, mut aside) = (Erased::new(erasures), Erased::new(&always));
     let (has_aside, mut unclean) = (all.iter().any(|target| target.part.is_none()), None);
     let read = async |target: &Target| {
         go_on().await;
@@ -78,23 +86,30 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
         // A missing file may exist elsewhere, and come back with the user in it.
         found.map_err(|error| format!("cannot be read ({error})"))?.ok_or_else(|| "is missing".to_owned())
     };
-    for target in all.iter().filter(|target| target.table == Table::Links) {
-        let followed = match read(target).await {
-            Ok(links) if links.is_empty() => Ok(()),
-            Ok(links) => {
-                if has_aside {
-                    // A damaged file is reported or deleted below.
-                    let _ = aside.follow_links(&asked[1], links.clone());
+    for _ in 0..MAX_CHAIN {
+        let (known, known_aside) = (listed.clone(), aside.clone());
+        for target in all.iter().filter(|target| target.table == Table::Links) {
+            let followed = match read(target).await {
+                Ok(links) if links.is_empty() => Ok(()),
+                Ok(links) => {
+                    if has_aside {
+                        // A damaged file is reported or deleted below.
+                        let _ = aside.follow_links(&known_aside, links.clone());
+                    }
+                    if target.part.is_some() { listed.follow_links(&known, links) } else { Ok(()) }
                 }
-                if target.part.is_some() { listed.follow_links(&asked[0], links) } else { Ok(()) }
-            }
-            Err(cause) => Err(cause),
-        };
-        unclean = unclean.or(followed.err().map(|cause| (target, cause)));
+                Err(cause) => Err(cause),
+            };
+            unclean = unclean.or(followed.err().map(|cause| (target, cause)));
+        }
+        if listed.ids().chain(aside.ids()).count() == known.ids().chain(known_aside.ids()).count() {
+            break;
+        }
     }
+    let export_waits = host.replica.read(|state| erasures.iter().any(|own| is_owed_to_export(state, own)));
     let (listed, aside) = (Arc::new(listed), Arc::new(aside));
     for target in &all {
-        if target.table == Table::Links && unclean.is_some() {
+        if target.table == Table::Links && (unclean.is_some() || export_waits) {
             break;
         }
         let (table, erased) =
@@ -116,7 +131,10 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
             Err(cause) => unclean = unclean.or(Some((target, cause))),
         }
     }
-    let Some((target, cause)) = unclean else { return Ok(()) };
+    let Some((target, cause)) = unclean else {
+        let cause = "the warehouse export still needs the users' links; see 'featureops connector list'";
+        return if export_waits { Err(cause.to_owned()) } else { Ok(()) };
+    };
     Err(format!(
         "{}/{} {cause}; put back a copy of it, or an empty file if it is lost for good",
         host.history_store.location(&target.root),

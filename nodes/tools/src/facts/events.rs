@@ -147,9 +147,12 @@ impl EventColumns {
         let event_time = self.time.map(|column| row.event_time(column)?.ok_or("has no time".to_owned()));
         let present = self.properties.iter().filter(|(_, column, _)| row.has(*column));
         let properties = present.map(|own| Ok((own.0.clone(), value_of_json(&self.property(row, own)?))));
-        let ids = self.ids.iter().map(|column| row.text(*column).map(plain_id).ok_or("has no id"));
+        let ids = self
+            .ids
+            .iter()
+            .map(|column| row.text(*column).map(str::trim).map(without_fraction).ok_or("has no id"));
         Ok(v1::Outcome {
-            unit: row.text(self.user).ok_or("has no user id")?.to_owned(),
+            unit: row.text(self.user).map(without_fraction).ok_or("has no user id")?.to_owned(),
             metric: self.name.and_then(|column| row.text(column)).unwrap_or_default().trim().to_owned(),
             value: self.value.map(|column| row.number(column)).transpose()?.flatten(),
             event_time: event_time.transpose()?,
@@ -161,7 +164,6 @@ impl EventColumns {
 }
 
 /// A data frame writes the id 17 as `17.0` on a night when the column has a gap.
-fn plain_id(text: &str) -> &str {
-    let text = text.trim();
+fn without_fraction(text: &str) -> &str {
     text.strip_suffix(".0").filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(text)
 }

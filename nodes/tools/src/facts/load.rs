@@ -45,6 +45,8 @@ const MAX_NAMES: usize = 1_000;
 const MAX_KEY_BYTES: usize = featureops_server::ingest::validation::KEY_BYTES_MAX;
 const EARLY_MS: i64 = 5 * 60_000;
 const DAY_MS: i64 = 86_400_000;
+/// How far apart two systems may date one event.
+const TWIN_MS: i64 = 60_000;
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 const BUSY_PAUSES: u32 = 1_500;
 
@@ -84,6 +86,9 @@ pub struct LoadArgs {
     /// These events also arrive as they happen, so results do not wait for the next load.
     #[arg(long, conflicts_with = "complete_until")]
     backfill: bool,
+    /// Load although the history has live events of this name and period under other ids, because they are other events.
+    #[arg(long)]
+    allow_overlap: bool,
     /// Also load events that no metric reads. Only the properties that the history keeps are stored.
     #[arg(long)]
     keep_unmatched: bool,
@@ -125,6 +130,7 @@ struct Report {
     names: BTreeMap<String, Named>,
     /// Of the rows to load.
     span: Option<(i64, i64)>,
+    ids: Vec<u64>,
     value: f64,
     has_time_of_day: bool,
     loaded: u64,
@@ -266,6 +272,7 @@ fn read(
             Ok(Some((event, ms))) => {
                 report.span =
                     Some(report.span.map_or((ms, ms), |(first, last)| (first.min(ms), last.max(ms))));
+                report.ids.push(event_id(&event));
                 report.has_time_of_day |= ms % DAY_MS != 0;
                 report.value += event.value.unwrap_or(0.0);
                 spool.push(row.line(), &event).map(Ok).map_err(spool_failure)
@@ -308,6 +315,62 @@ async fn find(session: &Session, request: v1::FindEventsRequest) -> Result<HashS
     }
     Err(Failure::new(Exit::Refused, "the history's buffer has been too full for 5 minutes")
         .note("see 'featureops history status', then repeat the same command: no event is counted twice"))
+}
+
+/// Refuses rows that may have arrived live under other ids, because they would count twice and cannot be taken back.
+async fn check_overlap(
+    session: &Session,
+    args: &LoadArgs,
+    events: &[String],
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let mut ids = std::mem::take(&mut report.ids);
+    let Some((first_ms, last_ms)) = report.span.filter(|_| !args.allow_overlap) else { return Ok(()) };
+    let overlap = async |margin_ms: i64| {
+        let (mut count, mut earliest_ms) = (0, i64::MAX);
+        for events in events.chunks(MAX_NAMES) {
+            let request = v1::GetOverlapRequest {
+                parent: session.parent(),
+                events: events.to_vec(),
+                start_time: Some(timestamp(first_ms - margin_ms)),
+                end_time: Some(timestamp(last_ms + margin_ms)),
+                all_sources: args.backfill,
+            };
+            let call =
+                |channel, request| async move { LoadServiceClient::new(channel).get_overlap(request).await };
+            let found = session.client.read(request, call).await?;
+            count += found.count;
+            earliest_ms = earliest_ms.min(found.first_time.as_ref().map_or(i64::MAX, unix_ms));
+        }
+        Ok::<_, Failure>((count, earliest_ms))
+    };
+    let (mut others, earliest_ms) = overlap(TWIN_MS).await?;
+    if others == 0 {
+        return Ok(());
+    }
+    ids.sort_unstable();
+    ids.dedup();
+    let mut known = 0;
+    for part in ids.chunks(PART_EVENTS) {
+        let start_time = Some(timestamp(first_ms));
+        let request = v1::FindEventsRequest { parent: session.parent(), ids: part.to_vec(), start_time };
+        known += find(session, request).await?.len();
+    }
+    if known > 0 {
+        // Ids match, so events beside the period are other ones.
+        others = overlap(0).await?.0.saturating_sub(known as u64);
+    }
+    if others == 0 || known == ids.len() {
+        return Ok(());
+    }
+    let before = moment_text(Some(&timestamp(earliest_ms - TWIN_MS)));
+    let text = format!(
+        "the history has {} of this name and period under other ids, so rows could count twice",
+        plural(others, "event")
+    );
+    Err(Failure::new(Exit::Refused, text)
+        .note(format!("nothing was loaded; load only the rows from before {before}, or send live events with the row's id"))
+        .note("if they are other events, add --allow-overlap"))
 }
 
 /// Sends the events that the history lacks.
@@ -389,6 +452,12 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         ));
     }
     let (spool, mut report) = read(&args, &terms, began)?;
+    let is_sent = |(name, own): &(&String, &Named)| {
+        (own.rows > 0 || args.event.as_ref() == Some(name))
+            && (args.keep_unmatched || !own.readers.is_empty())
+    };
+    let events: Vec<String> = report.names.iter().filter(is_sent).map(|(name, _)| name.clone()).collect();
+    check_overlap(session, &args, &events, &mut report).await?;
     let summary = send(session, spool, args.dry_run, &mut report).await?;
     let count = |wanted: &dyn Fn(Verdict) -> bool| -> u64 {
         let own =
@@ -399,11 +468,6 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     (report.loaded, report.repeated) =
         (report.loaded.saturating_sub(repeats + refused), report.repeated + repeats);
     let complete_time = args.complete_until.or(terms.time).filter(|_| !args.backfill);
-    let is_sent = |(name, own): &(&String, &Named)| {
-        (own.rows > 0 || args.event.as_ref() == Some(name))
-            && (args.keep_unmatched || !own.readers.is_empty())
-    };
-    let events: Vec<String> = report.names.iter().filter(is_sent).map(|(name, _)| name.clone()).collect();
     for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && refused == 0) {
         let request =
             v1::ReportLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
