@@ -119,7 +119,7 @@ class Export(NodeTest):
 
     def count(self, table: str = "outcomes") -> int:
         query = f"SELECT count(*) FROM '{self.folder}/{table}/*/*-*.parquet' WHERE user_hash = {self.erased}"
-        return duckdb.execute(query).fetchone()[0]
+        return duckdb.execute(query).fetchall()[0][0]
 
     def test_an_erasure_reaches_files_and_buffer_and_nothing_else(self) -> None:
         node, others = self.node, self.rows(f"user_hash != {self.erased}")

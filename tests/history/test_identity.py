@@ -138,7 +138,7 @@ class Identity(NodeTest):
         sent = time.time()
         node.send(events=[event(ORDER, user, sent) for user in users])
         # The ship and the exposures get the cluster's time, which lags on a busy machine.
-        clocks = (node.read(f"metric set clock-{n} --kind count")["updateTime"] for n in itertools.count())
+        clocks = (node.read(f"segment set clock-{n}")["updateTime"] for n in itertools.count())
         wait_for("the cluster's time", lambda: datetime.fromisoformat(next(clocks)).timestamp() > sent + 1)
         node.run("experiment stop test --ship b")
         shipped = [user for user in users[:80] if node.evaluate(user) == "b"]

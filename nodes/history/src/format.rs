@@ -207,6 +207,15 @@ impl File {
     pub fn open(bytes: Bytes) -> Result<Self> {
         let reader =
             SerializedFileReader::new(bytes.clone()).map_err(|error| format!("is damaged ({error})"))?;
+        // The checksum does not cover the footer, and the reader panics on a negative place.
+        let is_placed = |own: &parquet::file::metadata::ColumnChunkMetaData| {
+            let start = own.dictionary_page_offset().unwrap_or(own.data_page_offset());
+            let size = own.compressed_size();
+            start >= 0 && size >= 0 && start.saturating_add(size) <= bytes.len() as i64
+        };
+        if !reader.metadata().row_groups().iter().flat_map(|group| group.columns()).all(is_placed) {
+            return Err("is damaged (a column lies outside it)".to_owned());
+        }
         let metadata = reader.metadata().file_metadata().key_value_metadata();
         let find = |key: &str| metadata?.iter().find(|own| own.key == key)?.value.as_deref();
         let verified = find(GROUPS_KEY).zip(find(CHECKSUM_KEY)).and_then(|(index, stated)| {

@@ -9,6 +9,6 @@ fuzz_target!(|text: &str| {
     drop(parse_clause(text));
     if let Ok(rule) = parse_rule(text, "rule") {
         let printed = describe_rule(&rule);
-        assert_eq!(parse_rule(&printed, "rule").ok(), Some(rule), "{printed}");
+        assert_eq!(parse_rule(&printed, &rule.id).ok(), Some(rule), "{printed}");
     }
 });
