@@ -154,7 +154,9 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
                             Some((_, escaped @ ('"' | '\'' | '\\'))) => value.push(escaped),
                             Some((_, 'n')) => value.push('\n'),
                             Some((_, 't')) => value.push('\t'),
-                            _ => return Err(fault(place, "an escape is one of \\\" \\' \\\\ \\n \\t")),
+                            other => value.push(escaped(other, &mut characters).ok_or_else(|| {
+                                fault(place, "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\uXXXX")
+                            })?),
                         },
                         Some((_, other)) => value.push(other),
                         None => return Err(fault(at, "this string is not closed; add the matching quote")),
@@ -211,6 +213,17 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
     }
     found.push(Placed { token: Token::End, at: text.len() });
     Ok(found)
+}
+
+/// The rarer escapes of JSON, in which rules print their values.
+fn escaped(letter: Option<(usize, char)>, rest: &mut impl Iterator<Item = (usize, char)>) -> Option<char> {
+    match letter?.1 {
+        'r' => Some('\r'),
+        'b' => Some('\u{8}'),
+        'f' => Some('\u{c}'),
+        'u' => char::from_u32((0..4).try_fold(0, |code, _| Some(code * 16 + rest.next()?.1.to_digit(16)?))?),
+        _ => None,
+    }
 }
 
 fn in_segment() -> Token {
