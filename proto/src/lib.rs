@@ -4,8 +4,6 @@
 
 mod error;
 mod holdout;
-#[doc(hidden)]
-pub mod internal;
 mod metric;
 mod name;
 mod time;

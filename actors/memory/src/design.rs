@@ -188,7 +188,6 @@ fn exclusion_rule(segment: &SegmentBaseline) -> Rule {
             values,
         }],
         serve: Some(Serve::Variant("off".to_owned())),
-        name: String::new(),
     }
 }
 

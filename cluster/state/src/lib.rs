@@ -16,7 +16,6 @@
 
 mod allocation;
 mod apply;
-mod approval;
 mod audit;
 mod batch_ids;
 mod budgets;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::rpc::ask_service_client::AskServiceClient;
 use featureops_proto::v1::{self, ask_response::Kind};
 
 use super::failure::{Exit, Failure};
@@ -71,7 +71,8 @@ async fn turn(
         no_model: args.no_model,
         history: history.clone(),
     };
-    let response = session.client.read(request, unary).await?;
+    let call = |channel, request| async move { AskServiceClient::new(channel).ask(request).await };
+    let response = session.client.read(request, call).await?;
     history.push(v1::AskTurn { request: text, response: response.text.clone() });
     history.drain(..history.len().saturating_sub(REMEMBERED_TURNS));
     session.say(|page| describe(page, &response))?;
@@ -142,12 +143,13 @@ async fn apply(
         request_id: super::client::new_request_id()?,
         ..Default::default()
     };
+    let call = |channel, request| async move { AskServiceClient::new(channel).apply_plan(request).await };
     let repeat_with = &if plan.flag.is_empty() {
         "check with: featureops change list".to_owned()
     } else {
         format!("check with: featureops ask \"status of {}\"", plan.flag)
     };
-    session.client.call(super::client::Intent::Write { repeat_with }, request, unary).await
+    session.client.call(super::client::Intent::Write { repeat_with }, request, call).await
 }
 
 fn describe(page: &mut Page, response: &v1::AskResponse) {

@@ -5,7 +5,7 @@ mod download;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
+use featureops_api::rpc::model_service_client::ModelServiceClient;
 use featureops_proto::v1::{self, training_run::State};
 use featureops_text::span::moment_text;
 use tokio::time::Instant;
@@ -79,7 +79,10 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            let model = session.client.write(&id, request, unary).await?;
+            let call = |channel, request| async move {
+                ModelServiceClient::new(channel).rollback_model(request).await
+            };
+            let model = session.client.write(&id, request, call).await?;
             session.show(&model, |page| {
                 summarize(page, &model);
                 rehearsed(page, &write);
@@ -89,7 +92,8 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
 }
 
 async fn fetch(session: &Session, name: &Name) -> Result<v1::Model, Failure> {
-    session.client.read(v1::GetModelRequest { name: name.full() }, unary).await
+    let call = |channel, request| async move { ModelServiceClient::new(channel).get_model(request).await };
+    session.client.read(v1::GetModelRequest { name: name.full() }, call).await
 }
 
 fn state(model: &v1::Model) -> Option<State> {
@@ -100,7 +104,8 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
     let (id, deadline) = (write.id()?, Instant::now() + MAX_WAIT);
     let request =
         v1::TrainModelRequest { name: name.full(), request_id: id.clone(), validate_only: write.dry_run };
-    let mut model = session.client.write(&id, request, unary).await?;
+    let call = |channel, request| async move { ModelServiceClient::new(channel).train_model(request).await };
+    let mut model = session.client.write(&id, request, call).await?;
     while wait && matches!(state(&model), Some(State::Queued | State::Running)) {
         if Instant::now() > deadline {
             return Err(Failure::found("training has not finished")
@@ -121,7 +126,8 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = session.client.read(v1::ListModelsRequest {}, unary).await?;
+    let call = |channel, request| async move { ModelServiceClient::new(channel).list_models(request).await };
+    let all = session.client.read(v1::ListModelsRequest {}, call).await?;
     session.show(&all, |page| {
         let rows = all.models.iter().map(|model| {
             vec![

@@ -1,7 +1,7 @@
 //! `telemetry show|configure`.
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
+use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
 use featureops_proto::v1;
 use featureops_text::span::{moment_text, parse_span, span_text};
 
@@ -60,7 +60,10 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
                 window_seconds: last,
                 by_segment: segments,
             };
-            let report = session.client.read(request, unary).await?;
+            let call = |channel, request| async move {
+                TelemetryServiceClient::new(channel).get_telemetry(request).await
+            };
+            let report = session.client.read(request, call).await?;
             session.show(&report, |page| describe(page, &report))
         }
         TelemetryCommand::Configure { period, segments, write } => {
@@ -84,7 +87,10 @@ async fn configure(
     write: &WriteArgs,
 ) -> Result<v1::TelemetrySettings, Failure> {
     if given == v1::TelemetrySettings::default() {
-        return session.client.read(v1::GetTelemetrySettingsRequest {}, unary).await;
+        let call = |channel, request| async move {
+            TelemetryServiceClient::new(channel).get_telemetry_settings(request).await
+        };
+        return session.client.read(v1::GetTelemetrySettingsRequest {}, call).await;
     }
     let id = write.id()?;
     let request = v1::SetTelemetrySettingsRequest {
@@ -92,7 +98,10 @@ async fn configure(
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    session.client.write(&id, request, unary).await
+    let call = |channel, request| async move {
+        TelemetryServiceClient::new(channel).set_telemetry_settings(request).await
+    };
+    session.client.write(&id, request, call).await
 }
 
 fn traffic(flag: &str, variant: &str, segment: &str) -> Cell {

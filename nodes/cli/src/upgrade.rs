@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::word_of;
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::internal::unary;
+use featureops_api::rpc::upgrade_service_client::UpgradeServiceClient;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -42,7 +42,12 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
                 request_id: request_id.clone(),
                 validate_only: request.dry_run,
             };
-            let plan = session.client.write(&request_id, message, unary).await?;
+            let plan = session
+                .client
+                .write(&request_id, message, |channel, request| async move {
+                    UpgradeServiceClient::new(channel).raise_level(request).await
+                })
+                .await?;
             session.show(&plan, |page| {
                 describe(page, &plan);
                 rehearsed(page, &request);
@@ -53,7 +58,9 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
 
 /// The plan, for which the node asks every member now.
 pub(super) async fn fetch_plan(session: &Session) -> Result<v1::UpgradePlan, Failure> {
-    session.client.read(v1::GetUpgradePlanRequest {}, unary).await
+    let act =
+        |channel, request| async move { UpgradeServiceClient::new(channel).get_upgrade_plan(request).await };
+    session.client.read(v1::GetUpgradePlanRequest {}, act).await
 }
 
 fn describe(page: &mut Page, plan: &v1::UpgradePlan) {

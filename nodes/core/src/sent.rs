@@ -148,7 +148,6 @@ meant! {
     DeleteCodeScanRequest {}
     SetContextSampleRequest {}
     CreateTokenRequest { ; token: definition::token }
-    UpdateTokenRequest { ; token: definition::token }
     RevokeTokenRequest {}
     ConfirmTimeRequest {}
     ResetConnectorRequest {}

@@ -55,7 +55,6 @@ fn rule(nth: usize) -> Rule {
         id: format!("rule-{nth}"),
         conditions: vec![equals(attribute, Value::from(format!("{value}{nth}")))],
         serve: Some(Serve::Variant("b".to_owned())),
-        name: String::new(),
     }
 }
 
@@ -69,7 +68,6 @@ fn rollout() -> Rule {
         id: "rollout".to_owned(),
         conditions: vec![],
         serve: Some(Serve::Split(Split { variants, ..Split::default() })),
-        name: String::new(),
     }
 }
 

@@ -13,7 +13,6 @@
 
 mod ask;
 pub mod backup;
-mod caller;
 mod changes;
 pub mod config;
 pub mod node;

@@ -57,7 +57,6 @@ named!(
     RebalanceOwnersResponse,
     RevokeTokenResponse,
     Token,
-    Inbox,
     Cluster,
     ListSchedulesResponse,
     Schedule,

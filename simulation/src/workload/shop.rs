@@ -149,7 +149,6 @@ impl Shop {
                 id: "all".to_owned(),
                 conditions: Vec::new(),
                 serve: Some(v1::rule::Serve::Split(split)),
-                name: String::new(),
             }
         });
         let flag = v1::Flag {

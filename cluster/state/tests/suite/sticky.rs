@@ -14,12 +14,7 @@ fn split(entries: &[(&str, u32)], sticky: bool) -> Split {
         variant: (*variant).to_owned(),
         weight_basis_points: *weight,
     };
-    Split {
-        variants: entries.iter().map(entry).collect(),
-        sticky,
-        runs: Vec::new(),
-        attribute: String::new(),
-    }
+    Split { variants: entries.iter().map(entry).collect(), sticky, runs: Vec::new() }
 }
 
 fn set(id: &str, split: Split) -> entry::Command {
@@ -33,7 +28,6 @@ fn set(id: &str, split: Split) -> entry::Command {
             id: id.to_owned(),
             conditions: Vec::new(),
             serve: Some(rule::Serve::Split(split)),
-            name: String::new(),
         }],
         ..Flag::default()
     };

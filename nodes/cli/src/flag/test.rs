@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::page::{Page, Tone};
 use crate::render::{key_of, value_text};
 use crate::session::Session;
-use featureops_api::internal::unary;
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 
 /// Failures that a table shows; `-o json` has all.
 const SHOWN: usize = 50;
@@ -79,7 +79,9 @@ async fn answers_of_server(session: &Session, cases: &[Case]) -> Result<Vec<v1::
             no_exposure: true,
             ..v1::EvaluateRequest::default()
         };
-        let answer = session.client.read(request, unary);
+        let answer = session.client.read(request, |channel, request| async move {
+            EvaluationServiceClient::new(channel).evaluate(request).await
+        });
         answers.push(answer.await.map_err(|failure| failure.note(format!("at {}", case.name)))?);
     }
     Ok(answers)

@@ -89,13 +89,14 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 .and(cx.done("Layer deleted"));
         }
         "delete-holdout" => {
-            let delete = Operation::DeleteHoldout(v1::DeleteHoldoutRequest {
-                name: cx.name("holdouts", &id),
-                etag,
-                ..Default::default()
-            });
-            return super::changes::submit::direct_or_request(cx, delete, "End a holdout", "Holdout deleted")
-                .await;
+            return cx
+                .write(v1::DeleteHoldoutRequest {
+                    name: cx.name("holdouts", &id),
+                    etag,
+                    ..Default::default()
+                })
+                .await
+                .and(cx.done("Holdout deleted"));
         }
         "holdout" => {
             let everywhere = cx.form.get("everywhere").is_some();

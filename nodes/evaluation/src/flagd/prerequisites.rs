@@ -212,9 +212,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
             let end = match rule.serve.as_ref()? {
                 rule::Serve::Variant(variant) => wanted(variant),
                 rule::Serve::Split(split) => {
-                    let salt = Some(id).filter(|_| !split.attribute.is_empty());
-                    let found = self.bucketed(id, salt, split::stretches(split), wanted, &default);
-                    super::rules::by_attribute(&split.attribute, found)
+                    self.bucketed(id, None, split::stretches(split), wanted, &default)
                 }
                 rule::Serve::Ramp(ramp) => {
                     let off =

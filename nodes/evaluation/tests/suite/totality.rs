@@ -65,7 +65,6 @@ fn any_rule() -> impl Strategy<Value = v1::Rule> {
         id,
         conditions,
         serve,
-        name: String::new(),
     })
 }
 
@@ -186,7 +185,6 @@ fn deep_and_long_inputs_are_answered() {
                 variants: vec![v1::WeightedVariant { variant: "a".to_owned(), weight_basis_points: 10_000 }],
                 ..v1::Split::default()
             })),
-            name: String::new(),
         }],
         ..Flag::default()
     };

@@ -2,5 +2,4 @@
 
 pub mod fallback;
 pub mod result;
-pub mod review;
 pub mod segment;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::rpc::load_service_client::LoadServiceClient;
 use featureops_datafile::Table;
 use featureops_evaluation::events::{EventReader, Reading, nested};
 use featureops_proto::log::event_log::Source;
@@ -305,7 +305,9 @@ fn read(
 /// Those of the ids that the history has, once its buffer has room for a part.
 async fn find(session: &Session, request: v1::FindEventsRequest) -> Result<HashSet<u64>, Failure> {
     for _ in 0..BUSY_PAUSES {
-        let found = session.client.read(request.clone(), unary).await?;
+        let call =
+            |channel, request| async move { LoadServiceClient::new(channel).find_events(request).await };
+        let found = session.client.read(request.clone(), call).await?;
         if !found.busy {
             return Ok(found.ids.into_iter().collect());
         }
@@ -334,7 +336,9 @@ async fn check_overlap(
                 end_time: Some(timestamp(last_ms + margin_ms)),
                 all_sources: args.backfill,
             };
-            let found = session.client.read(request, unary).await?;
+            let call =
+                |channel, request| async move { LoadServiceClient::new(channel).get_overlap(request).await };
+            let found = session.client.read(request, call).await?;
             count += found.count;
             earliest_ms = earliest_ms.min(found.first_time.as_ref().map_or(i64::MAX, unix_ms));
         }
@@ -439,7 +443,8 @@ pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
 
 async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let (began, parent) = (Instant::now(), session.parent());
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, unary).await?;
+    let call = |channel, request| async move { LoadServiceClient::new(channel).prepare_load(request).await };
+    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, call).await?;
     if args.complete_until.zip(terms.time).is_some_and(|(own, now)| unix_ms(&own) > unix_ms(&now) + EARLY_MS)
     {
         return Err(Failure::usage(
@@ -466,7 +471,9 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && refused == 0) {
         let request =
             v1::ReportLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
-        session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?;
+        let call =
+            |channel, request| async move { LoadServiceClient::new(channel).report_load(request).await };
+        session.client.call(Intent::Write { repeat_with: "" }, request, call).await?;
     }
     let mut warnings = report.warnings(&args, &terms);
     warnings.extend(summary.shown);

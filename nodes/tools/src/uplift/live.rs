@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::uplift_service_client::UpliftServiceClient;
 use featureops_proto::v1::training_run::State;
 use featureops_proto::{Collection, v1};
 use tokio::time::Instant;
@@ -38,7 +39,8 @@ pub struct LiveArgs {
 }
 
 async fn fetch(session: &Session, name: &str) -> Result<v1::Uplift, Failure> {
-    session.client.read(v1::GetUpliftRequest { name: name.to_owned() }, unary).await
+    let call = |channel, request| async move { UpliftServiceClient::new(channel).get_uplift(request).await };
+    session.client.read(v1::GetUpliftRequest { name: name.to_owned() }, call).await
 }
 
 async fn train(session: &Session, name: &str, options: v1::UpliftOptions) -> Result<v1::Uplift, Failure> {
@@ -49,7 +51,9 @@ async fn train(session: &Session, name: &str, options: v1::UpliftOptions) -> Res
         request_id: id.clone(),
         validate_only: false,
     };
-    let mut uplift = session.client.write(&id, request, unary).await?;
+    let call =
+        |channel, request| async move { UpliftServiceClient::new(channel).train_uplift(request).await };
+    let mut uplift = session.client.write(&id, request, call).await?;
     progress("training …");
     while Instant::now() < deadline {
         let run = uplift.run.clone().unwrap_or_default();
@@ -69,9 +73,10 @@ async fn apply(session: &Session, uplift: &v1::Uplift, report: &v1::UpliftReport
         return Err(Failure::found("there is no rule to apply").note(report.summary.clone()));
     }
     let parent = uplift.name.rsplit_once("/experiments/").unwrap_or_default().0;
+    let call = |channel, request| async move { FlagServiceClient::new(channel).get_flag(request).await };
     let mut flag = session
         .client
-        .read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }, unary)
+        .read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }, call)
         .await?;
     if flag.allocation.is_some() {
         let failure =

@@ -50,8 +50,7 @@ fn it_advances_with_a_flags_dependencies_and_never_goes_back() {
     };
     let ruled = || {
         let serve = Some(rule::Serve::Variant("on".into()));
-        let rules =
-            vec![Rule { id: "r".into(), conditions: vec![asks("outer")], serve, name: String::new() }];
+        let rules = vec![Rule { id: "r".into(), conditions: vec![asks("outer")], serve }];
         set(Flag { rules, ..flag("a") })
     };
     let resting = || {
