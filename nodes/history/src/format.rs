@@ -197,6 +197,12 @@ pub(crate) struct Group {
     pub rows: usize,
 }
 
+/// The checksum does not cover the footer, and the reader may panic on a damaged one.
+fn guarded<T>(read: impl FnOnce() -> Result<T>) -> Result<T> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(read))
+        .unwrap_or_else(|_| Err("is damaged".to_owned()))
+}
+
 /// A file whose checksum was verified.
 pub(crate) struct File {
     reader: SerializedFileReader<Bytes>,
@@ -205,9 +211,12 @@ pub(crate) struct File {
 
 impl File {
     pub fn open(bytes: Bytes) -> Result<Self> {
+        guarded(|| Self::read_footer(bytes))
+    }
+
+    fn read_footer(bytes: Bytes) -> Result<Self> {
         let reader =
             SerializedFileReader::new(bytes.clone()).map_err(|error| format!("is damaged ({error})"))?;
-        // The checksum does not cover the footer, and the reader panics on a negative place.
         let is_placed = |own: &parquet::file::metadata::ColumnChunkMetaData| {
             let start = own.dictionary_page_offset().unwrap_or(own.data_page_offset());
             let size = own.compressed_size();
@@ -234,7 +243,7 @@ impl File {
 
     /// Calls `take` with the rows of the wanted groups, a few thousand at a time. No page is decoded twice.
     pub fn each(&self, wanted: Wanted<'_>, take: &mut dyn FnMut(&Key, &Columns)) -> Result<()> {
-        self.decode(wanted, take).map_err(|error| format!("is damaged ({error})"))
+        guarded(|| self.decode(wanted, take).map_err(|error| format!("is damaged ({error})")))
     }
 
     fn cursor<T: DataType>(&self, at: usize) -> parquet::errors::Result<Cursor<T>> {

@@ -43,9 +43,7 @@ pub struct Summed {
 /// # Errors
 /// It is damaged.
 pub fn verify(file: bytes::Bytes) -> Result<()> {
-    // The reader may panic on a damaged footer.
-    let open = std::panic::AssertUnwindSafe(|| crate::format::File::open(file).map(drop));
-    std::panic::catch_unwind(open).unwrap_or_else(|_| Err("is damaged".to_owned()))
+    crate::format::File::open(file).map(drop)
 }
 
 /// Replaces the memory that a pass may hold about users.

@@ -121,12 +121,10 @@ impl Source {
         for _ in (0..MAX_CHAIN).take_while(|_| !asked.is_empty()) {
             let known = erased.clone();
             for (at, entry) in self.entries.iter().enumerate().filter(|(_, own)| own.table == Table::Links) {
-                let follow = AssertUnwindSafe(|| match self.load(entry)? {
-                    // It stands for a lost file.
-                    links if links.is_empty() => Ok(()),
-                    links => erased.follow_links(&known, links),
-                });
-                if let Err(cause) = catch_unwind(follow).unwrap_or_else(|_| Err("is damaged".to_owned())) {
+                // An empty file stands for a lost one.
+                let follow =
+                    |links: Bytes| if links.is_empty() { Ok(()) } else { erased.follow_links(&known, links) };
+                if let Err(cause) = self.load(entry).and_then(follow) {
                     self.failures.lock().insert(at, cause);
                 }
             }

@@ -30,6 +30,10 @@ fuzz_target!(|input: &[u8]| {
             let back = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % damaged.len();
             damaged[bytes.len() - 1 - back] = edit[2];
         }
+        // The fuzzer's hook aborts on a panic that the reader catches. One that escapes still fails the run.
+        let hook = std::panic::take_hook();
+        std::panic::set_hook(Box::new(|_| {}));
         drop(erased.rewrite(table, damaged.into()));
+        std::panic::set_hook(hook);
     }
 });
