@@ -52,7 +52,7 @@ def main():
         node.kill_and_restart(LIMIT)
         node.run("metric set order --kind proportion")
         node.run("metric set sign-in --kind proportion")
-        node.start_experiment("--primary-metric order --min-duration 0s")
+        node.start_experiment("--primary-metric order --secondary-metric sign-in --min-duration 0s")
         for users in options.users:
             for start in range(sent, users, STEP):
                 span = (start, min(start + STEP, users))

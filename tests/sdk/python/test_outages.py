@@ -134,9 +134,10 @@ class Outages(NodeTest):
     def test_an_evaluation_is_repeated_once_if_its_kept_connection_breaks(self) -> None:
         relay = self.relay()
         _, client = self.connect(relay.url)
-        for breaks, is_answered in [(0, True), (1, True), (1, True), (2, False)]:
+        for at, (breaks, is_answered) in enumerate([(0, True), (1, True), (1, True), (2, False)]):
             relay.breaks = breaks
-            code = client.get_boolean_details("any", False).error_code
+            # A key that was asked before would get its remembered answer.
+            code = client.get_boolean_details(f"any-{at}", False).error_code
             self.assertEqual(code == ErrorCode.FLAG_NOT_FOUND, is_answered, breaks)
 
     def test_only_the_probe_waits_for_a_node_that_hangs(self) -> None:

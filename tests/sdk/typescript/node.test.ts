@@ -140,9 +140,10 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
   test("repeats an evaluation once if its kept connection breaks", async (t) => {
     const relay = await node.relay("up");
     const { client } = await connected(t, { url: relay.url });
-    for (const breaks of [0, 1, 1, 2]) {
+    for (const [at, breaks] of [0, 1, 1, 2].entries()) {
       relay.breaks = breaks;
-      assert.equal((await client.getStringDetails("any", "")).errorCode === "FLAG_NOT_FOUND", breaks < 2, `${breaks} breaks`);
+      // A key that was asked before would get its remembered answer.
+      assert.equal((await client.getStringDetails(`any-${at}`, "")).errorCode === "FLAG_NOT_FOUND", breaks < 2, `${breaks} breaks`);
     }
   });
 
