@@ -272,4 +272,6 @@ class S3(Sequences, unittest.TestCase):
     def test_a_bucket_that_cannot_be_written_is_refused(self):
         with ExitStack() as stack:
             node = Node(stack, *self.store(stack).options)
-            self.assertIn("test file", node.error("history set --url s3://absent/history"))
+            # The client repeats a request that the store fails, so the probe may run out of time first.
+            self.assertRegex(node.error("history set --url s3://absent/history"), "test file|did not answer")
+            self.assertNotIn("absent", str(node.read("history status")["settings"]))
