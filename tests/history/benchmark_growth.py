@@ -5,6 +5,7 @@ The node runs under `prlimit --data`. In variant a 10% buy, and in b 11%, each u
 
 import argparse
 import json
+import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -25,7 +26,10 @@ ORDERS = "SELECT 'u' || n AS unit, 'order' AS metric FROM range({}, {}) t(n) WHE
 def send(node, line, select):
     path = Path(node.folder, "facts.csv")
     duckdb.execute(f"COPY ({select}) TO '{path}'")
-    node.run(f"{line} --file {path}")
+    command = [node.binary, "--server", node.address, *line.split(), "--file", str(path)]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    # Events of users outside the ledger's sample are not counted there, and the history has them all the same.
+    assert ended.returncode == 0 or (ended.returncode == 4 and "thinned" in ended.stdout), ended.stdout + ended.stderr
     path.unlink()
 
 
