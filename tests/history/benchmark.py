@@ -42,7 +42,8 @@ def send(node, kind, select):
 
 def start(stack, users, history="--on"):
     node = Node(stack)
-    node.run(f"history set {history}")
+    # A new node turns its history on by itself, which can overtake the first attempt.
+    node.run(f"history set {history}", attempts=3)
     node.run("metric set order --kind mean")
     node.run("metric set books --event order --where 'category = \"books\"' --kind mean")
     node.start_experiment("--primary-metric order")
