@@ -47,6 +47,10 @@ pub const COMPACT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// Policy of the decisions that alarms of outside monitors make: the fold writes it, replay knows it by it.
 pub const ALARM_POLICY: &str = "alarm/1";
 
+/// Starts the producer name of a load, whose events the history tells from live ones.
+#[doc(hidden)]
+pub const LOAD_PRODUCER_PREFIX: &str = "event-load-";
+
 /// The last arm of a contextual bandit. It is not a variant: a model picks one for each of its users.
 pub const PERSONALIZED_ARM: &str = "personalized";
 

@@ -1,5 +1,6 @@
 """Backups with the history's files, and erasure from the warehouse export."""
 
+import itertools
 import json
 import random
 import shutil
@@ -139,7 +140,9 @@ class Export(NodeTest):
         messages = [{"type": "track", "event": ORDER, "anonymousId": one} for one in ("phone", "tablet", "other")]
         for device, user in (("phone", "first"), ("tablet", "first"), ("other", "stays")):
             messages.append({"type": "identify", "anonymousId": device, "userId": user})
-        for earlier, user in (("first", "second"), ("second", "third")):
+        chain = ["first", *(f"former-{n}" for n in range(40)), "second", "third"]
+        gone += chain[1:-2]
+        for earlier, user in itertools.pairwise(chain):
             messages.append({"type": "alias", "previousId": earlier, "userId": user})
         messages += [{"type": "track", "event": ORDER, "userId": user} for user in (*gone[2:], "stays")]
         self.assertEqual(node.post("/v1/batch", {"batch": messages})[0], 200)

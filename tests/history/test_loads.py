@@ -63,10 +63,13 @@ class LoadTest(NodeTest):
 
 
 class Generated(LoadTest):
-    def send(self, rng, rows):
+    def send(self, rng, rows, seen):
         """Sends rows in a random way. Returns how many of them were new."""
         frame = pandas.DataFrame(rows, columns=["id", "user_id", "event", "time", "total"])
         path, way = Path(self.node.folder, "load"), rng.choice(["pipe", "serial", "jsonl", "api", "send"])
+        keys = {(row[0], row[2]) for row in rows}
+        if way in ("api", "send"):
+            self.live |= {(row[0], row[2]): row[3] for row in rows if (row[0], row[2]) not in seen}
         if way == "api":
             sent = [event(name, user, at, total=total) | {"id": str(key)} for key, user, name, at, total in rows]
             return len(rows) - self.node.send(events=sent)["DUPLICATE"]
@@ -82,12 +85,20 @@ class Generated(LoadTest):
             frame.to_json(path, orient="records", lines=True)
         else:
             frame["time"] = frame["time"].map(stamp)
-        report = self.load(frame.to_csv(index=False), "-") if way == "pipe" else self.load("", str(path))
+        text, line = (frame.to_csv(index=False), "-") if way == "pipe" else ("", str(path))
+        first, last = min(row[3] for row in rows), max(row[3] for row in rows)
+        names = {name for _, name in keys}
+        others = [key for key, at in self.live.items() if key not in keys and key[1] in names and first < at < last]
+        # Serial dates are rounded, so the first and the last row may fall outside their own period.
+        if len(others) > 2 and keys - seen:
+            self.assertIn("under other ids", self.command(f"event load {line}", text).stderr)
+        report = self.load(text, line + " --allow-overlap" * bool(self.live))
         self.assertEqual(report["loaded"] + report["repeated"], len(rows), report)
         return report["loaded"]
 
     def test_overlapping_loads_count_once(self):
         self.node.run("metric set refunds --event Refund --kind mean --value total --window 1d")
+        self.live = {}
         for seed in SEEDS:
             rng, key = random.Random(seed), f"test{seed}"
             options = "--primary-metric revenue --secondary-metric refunds"
@@ -106,10 +117,10 @@ class Generated(LoadTest):
                 part = rows[first : first + rng.randrange(1, 600)]
                 # A repeat may differ from the first version, which stays.
                 part += [(*row[:4], 1.25) for row in rng.sample(part, len(part) // 10)]
-                before = len(seen)
+                before = set(seen)
                 for row in part:
                     seen.setdefault((row[0], row[2]), row)
-                self.assertEqual(self.send(rng, part), len(seen) - before, seed)
+                self.assertEqual(self.send(rng, part, before), len(seen) - len(before), seed)
                 rng.choice([lambda: None, lambda: self.node.run("history flush"), self.node.kill_and_restart])()
             for metric, wanted in (("revenue", ORDER), ("refunds", "Refund")):
                 expected = {"a": 0, "b": 0}
@@ -183,6 +194,15 @@ class Loads(LoadTest):
         matching = f"{HEADER}o3,test-0,{stamp(at + 600)},5\no4,test-1,{stamp(at + 700)},2\n"
         self.assertEqual(self.load(matching, f"- --event '{ORDER}' --backfill")["loaded"], 1)
         self.assertEqual(self.load(HEADER + twin, f"- --event '{ORDER}' --allow-overlap")["loaded"], 1)
+
+    def test_orders_that_an_sdk_sent_under_other_ids_are_refused_and_earlier_loads_are_not(self):
+        self.enroll([30] * 2)
+        at = self.now - HOUR
+        for row in (f"o1,test-0,{stamp(at)},1\n", f"o2,test-1,{stamp(at)},1\n"):
+            self.assertEqual(self.load(HEADER + row)["loaded"], 1)
+        self.node.send(events=[event(ORDER, "test-0", at + 5, total=5)])
+        rows = f"o1,test-0,{stamp(at)},1\no3,test-0,{stamp(at + 5)},5\n"
+        self.assertIn("1 event of this name and period under other ids", self.refused(HEADER + rows))
 
     def test_a_user_id_from_a_column_of_floats_is_the_whole_number(self):
         self.node.start_experiment("--primary-metric revenue")

@@ -29,6 +29,8 @@ pub(crate) const FILE: &str = "file";
 /// `has_time` of an event that counts whenever its user enrolled.
 pub(crate) const TIMELESS: i64 = 2;
 
+/// The tag of loaded events. Metrics read them as they read those of the API.
+pub(crate) const LOAD: &str = "load";
 const SOURCES: [(Source, &str); 3] =
     [(Source::Api, "api"), (Source::Segment, "segment"), (Source::Kafka, "kafka")];
 
@@ -119,7 +121,8 @@ pub fn encode_entries<'e>(
 
 impl Tables<'_> {
     fn add_events(&mut self, environment: &str, log: EventLog, arrival: Row) {
-        let tag = SOURCES.iter().find(|(source, _)| *source == log.source()).map_or("", |(_, name)| name);
+        let source = SOURCES.iter().find(|(source, _)| *source == log.source()).map_or("", |(_, name)| name);
+        let tag = if log.is_load { LOAD } else { source };
         let (groups, properties) =
             (self.groups.entry(Table::Events).or_default(), Bytes::from(log.properties));
         let key = |name: &str| Key {

@@ -8,10 +8,6 @@ use crate::entries::SIGN_IN;
 use crate::format::{Columns, File, Groups, Key, Read, Row, Table, encode, json_cell};
 use crate::ids::IdMap;
 
-/// How many links may lie between an id and its erased user. Each step reads all files of links.
-#[doc(hidden)]
-pub const MAX_CHAIN: usize = 32;
-
 #[derive(Debug, Clone, Default)]
 pub struct Erased {
     /// By id: the environment, or empty for all, and the log position up to which rows go.
@@ -40,26 +36,41 @@ impl Erased {
         own.map(|(_, position)| *position).max()
     }
 
-    /// Adds the devices that a file of links names. They must all be known before any file is rewritten.
+    /// Adds the devices and earlier ids that a file of links names, and returns whether there were new ones.
+    /// A chain can span files, so repeat all files until none adds an id, before any file is rewritten.
     ///
     /// # Errors
     /// The file is damaged.
-    pub fn follow_links(&mut self, asked: &Self, links: Bytes) -> Result<()> {
-        File::open(links)?.each(&|key| (key.tag == SIGN_IN).then_some(Read::Numbers), &mut |key, columns| {
-            for row in columns.rows() {
-                if let Some(until) =
-                    asked.until(row.user, &key.environment).filter(|until| row.position < *until)
-                {
-                    self.add(row.other, &key.environment, until);
+    pub fn follow_links(&mut self, links: Bytes) -> Result<bool> {
+        // An empty file stands for a lost one.
+        if links.is_empty() {
+            return Ok(false);
+        }
+        let (file, mut has_added) = (File::open(links)?, false);
+        loop {
+            let mut is_growing = false;
+            file.each(&|key| (key.tag == SIGN_IN).then_some(Read::Numbers), &mut |key, columns| {
+                for row in columns.rows() {
+                    if let Some(until) =
+                        self.until(row.user, &key.environment).filter(|until| row.position < *until)
+                    {
+                        is_growing |= self.add(row.other, &key.environment, until);
+                    }
                 }
+            })?;
+            if !is_growing {
+                return Ok(has_added);
             }
-        })
+            has_added = true;
+        }
     }
 
-    fn add(&mut self, id: i64, environment: &str, until: i64) {
-        if self.until(id, environment).is_none_or(|known| known < until) {
+    fn add(&mut self, id: i64, environment: &str, until: i64) -> bool {
+        let is_new = self.until(id, environment).is_none_or(|known| known < until);
+        if is_new {
             self.ids.entry(id).or_default().push((environment.to_owned(), until));
         }
+        is_new
     }
 
     /// Each id with its environment, or empty for all, and the position of its erasure.

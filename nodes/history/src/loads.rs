@@ -5,11 +5,10 @@
 
 use std::ops::RangeInclusive;
 
-use featureops_proto::log::event_log;
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::entries::{EVENT_ID, source_of};
+use crate::entries::{EVENT_ID, LOAD};
 use crate::format::{Key, Read, Table};
 use crate::ids::IdSet;
 use crate::source::Source;
@@ -19,8 +18,8 @@ pub struct Overlap<'a> {
     pub environment: &'a str,
     pub names: &'a [String],
     pub period: RangeInclusive<i64>,
-    /// Besides those from Segment and Kafka. Earlier loads are among them.
-    pub with_api: bool,
+    /// Besides the events that arrived live.
+    pub with_loads: bool,
 }
 
 impl Overlap<'_> {
@@ -31,7 +30,7 @@ impl Overlap<'_> {
     pub fn count(&self, source: &Source) -> Result<(u64, Option<i64>)> {
         let found = Mutex::new((0, None));
         let wanted = |key: &Key| {
-            let is_source = self.with_api || source_of(&key.tag) != event_log::Source::Api;
+            let is_source = self.with_loads || key.tag != LOAD;
             (is_source && key.environment == self.environment && self.names.contains(&key.name))
                 .then_some(Read::Numbers)
         };

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::Result;
 use crate::entries::{Encoded, FILE, path};
-use crate::erase::{Erased, MAX_CHAIN};
+use crate::erase::Erased;
 use crate::format::{Columns, File, Key, Read, Table, Wanted};
 
 const MAX_THREADS: usize = 8;
@@ -117,19 +117,13 @@ impl Source {
     #[doc(hidden)]
     #[must_use]
     pub fn linked_to(&self, asked: &Erased) -> Erased {
-        let mut erased = asked.clone();
-        for _ in (0..MAX_CHAIN).take_while(|_| !asked.is_empty()) {
-            let known = erased.clone();
+        let (mut erased, mut is_growing) = (asked.clone(), !asked.is_empty());
+        while std::mem::take(&mut is_growing) {
             for (at, entry) in self.entries.iter().enumerate().filter(|(_, own)| own.table == Table::Links) {
-                // An empty file stands for a lost one.
-                let follow =
-                    |links: Bytes| if links.is_empty() { Ok(()) } else { erased.follow_links(&known, links) };
-                if let Err(cause) = self.load(entry).and_then(follow) {
-                    self.failures.lock().insert(at, cause);
+                match self.load(entry).and_then(|links| erased.follow_links(links)) {
+                    Ok(has_added) => is_growing |= has_added,
+                    Err(cause) => drop(self.failures.lock().insert(at, cause)),
                 }
-            }
-            if erased.ids().count() == known.ids().count() {
-                break;
             }
         }
         erased

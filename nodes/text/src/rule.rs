@@ -155,7 +155,7 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
                             Some((_, 'n')) => value.push('\n'),
                             Some((_, 't')) => value.push('\t'),
                             other => value.push(escaped(other, &mut characters).ok_or_else(|| {
-                                fault(place, "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\uXXXX")
+                                fault(place, "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\u00e9")
                             })?),
                         },
                         Some((_, other)) => value.push(other),

@@ -110,7 +110,8 @@ impl Door<'_> {
         }
         sent.exposures.iter().for_each(|exposure| builder.exposure(exposure));
         sent.outcomes.iter().for_each(|outcome| builder.outcome(outcome));
-        let Builder { mut batch, log, .. } = builder;
+        let Builder { mut batch, mut log, .. } = builder;
+        log.is_load = intake.keeps_ids && sent.producer.starts_with(featureops_proto::LOAD_PRODUCER_PREFIX);
         batch.groups.sort_by_key(|group| group.index);
         batch.held_out.clone_from(&envelope.held_out);
         batch.holdout_slots.clone_from(&envelope.holdout_slots);

@@ -246,7 +246,7 @@ impl Writer<'_> {
             }
             Kind::Proportion | Kind::Count => "1".to_owned(),
             _ if measure.has_definition => value,
-            _ => "coalesce(e.value, case when e.source = 'api' then 1 end)".to_owned(),
+            _ => "coalesce(e.value, case when e.source in ('api', 'load') then 1 end)".to_owned(),
         };
         format!("round({}, {})", dialect.double(&value), measure.scale)
     }

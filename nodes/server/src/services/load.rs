@@ -132,7 +132,7 @@ impl LoadService for Loads {
         &self,
         request: Request<GetOverlapRequest>,
     ) -> Result<Response<GetOverlapResponse>, Status> {
-        let GetOverlapRequest { parent, events, start_time, end_time, all_sources } = request.into_inner();
+        let GetOverlapRequest { parent, events, start_time, end_time, with_loads } = request.into_inner();
         let environment = environment(&parent, "parent")?.to_owned();
         check_names(&events)?;
         self.0.replica.read(check_history)?;
@@ -141,7 +141,7 @@ impl LoadService for Loads {
         let turn = Arc::clone(&self.0.history.searches).acquire_owned().await;
         offload(&self.0, move |host| {
             let _turn = turn;
-            let asked = Overlap { environment: &environment, names: &events, period, with_api: all_sources };
+            let asked = Overlap { environment: &environment, names: &events, period, with_loads };
             let (count, first_ms) = host.history.overlap(&host.replica.copy(), &asked)?;
             Ok(GetOverlapResponse { count, first_time: first_ms.map(timestamp) })
         })

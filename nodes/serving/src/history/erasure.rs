@@ -5,7 +5,7 @@ use std::sync::Arc;
 use featureops_automation::history::parts;
 use featureops_connectors::Result;
 use featureops_history::entries::{part_id, path};
-use featureops_history::erase::{Erased, MAX_CHAIN};
+use featureops_history::erase::Erased;
 use featureops_history::format::Table;
 use featureops_history::source::Files as _;
 use featureops_proto::log::{HistoryErasure, HistoryPart};
@@ -86,24 +86,16 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
         // A missing file may exist elsewhere, and come back with the user in it.
         found.map_err(|error| format!("cannot be read ({error})"))?.ok_or_else(|| "is missing".to_owned())
     };
-    for _ in 0..MAX_CHAIN {
-        let (known, known_aside) = (listed.clone(), aside.clone());
+    let mut is_growing = true;
+    while std::mem::take(&mut is_growing) {
         for target in all.iter().filter(|target| target.table == Table::Links) {
-            let followed = match read(target).await {
-                Ok(links) if links.is_empty() => Ok(()),
-                Ok(links) => {
-                    if has_aside {
-                        // A damaged file is reported or deleted below.
-                        let _ = aside.follow_links(&known_aside, links.clone());
-                    }
-                    if target.part.is_some() { listed.follow_links(&known, links) } else { Ok(()) }
-                }
-                Err(cause) => Err(cause),
-            };
+            let followed = read(target).await.and_then(|links| {
+                // A damaged file is reported or deleted below.
+                is_growing |= has_aside && aside.follow_links(links.clone()).unwrap_or(false);
+                is_growing |= target.part.is_some() && listed.follow_links(links)?;
+                Ok(())
+            });
             unclean = unclean.or(followed.err().map(|cause| (target, cause)));
-        }
-        if listed.ids().chain(aside.ids()).count() == known.ids().chain(known_aside.ids()).count() {
-            break;
         }
     }
     let export_waits = host.replica.read(|state| erasures.iter().any(|own| is_owed_to_export(state, own)));

@@ -326,7 +326,7 @@ async fn check_overlap(
 ) -> Result<(), Failure> {
     let mut ids = std::mem::take(&mut report.ids);
     let Some((first_ms, last_ms)) = report.span.filter(|_| !args.allow_overlap) else { return Ok(()) };
-    let overlap = async |margin_ms: i64| {
+    let overlap = async |margin_ms: i64, with_loads: bool| {
         let (mut count, mut earliest_ms) = (0, i64::MAX);
         for events in events.chunks(MAX_NAMES) {
             let request = v1::GetOverlapRequest {
@@ -334,7 +334,7 @@ async fn check_overlap(
                 events: events.to_vec(),
                 start_time: Some(timestamp(first_ms - margin_ms)),
                 end_time: Some(timestamp(last_ms + margin_ms)),
-                all_sources: args.backfill,
+                with_loads,
             };
             let call =
                 |channel, request| async move { LoadServiceClient::new(channel).get_overlap(request).await };
@@ -344,7 +344,7 @@ async fn check_overlap(
         }
         Ok::<_, Failure>((count, earliest_ms))
     };
-    let (mut others, earliest_ms) = overlap(TWIN_MS).await?;
+    let (mut others, earliest_ms) = overlap(TWIN_MS, false).await?;
     if others == 0 {
         return Ok(());
     }
@@ -358,7 +358,8 @@ async fn check_overlap(
     }
     if known > 0 {
         // Ids match, so events beside the period are other ones.
-        others = overlap(0).await?.0.saturating_sub(known as u64);
+        let unknown = overlap(0, true).await?.0.saturating_sub(known as u64);
+        others = overlap(0, false).await?.0.min(unknown);
     }
     if others == 0 || known == ids.len() {
         return Ok(());
@@ -382,7 +383,8 @@ async fn send(
 ) -> Result<Summary, Failure> {
     // Each run has a name of its own, so that only a retry is answered from memory.
     let random = new_request_id()?;
-    let (producer, parent, total) = (format!("load-{random}"), session.parent(), spool.events);
+    let (producer, parent, total) =
+        (format!("{}{random}", featureops_proto::LOAD_PRODUCER_PREFIX), session.parent(), spool.events);
     let (mut summary, mut next_batch, mut done) = (Summary::default(), 0, 0);
     let mut chunks = spool.into_chunks::<Outcome>().map_err(spool_failure)?;
     while done < total {

@@ -24,6 +24,7 @@ fn the_history_reads_and_writes_its_golden_bytes() {
         properties: text("{}"),
         property_bytes: vec![2],
         ids: Vec::new(),
+        is_load: false,
     };
     let batch = log::Batch {
         exposures: vec![log::ExposureFact {
