@@ -2,6 +2,35 @@
 
 use prost::Message as _;
 
+/// An `Rpc` for each request message. One that several methods take gets the method of its own name, or else the first.
+fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
+    let files = || descriptors.file.iter().filter(|file| file.package() == "featureops.v1");
+    let mut code = std::collections::BTreeMap::new();
+    for service in files().flat_map(|file| &file.service) {
+        for method in service.method.iter().filter(|method| !method.client_streaming()) {
+            let [Some(input), Some(output)] =
+                [method.input_type(), method.output_type()].map(|name| name.strip_prefix(".featureops.v1."))
+            else {
+                continue;
+            };
+            let mut messages = files().flat_map(|file| &file.message_type).filter(|own| own.name() == input);
+            let has_id = messages.any(|own| own.field.iter().any(|field| field.name() == "request_id"));
+            let setter = if has_id {
+                "fn set_request_id(&mut self, id: String) { self.request_id = id; }"
+            } else {
+                ""
+            };
+            if input == format!("{}Request", method.name()) || !code.contains_key(input) {
+                let path = format!("{}/{}", service.name(), method.name());
+                let items =
+                    format!("const METHOD: &'static str = {path:?}; type Response = v1::{output}; {setter}");
+                code.insert(input, format!("impl Rpc for v1::{input} {{ {items} }}\n"));
+            }
+        }
+    }
+    code.into_values().collect()
+}
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut files = Vec::new();
     for folder in ["featureops/v1", "featureops/log/v1"] {
@@ -19,6 +48,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut compact = descriptors.clone();
     compact.file.iter_mut().for_each(|file| file.source_code_info = None);
     std::fs::write(out.join("compact_descriptors.bin"), compact.encode_to_vec())?;
+    std::fs::write(out.join("methods.rs"), methods(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.btree_map(["."]);
     config.enable_type_names();

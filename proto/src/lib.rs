@@ -4,6 +4,8 @@
 
 mod error;
 mod holdout;
+#[doc(hidden)]
+pub mod internal;
 mod metric;
 mod name;
 mod time;

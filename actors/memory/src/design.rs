@@ -188,6 +188,7 @@ fn exclusion_rule(segment: &SegmentBaseline) -> Rule {
             values,
         }],
         serve: Some(Serve::Variant("off".to_owned())),
+        name: String::new(),
     }
 }
 

@@ -80,7 +80,12 @@ impl Policy {
                 Tree::Leaf(treats) => {
                     let variant = if *treats > 0.0 { &options.treatment } else { &options.control };
                     let id = format!("uplift-{}", rules.len() + 1);
-                    rules.push(Rule { id, conditions, serve: Some(Serve::Variant(variant.clone())) });
+                    rules.push(Rule {
+                        id,
+                        conditions,
+                        serve: Some(Serve::Variant(variant.clone())),
+                        name: String::new(),
+                    });
                 }
                 Tree::Split { feature, bin, above, below } => {
                     pending.push((below, conditions.clone()));

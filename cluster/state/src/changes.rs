@@ -1,18 +1,22 @@
-//! Change requests as they are stored, and which commands an environment can hold for approval.
+//! Change requests as they are stored.
 
+use featureops_proto::internal::flag::serving;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{ChangePolicy, ChangeRequest, Condition, Flag, Schedule, schedule};
+use prost::Message as _;
 use prost_types::value::Kind;
 
 use crate::State;
-use crate::apply::described;
-use crate::apply::held::shown;
 use crate::store::{Resource, Stored};
 
 pub const LEVEL: u32 = 5;
+/// The level at which labels void no review, a timed change applies whole, and every way to raise exposure needs approval.
+#[doc(hidden)]
+pub const STRICT_LEVEL: u32 = 6;
 /// The id of an environment's [`ChangePolicy`].
 pub const POLICY: &str = "approval";
 
@@ -41,62 +45,34 @@ pub(crate) fn part(name: &str, place: usize) -> &str {
     name.split('/').nth(place).unwrap_or_default()
 }
 
+/// The change that made a schedule, as the start of its id. Such ids are `change-POSITION-STEP`, with `-end` if they take a step back.
+pub(crate) fn change_of(schedule: &str) -> Option<&str> {
+    let (position, _) = schedule.strip_prefix("change-")?.split_once('-')?;
+    position.parse::<u64>().ok().and(schedule.get(.."change-".len() + position.len() + 1))
+}
+
+/// Whether a schedule, given by its name, ends a change.
+pub(crate) fn is_end(name: &str) -> bool {
+    change_of(part(name, 3)).is_some() && name.ends_with("-end")
+}
+
 impl State {
     #[must_use]
     pub fn requires_approval(&self, environment: &str) -> bool {
         self.stored::<ChangePolicy>(environment, POLICY).is_some_and(|policy| policy.value.require_approval)
     }
 
-    /// Whether the command may change what users get, in an environment that requires approval for that.
-    #[must_use]
-    pub fn needs_approval(&self, command: &C) -> bool {
-        if self.stored_count::<ChangePolicy>() == 0 {
-            return false;
-        }
-        let resource = described(command).1;
-        let (environment, id) = (part(&resource, 1), part(&resource, 3));
-        let changes_serving = || match command {
-            C::SetFlag(set) => set.flag.as_ref().is_some_and(|new| match self.flag(environment, id) {
-                Some(old) => old.archived || !self.serves_alike_after(old, new),
-                // Code may already ask for the key, so a new flag must start on its safe variant.
-                None => {
-                    !(new.rules.is_empty() && new.targeting.is_empty() && new.forced.is_empty())
-                        || new.default_variant != new.safe_variant
-                        || new.variants.get(new.default_variant()) == Some(&true.into())
-                }
-            }),
-            C::SetSegment(set) => self
-                .segment(environment, id)
-                .is_some_and(|old| set.segment.as_ref().is_some_and(|new| new.clauses != old.clauses)),
-            C::UpdateSegmentUnits(_) | C::DeleteSegment(_) => self.segment(environment, id).is_some(),
-            C::SetHoldout(set) => {
-                self.holdout(environment, id).is_some() || set.holdout.iter().any(|own| own.everywhere)
-            }
-            C::StopExperiment(stop) => stop.serve.is_some(),
-            C::ChangeCampaign(change) => {
-                matches!(change.change, Some(featureops_proto::log::change_campaign::Change::Create(_)))
-            }
-            C::ArchiveFlag(_)
-            | C::RevertFlag(_)
-            | C::ResumeFlag(_)
-            | C::ImportFlags(_)
-            | C::SetEnvironment(_)
-            | C::CreateSchedule(_)
-            | C::StartExperiment(_)
-            | C::SetAllocation(_)
-            | C::SetLayerShare(_) => true,
-            // Neither gives anybody a new variant. Closing is a milder stop.
-            C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => false,
-            _ => false,
-        };
-        self.requires_approval(environment) && changes_serving()
-    }
-
-    /// What identifies the definition of an experiment or a segment, which a review rests on. Empty: there is none.
+    /// What identifies the part of a flag, an experiment or a segment that a review rests on. Empty: there is none.
     #[must_use]
     pub fn pin(&self, name: &str) -> String {
         let (environment, id) = (part(name, 1), part(name, 3));
         let found = match part(name, 2) {
+            "flags" => self.flag(environment, id).map(|own| {
+                let experiment = self.flag_record(environment, id).map(|record| record.experiment);
+                let Flag { trip, autonomy, archived, imported, .. } = own.clone();
+                let part = Flag { trip, autonomy, archived, imported, ..serving(&own) };
+                format!("{:032x} {experiment:?}", xxhash_rust::xxh3::xxh3_128(&part.encode_to_vec()))
+            }),
             "segments" => self.segment(environment, id).map(|own| {
                 format!("{:?} {}", own.create_time.as_ref().map(featureops_proto::unix_ms), own.etag)
             }),
@@ -106,12 +82,6 @@ impl State {
             }),
         };
         found.unwrap_or_default()
-    }
-
-    /// The maps of sticky splits are not sent with a definition.
-    fn serves_alike_after(&self, old: Flag, new: &Flag) -> bool {
-        let mut new = new.clone();
-        crate::settle_sticky_splits(&mut new, Some(&old)).is_ok() && shown(&old) == shown(&new)
     }
 
     /// A stored change, in the state that its schedules have reached.
@@ -129,6 +99,7 @@ impl State {
             .value
             .schedules
             .iter()
+            .filter(|name| !is_end(name))
             .filter_map(|name| self.schedule(&stored.environment, part(name, 3)))
             .collect();
         let with = |state| schedules.iter().find(|schedule| schedule.state() == state);
@@ -167,6 +138,26 @@ pub(crate) fn uses_new_targeting(command: &C) -> bool {
             Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),
             _ => false,
         }),
+        _ => false,
+    }
+}
+
+/// Whether the command holds something that the releases of feature level 5 do not know.
+pub(crate) fn needs_strict_level(command: &C) -> bool {
+    let of_flag = |flag: &Flag| {
+        let by_attribute =
+            |serve: &Serve| matches!(serve, Serve::Split(split) if !split.attribute.is_empty());
+        flag.rules.iter().any(|rule| !rule.name.is_empty() || rule.serve.iter().any(by_attribute))
+    };
+    match command {
+        C::SetFlag(set) => set.flag.iter().any(of_flag),
+        C::ImportFlags(import) => !import.segments.is_empty() || import.flags.iter().any(of_flag),
+        C::CreateSchedule(create) => create.schedule.iter().any(|schedule| match &schedule.action {
+            Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),
+            _ => false,
+        }),
+        C::ExecuteSchedule(execute) => !execute.together.is_empty(),
+        C::CreateToken(create) => create.token.iter().any(|token| !token.environment_roles.is_empty()),
         _ => false,
     }
 }

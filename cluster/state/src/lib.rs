@@ -16,6 +16,7 @@
 
 mod allocation;
 mod apply;
+mod approval;
 mod audit;
 mod batch_ids;
 mod budgets;

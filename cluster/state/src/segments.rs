@@ -228,6 +228,40 @@ impl State {
         found
     }
 
+    /// The segments that these flags need, each after those that it names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segments_in_order<'f>(
+        &self,
+        environment: &str,
+        flags: impl IntoIterator<Item = &'f Flag>,
+    ) -> Vec<String> {
+        let (mut waiting, mut ordered) = (self.segments_asked(environment, flags), Vec::new());
+        loop {
+            let is_ready = |id: &&String| {
+                let definition =
+                    self.segments.get(&key(environment, id)).and_then(|own| own.definition.as_ref());
+                !definition.into_iter().flat_map(named_by_segment).any(|named| waiting.contains(named))
+            };
+            let Some(next) = waiting.iter().find(is_ready).cloned() else { return ordered };
+            waiting.remove(&next);
+            ordered.push(next);
+        }
+    }
+
+    /// Whether a segment has the same conditions and the same list in two environments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_same_segment(&self, segment: &str, environments: [&str; 2]) -> bool {
+        let [one, other] = environments.map(|own| {
+            (
+                self.segment(own, segment).map(|found| found.clauses),
+                self.segment_units(own, segment).map(|(list, _)| list),
+            )
+        });
+        one == other
+    }
+
     /// A segment with its output fields.
     #[must_use]
     pub fn segment(&self, environment: &str, segment: &str) -> Option<Segment> {

@@ -94,7 +94,17 @@ impl State {
         let has = |role: Role| token.roles.contains(&(role as i32));
         let is_in = token.environments.is_empty() || token.environments.contains(&flag.0);
         let has_role = has(role) || has(Role::Admin) || (role == Role::Edit && has(Role::Agent));
+        let has_role =
+            has_role || featureops_proto::internal::token::adds(&token.environment_roles, role, &flag.0);
         has_role && is_in && flag.1.starts_with(&token.flag_prefix)
+    }
+
+    /// The log time from which on what the principal scheduled is no longer applied. `None`: there is no such time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rights_end_ms(&self, who: &Principal) -> Option<i64> {
+        let token = self.tokens.get(&who.id)?.definition.as_ref()?;
+        Some(expire_ms(token)?.saturating_add(if token.single_sign_on { SESSION_RIGHTS_MS } else { 0 }))
     }
 
     /// All stored tokens, by name.

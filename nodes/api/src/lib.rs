@@ -3,6 +3,29 @@
 mod codec;
 pub mod wire;
 
+/// Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    use featureops_proto::internal::Rpc;
+    use tonic::{Request, Response, Status};
+
+    /// Calls the method that takes this request.
+    ///
+    /// # Errors
+    /// The call failed.
+    pub async fn unary<R: Rpc + Default>(
+        channel: tonic::transport::Channel,
+        request: Request<R>,
+    ) -> Result<Response<R::Response>, Status> {
+        let mut client = tonic::client::Grpc::new(channel);
+        client.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+        let path = format!("/featureops.v1.{}", R::METHOD)
+            .parse()
+            .map_err(|_| Status::internal("the method has no path"))?;
+        client.unary(request, path, crate::codec::BoundedCodec::default()).await
+    }
+}
+
 /// Service stubs generated from `proto/`; the messages are `featureops_proto::v1`.
 #[allow(clippy::all, clippy::pedantic, clippy::disallowed_types, missing_docs)]
 pub mod rpc {

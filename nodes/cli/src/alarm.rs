@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::page::Tone;
 use super::render::key_of;
 use super::session::{Session, WriteArgs};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 pub struct AlarmArgs {
@@ -34,12 +34,7 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
-    let answer = session
-        .client
-        .write(&id, request, |channel, request| async move {
-            AdministrationServiceClient::new(channel).raise_alarm(request).await
-        })
-        .await?;
+    let answer = session.client.write(&id, request, unary).await?;
     session.show(&answer, |page| {
         let number = key_of(&answer.decision);
         if args.write.dry_run {

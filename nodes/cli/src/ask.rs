@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 
 use clap::Args;
-use featureops_api::rpc::ask_service_client::AskServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1::{self, ask_response::Kind};
 
 use super::failure::{Exit, Failure};
@@ -71,8 +71,7 @@ async fn turn(
         no_model: args.no_model,
         history: history.clone(),
     };
-    let call = |channel, request| async move { AskServiceClient::new(channel).ask(request).await };
-    let response = session.client.read(request, call).await?;
+    let response = session.client.read(request, unary).await?;
     history.push(v1::AskTurn { request: text, response: response.text.clone() });
     history.drain(..history.len().saturating_sub(REMEMBERED_TURNS));
     session.say(|page| describe(page, &response))?;
@@ -143,13 +142,12 @@ async fn apply(
         request_id: super::client::new_request_id()?,
         ..Default::default()
     };
-    let call = |channel, request| async move { AskServiceClient::new(channel).apply_plan(request).await };
     let repeat_with = &if plan.flag.is_empty() {
         "check with: featureops change list".to_owned()
     } else {
         format!("check with: featureops ask \"status of {}\"", plan.flag)
     };
-    session.client.call(super::client::Intent::Write { repeat_with }, request, call).await
+    session.client.call(super::client::Intent::Write { repeat_with }, request, unary).await
 }
 
 fn describe(page: &mut Page, response: &v1::AskResponse) {

@@ -14,6 +14,7 @@ use super::listing::{listed, parse_limit};
 use super::page::{Cell, Tone};
 use super::render::count_text;
 use super::session::{Session, principal_text};
+use featureops_api::internal::unary;
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_text::span::moment_text;
 
@@ -122,22 +123,14 @@ async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
 async fn list(session: &Session, limit: usize) -> Result<(), Failure> {
     let all = listed(limit, 500, async |page_size, page_token| {
         let request = v1::ListAuditRequest { page_size, page_token, ..Default::default() };
-        let act = |channel, request| async move {
-            AdministrationServiceClient::new(channel).list_audit(request).await
-        };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| page.table(&HEADINGS, all.records.iter().map(row).collect(), "no records yet"))
 }
 
 async fn verify(session: &Session) -> Result<(), Failure> {
-    let answer = session
-        .client
-        .read(v1::VerifyAuditRequest {}, |channel, request| async move {
-            AdministrationServiceClient::new(channel).verify_audit(request).await
-        })
-        .await?;
+    let answer = session.client.read(v1::VerifyAuditRequest {}, unary).await?;
     let head = hex::encode(&answer.head);
     session.show(&answer, |page| {
         if answer.intact {

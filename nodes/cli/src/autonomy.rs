@@ -12,7 +12,7 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, share_text};
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::span::{moment_text, parse_moment, parse_span};
 
 /// Who may act without a person.
@@ -161,12 +161,7 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            let flag = session
-                .client
-                .write(&id, request, |channel, request| async move {
-                    AdministrationServiceClient::new(channel).set_flag_autonomy(request).await
-                })
-                .await?;
+            let flag = session.client.change(&id, request, unary).await?;
             session.show(&flag, |page| {
                 describe_flag(page, &flag);
                 rehearsed(page, &write);
@@ -248,12 +243,7 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
 
 async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {
     let request = v1::GetOversightRequest { name: format!("{}/oversight", session.parent()) };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            AdministrationServiceClient::new(channel).get_oversight(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 async fn write(
@@ -269,12 +259,7 @@ async fn write(
         etag,
         validate_only: request.dry_run,
     };
-    session
-        .client
-        .write(&id, request, |channel, request| async move {
-            AdministrationServiceClient::new(channel).set_oversight(request).await
-        })
-        .await
+    session.client.write(&id, request, unary).await
 }
 
 fn action_limit(text: &str) -> Result<(String, Level), Failure> {

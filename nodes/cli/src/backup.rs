@@ -15,6 +15,7 @@ use super::render::count_text;
 use super::session::{RequestArgs, Session, progress};
 use super::settings::read_bounded;
 use super::signals::Signals;
+use featureops_api::internal::unary;
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
 use featureops_server::backup::encryption::Passphrase;
 use featureops_server::backup::file::{Draft, begins_as_backup, check_with, peek_with};
@@ -283,9 +284,7 @@ async fn note(session: &Session, manifest: &BackupManifest, request_id: &str) {
         request_id: request_id.to_owned(),
         validate_only: false,
     };
-    let noted = session.client.write(request_id, message, |channel, request| async move {
-        BackupServiceClient::new(channel).record_backup(request).await
-    });
+    let noted = session.client.write(request_id, message, unary);
     if let Err(failure) = noted.await {
         progress(&format!("the backup is intact, but the cluster did not record it: {}", failure.message));
     }

@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::{count_text, share_text};
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum BudgetCommand {
@@ -104,12 +104,7 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
                 validate_only: request.dry_run,
                 thin,
             };
-            let written = session
-                .client
-                .write(&id, message, |channel, request| async move {
-                    AdministrationServiceClient::new(channel).set_budgets(request).await
-                })
-                .await?;
+            let written = session.client.write(&id, message, unary).await?;
             session.show(&written, |page| {
                 describe(page, &written);
                 thinned(page, &written);
@@ -120,12 +115,7 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
 }
 
 async fn fetch(session: &Session) -> Result<v1::BudgetsStatus, Failure> {
-    session
-        .client
-        .read(v1::GetBudgetsRequest {}, |channel, request| async move {
-            AdministrationServiceClient::new(channel).get_budgets(request).await
-        })
-        .await
+    session.client.read(v1::GetBudgetsRequest {}, unary).await
 }
 
 fn describe(page: &mut Page, status: &v1::BudgetsStatus) {

@@ -144,10 +144,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
             let request =
                 v1::ListChangesRequest { parent, flag, state, page_size: limit, page_token: String::new() };
             let all = session.client.read(request, method!(list_changes)).await?;
-            let headings = ["CHANGE", "STATE", "AUTHOR", "SUBMITTED", "SUMMARY", "REASON"];
-            return session.show(&all, |page| {
-                page.table(&headings, all.changes.iter().map(row).collect(), "no changes")
-            });
+            return session.show(&all, |page| list(page, &all.changes));
         }
         ChangeCommand::Policy { require_approval, write } => {
             return policy(session, require_approval, &write).await;
@@ -274,6 +271,35 @@ async fn policy(session: &Session, require_approval: Option<bool>, write: &Write
     })
 }
 
+pub fn list(page: &mut Page, changes: &[ChangeRequest]) {
+    let headings = ["CHANGE", "STATE", "AUTHOR", "SUBMITTED", "SUMMARY", "REASON", "REVIEWER", "COMMENT"];
+    page.table(&headings, changes.iter().map(row).collect(), "no changes");
+}
+
+/// Who gets what before and after, and what else to know.
+pub fn describe_effect(page: &mut Page, review: &v1::ChangeReview) {
+    if !review.audiences.is_empty() {
+        let row = |own: &v1::AudienceShare| {
+            [&own.flag, &own.audience, &words::shares(&own.before), &words::shares(&own.after)]
+                .map(Cell::new)
+                .into()
+        };
+        page.blank();
+        page.table(&["FLAG", "AUDIENCE", "BEFORE", "AFTER"], review.audiences.iter().map(row).collect(), "");
+    }
+    for line in
+        review.impacts.iter().filter_map(|(flag, own)| featureops_text::internal::review::impact(flag, own))
+    {
+        page.line(Tone::Plain, line);
+    }
+    for own in &review.experiments {
+        page.blank();
+        page.listed_facts(featureops_text::internal::review::plan(own));
+        own.result.iter().for_each(|result| results::describe(page, result, None));
+    }
+    review.warnings.iter().for_each(|warning| page.line(Tone::Warn, warning));
+}
+
 fn row(change: &ChangeRequest) -> Vec<Cell> {
     let summary = change.review.as_ref().map_or("", |review| &review.summary);
     let (state, author) = (word_of(change.state().as_str_name(), ""), principal_text(change.author.as_ref()));
@@ -284,6 +310,8 @@ fn row(change: &ChangeRequest) -> Vec<Cell> {
         &words::time(change.create_time.as_ref()),
         summary,
         &change.reason,
+        &change.reviewer.as_ref().map(|own| principal_text(Some(own))).unwrap_or_default(),
+        &change.comment,
     ]
     .map(Cell::new)
     .into()
@@ -303,17 +331,9 @@ pub fn describe(page: &mut Page, change: &ChangeRequest) {
     ]);
     page.blank();
     review.diff.lines().for_each(|line| page.line(Tone::Plain, line));
-    if !review.audiences.is_empty() {
-        let row = |own: &v1::AudienceShare| {
-            [&own.flag, &own.audience, &words::shares(&own.before), &words::shares(&own.after)]
-                .map(Cell::new)
-                .into()
-        };
-        page.blank();
-        page.table(&["FLAG", "AUDIENCE", "BEFORE", "AFTER"], review.audiences.iter().map(row).collect(), "");
-    }
-    for warning in review.warnings.iter().chain([&change.conflict]).filter(|text| !text.is_empty()) {
-        page.line(Tone::Warn, warning);
+    describe_effect(page, &review);
+    if !change.conflict.is_empty() {
+        page.line(Tone::Warn, &change.conflict);
     }
     if change.state() == State::Pending {
         page.line(

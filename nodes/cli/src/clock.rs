@@ -1,7 +1,7 @@
 //! `clock status|confirm`: show cluster time, and accept a clock jump.
 
 use clap::Subcommand;
-use featureops_api::rpc::clock_service_client::ClockServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::{moment_text, parse_moment};
 use prost_types::Timestamp;
@@ -27,9 +27,7 @@ pub enum ClockCommand {
 pub async fn run(session: &Session, command: ClockCommand) -> Result<(), Failure> {
     match command {
         ClockCommand::Status => {
-            let call =
-                |channel, request| async move { ClockServiceClient::new(channel).get_clock(request).await };
-            let status = session.client.read(v1::GetClockRequest {}, call).await?;
+            let status = session.client.read(v1::GetClockRequest {}, unary).await?;
             session.show(&status, |page| describe(page, &status))
         }
         ClockCommand::Confirm { date, write } => {
@@ -39,10 +37,7 @@ pub async fn run(session: &Session, command: ClockCommand) -> Result<(), Failure
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            let call = |channel, request| async move {
-                ClockServiceClient::new(channel).confirm_time(request).await
-            };
-            let status = session.client.write(&id, request, call).await?;
+            let status = session.client.write(&id, request, unary).await?;
             session.show(&status, |page| {
                 page.line(
                     Tone::Good,

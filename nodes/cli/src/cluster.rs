@@ -12,6 +12,7 @@ use super::page::{Cell, Page, Tone};
 use super::render::{count_text, word_of};
 use super::session::{RequestArgs, Session, WriteArgs, principal_text, rehearsed, verb};
 use super::upgrade::fetch_plan;
+use featureops_api::internal::unary;
 use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
 use featureops_text::span::moment_text;
 
@@ -244,12 +245,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
 }
 
 async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {
-    session
-        .client
-        .read(v1::GetClusterRequest { digest }, |channel, request| async move {
-            ClusterServiceClient::new(channel).get_cluster(request).await
-        })
-        .await
+    session.client.read(v1::GetClusterRequest { digest }, unary).await
 }
 
 /// Why a voter must not be stopped although it has nothing to do: the others that are up are no majority.

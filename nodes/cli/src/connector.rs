@@ -1,7 +1,7 @@
 //! `connector list|reset`: the Kafka, Redis and warehouse connectors.
 
 use clap::Subcommand;
-use featureops_api::rpc::connector_service_client::ConnectorServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
 
@@ -29,10 +29,7 @@ pub enum ConnectorCommand {
 pub async fn run(session: &Session, command: ConnectorCommand) -> Result<(), Failure> {
     match command {
         ConnectorCommand::List => {
-            let call = |channel, request| async move {
-                ConnectorServiceClient::new(channel).list_connectors(request).await
-            };
-            let all = session.client.read(v1::ListConnectorsRequest {}, call).await?;
+            let all = session.client.read(v1::ListConnectorsRequest {}, unary).await?;
             session.show(&all, |page| describe(page, &all.connectors))
         }
         ConnectorCommand::Reset { id, write } => {
@@ -42,10 +39,7 @@ pub async fn run(session: &Session, command: ConnectorCommand) -> Result<(), Fai
                 request_id: request_id.clone(),
                 validate_only: write.dry_run,
             };
-            let call = |channel, request| async move {
-                ConnectorServiceClient::new(channel).reset_connector(request).await
-            };
-            let done = session.client.write(&request_id, request, call).await?;
+            let done = session.client.write(&request_id, request, unary).await?;
             session.show(&done, |page| {
                 page.line(Tone::Good, format!("{} {id}", verb(write.dry_run, "reset", "would reset")))
             })

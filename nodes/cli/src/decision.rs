@@ -17,7 +17,7 @@ use super::listing::{listed, parse_limit};
 use super::page::{Cell, Tone};
 use super::render::key_of;
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::decision_service_client::DecisionServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::span::moment_text;
 use show::{describe, explain, headline, status_of};
 
@@ -105,12 +105,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 request_id: id.clone(),
                 validate_only: args.write.dry_run,
             };
-            let decision = session
-                .client
-                .write(&id, request, |channel, request| async move {
-                    DecisionServiceClient::new(channel).approve_decision(request).await
-                })
-                .await?;
+            let decision = session.client.write(&id, request, unary).await?;
             resolved(session, &decision, args.write.dry_run)?;
             if let Some(status) = &before {
                 results::warn_of_shipping(&results::of_status(status), &decision.variant);
@@ -130,12 +125,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 request_id: id.clone(),
                 validate_only: args.write.dry_run,
             };
-            let decision = session
-                .client
-                .write(&id, request, |channel, request| async move {
-                    DecisionServiceClient::new(channel).reject_decision(request).await
-                })
-                .await?;
+            let decision = session.client.write(&id, request, unary).await?;
             resolved(session, &decision, args.write.dry_run)
         }
         DecisionCommand::Revert(args) => {
@@ -150,12 +140,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 request_id: id.clone(),
                 validate_only: args.write.dry_run,
             };
-            let decision = session
-                .client
-                .write(&id, request, |channel, request| async move {
-                    DecisionServiceClient::new(channel).revert_decision(request).await
-                })
-                .await?;
+            let decision = session.client.change(&id, request, unary).await?;
             resolved(session, &decision, args.write.dry_run)?;
             if let Some(running) = &running
                 && starts_phase(session, &stored, running, args.write.dry_run).await
@@ -177,12 +162,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
 
 async fn fetch(session: &Session, number: &str) -> Result<v1::Decision, Failure> {
     let request = v1::GetDecisionRequest { name: session.name(Decisions, number)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            DecisionServiceClient::new(channel).get_decision(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 /// The full name of a decision's flag, which need not be of the session's environment.
@@ -267,10 +247,7 @@ async fn list(
             page_token,
             status: status.into(),
         };
-        let act = |channel, request| async move {
-            DecisionServiceClient::new(channel).list_decisions(request).await
-        };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| {
@@ -302,12 +279,7 @@ fn resolved(session: &Session, decision: &v1::Decision, dry_run: bool) -> Result
 
 async fn replay(session: &Session, number: &str) -> Result<(), Failure> {
     let request = v1::ReplayDecisionRequest { name: session.name(Decisions, number)? };
-    let answer = session
-        .client
-        .read(request, |channel, request| async move {
-            DecisionServiceClient::new(channel).replay_decision(request).await
-        })
-        .await?;
+    let answer = session.client.read(request, unary).await?;
     session.show(&answer, |page| {
         if !answer.unavailable.is_empty() {
             page.line(Tone::Warn, format!("cannot be replayed: {}", answer.unavailable));

@@ -14,7 +14,7 @@ use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::span::moment_text;
 
 #[derive(Debug, Subcommand)]
@@ -120,21 +120,13 @@ fn name(session: &Session, id: Option<&str>) -> Result<String, Failure> {
 /// Reads one environment by its name.
 pub async fn fetch(session: &Session, name: &str) -> Result<v1::Environment, Failure> {
     let request = v1::GetEnvironmentRequest { name: name.to_owned() };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            EnvironmentServiceClient::new(channel).get_environment(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
         let request = v1::ListEnvironmentsRequest { page_size, page_token };
-        let act = |channel, request| async move {
-            EnvironmentServiceClient::new(channel).list_environments(request).await
-        };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| {
@@ -214,12 +206,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         validate_only: args.write.dry_run,
         etag,
     };
-    let environment = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            EnvironmentServiceClient::new(channel).set_environment(request).await
-        })
-        .await?;
+    let environment = session.client.change(&id, request, unary).await?;
     session.show(&environment, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         let key = key_of(&environment.name);

@@ -32,7 +32,7 @@ use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, share_text, word_of};
 use super::session::{Session, WriteArgs, progress, verb};
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::internal::result::planned_users;
 use featureops_text::span::{moment_text, span_text};
 
@@ -190,12 +190,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
                 validate_only: change.write.dry_run,
                 etag: change.etag.unwrap_or_default(),
             };
-            let paused = session
-                .client
-                .change(&id, request, |channel, request| async move {
-                    ExperimentServiceClient::new(channel).pause_experiment(request).await
-                })
-                .await?;
+            let paused = session.client.change(&id, request, unary).await?;
             show_written(session, &paused, verb(change.write.dry_run, "paused", "would pause"))
         }
         ExperimentCommand::Close { key, change } => close::run(session, &key, change).await,
@@ -222,10 +217,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
 async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
     listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request = v1::ListExperimentsRequest { parent: session.parent(), page_size, page_token };
-        let act = |channel, request| async move {
-            ExperimentServiceClient::new(channel).list_experiments(request).await
-        };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await
 }

@@ -4,6 +4,7 @@ mod consequences;
 mod definition;
 mod definitions;
 mod document;
+mod everyday;
 mod forced;
 mod lint;
 mod ramps;
@@ -24,16 +25,21 @@ use super::listing::{MAX_LISTED, listed, parse_limit};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
 #[derive(Debug, Subcommand)]
 pub enum FlagCommand {
+    /// Create a flag that is off, in every environment that you may edit.
+    Create(everyday::CreateArgs),
+    /// Turn a flag on: for everyone, for an audience, or for a share.
+    On(everyday::OnArgs),
+    /// Turn a flag off: for everyone, or for an audience.
+    Off(everyday::OffArgs),
     /// Show a flag.
     Get { key: String },
-    /// List the environment's flags.
+    /// List the environment's flags, with their status in each environment.
     List {
         /// Include archived flags.
         #[arg(long)]
@@ -113,6 +119,9 @@ pub struct ContextArgs {
 
 pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure> {
     match command {
+        FlagCommand::Create(args) => Box::pin(everyday::create(session, args)).await,
+        FlagCommand::On(args) => Box::pin(everyday::on(session, args)).await,
+        FlagCommand::Off(args) => Box::pin(everyday::off(session, args)).await,
         FlagCommand::Get { key } => {
             let flag = fetch(session, &key).await?;
             session.show(&flag, |page| describe(page, &flag))?;
@@ -129,12 +138,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
                 validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
             };
-            let flag = session
-                .client
-                .change(&id, request, |channel, request| async move {
-                    FlagServiceClient::new(channel).archive_flag(request).await
-                })
-                .await?;
+            let flag = session.client.change(&id, request, unary).await?;
             show_written(session, &flag, verb(write.dry_run, "archived", "would archive"))
         }
         FlagCommand::Explain(args) => explain(session, args).await,
@@ -154,12 +158,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
                 validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
             };
-            let flag = session
-                .client
-                .change(&id, request, |channel, request| async move {
-                    FlagServiceClient::new(channel).revert_flag(request).await
-                })
-                .await?;
+            let flag = session.client.change(&id, request, unary).await?;
             show_written(session, &flag, verb(write.dry_run, "reverted", "would revert"))
         }
     }
@@ -170,8 +169,7 @@ pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlag
     listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request =
             v1::ListFlagsRequest { parent: session.parent(), page_size, page_token, show_archived: archived };
-        let act = |channel, request| async move { FlagServiceClient::new(channel).list_flags(request).await };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await
 }
@@ -179,41 +177,43 @@ pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlag
 async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
     let all = fetch_all(session, archived).await?;
     let counts = usage::by_key(session).await;
+    // A node of an earlier release has no statuses.
+    let statuses = crate::status::statuses(session).await.unwrap_or_default();
+    let mut places: Vec<&String> = statuses.values().flat_map(|own| own.keys()).collect();
+    places.sort_by_key(|id| (**id != session.settings.environment, *id));
+    places.dedup();
     session.show(&all, |page| {
         let rows = all
             .flags
             .iter()
             .map(|flag| {
                 let [evaluations, last_use] = usage::cells(counts.get(key_of(&flag.name)));
-                vec![
-                    Cell::new(key_of(&flag.name)),
+                let key = key_of(&flag.name);
+                let status = |id: &&String| {
+                    statuses
+                        .get(key)
+                        .and_then(|own| own.get(*id))
+                        .map_or_else(|| Cell::new("-"), crate::status::cell)
+                };
+                let rest = [
                     Cell::new(word_of(flag.r#type().as_str_name(), "VALUE_TYPE_")),
                     state_cell(flag),
-                    Cell::new(flag.default_variant.as_deref().unwrap_or("(code)")),
-                    Cell::number(flag.rules.len().to_string()),
                     Cell::number(flag.flag_version.to_string()),
                     Cell::new(moment_text(flag.update_time.as_ref())),
                     Cell::new(&flag.owner),
                     evaluations,
                     last_use,
-                ]
+                ];
+                [Cell::new(key)].into_iter().chain(places.iter().map(status)).chain(rest).collect()
             })
             .collect();
-        let headings = [
-            "FLAG",
-            "TYPE",
-            "STATE",
-            "DEFAULT",
-            "RULES",
-            "VERSION",
-            "CHANGED",
-            "OWNER",
-            "USES (30D)",
-            "LAST USED",
-        ];
+        let titles: Vec<String> = places.iter().map(|id| id.to_uppercase()).collect();
+        let rest = ["TYPE", "STATE", "VERSION", "CHANGED", "OWNER", "USES (30D)", "LAST USED"];
+        let headings: Vec<&str> =
+            ["FLAG"].into_iter().chain(titles.iter().map(String::as_str)).chain(rest).collect();
         let parent = session.parent();
         let empty = format!(
-            "no flags in this environment ({}); create one with: featureops flag set",
+            "no flags in this environment ({}); create one with: featureops flag create KEY",
             key_of(&parent)
         );
         page.table(&headings, rows, &empty);
@@ -310,9 +310,11 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         let rows = flag
             .rules
             .iter()
-            .map(|rule| vec![Cell::new(&rule.id), describe_rule_in_percent(rule).into()])
+            .map(|rule| {
+                vec![Cell::new(&rule.id), Cell::new(&rule.name), describe_rule_in_percent(rule).into()]
+            })
             .collect();
-        page.table(&["ID", "RULE"], rows, "no rules");
+        page.table(&["ID", "NAME", "RULE"], rows, "no rules");
     }
     if !flag.held_variants.is_empty() {
         page.heading("Holdouts");
@@ -383,12 +385,7 @@ async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
         flag: key_of(&args.key).to_owned(),
         context: Some(args.context.context()?),
     };
-    let explained = session
-        .client
-        .read(request, |channel, request| async move {
-            EvaluationServiceClient::new(channel).explain(request).await
-        })
-        .await?;
+    let explained = session.client.read(request, unary).await?;
     session.show(&explained, |page| {
         if let Some(answer) = &explained.evaluation {
             let served = match (&answer.variant, &answer.value) {
@@ -442,12 +439,17 @@ fn served_text(flag: &v1::Flag) -> String {
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {
     let all = listed(limit, 100, async |page_size, page_token| {
         let request = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, page_size, page_token };
-        let act = |channel, request| async move {
-            FlagServiceClient::new(channel).list_flag_versions(request).await
-        };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
+    let request = v1::ListChangesRequest {
+        parent: session.name(Flags, key)?.split("/flags/").next().unwrap_or_default().to_owned(),
+        flag: key_of(key).to_owned(),
+        page_size: limit.min(1_000) as i32,
+        ..Default::default()
+    };
+    // A node of an earlier release has no change requests.
+    let requests = session.client.read(request, unary).await.map_or(Vec::new(), |own| own.changes);
     session.show(&all, |page| {
         let rows = all
             .versions
@@ -469,5 +471,9 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
             rows,
             "no versions",
         );
+        if !requests.is_empty() {
+            page.heading("Change requests");
+            crate::change::list(page, &requests);
+        }
     })
 }

@@ -5,7 +5,7 @@ mod set;
 mod show;
 
 use clap::{Args, Subcommand};
-use featureops_api::rpc::guardrail_service_client::GuardrailServiceClient;
+use featureops_api::internal::unary;
 use featureops_guard::text;
 use featureops_proto::{Collection, v1};
 use featureops_text::format::key_of;
@@ -115,9 +115,7 @@ fn name(session: &Session, flag: &str) -> Result<String, Failure> {
 }
 
 async fn get(session: &Session, flag: &str) -> Result<v1::Guard, Failure> {
-    let call =
-        |channel, request| async move { GuardrailServiceClient::new(channel).get_guard(request).await };
-    session.client.read(v1::GetGuardRequest { name: name(session, flag)? }, call).await
+    session.client.read(v1::GetGuardRequest { name: name(session, flag)? }, unary).await
 }
 
 async fn store(
@@ -133,9 +131,7 @@ async fn store(
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    let call =
-        |channel, request| async move { GuardrailServiceClient::new(channel).set_guard(request).await };
-    let guard = session.client.change(&id, request, call).await?;
+    let guard = session.client.change(&id, request, unary).await?;
     session.show(&guard, |page| {
         page.line(
             Tone::Good,
@@ -170,9 +166,7 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    let call =
-        |channel, request| async move { GuardrailServiceClient::new(channel).delete_guard(request).await };
-    let response = session.client.change(&id, request, call).await?;
+    let response = session.client.change(&id, request, unary).await?;
     session.show(&response, |page| {
         page.line(
             Tone::Good,
@@ -183,11 +177,9 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let call =
-            |channel, request| async move { GuardrailServiceClient::new(channel).list_guards(request).await };
         session
             .client
-            .read(v1::ListGuardsRequest { parent: session.parent(), page_size, page_token }, call)
+            .read(v1::ListGuardsRequest { parent: session.parent(), page_size, page_token }, unary)
             .await
     })
     .await?;

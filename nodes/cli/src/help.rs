@@ -1,10 +1,10 @@
-//! The top-level help, with commands grouped by task.
+//! The help: a first week's commands and each command's common options come first.
 
 use clap::Command;
 
 /// Headings and their commands. Any command not listed here appears under "Other".
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["demo", "serve", "ask", "mcp"]),
+    ("Get started", &["demo", "serve", "status", "ask", "mcp"]),
     ("Flags", &["flag", "segment", "environment", "schedule", "impact", "stale", "model"]),
     ("Experiments", &["experiment", "design", "layer", "holdout", "campaign", "variation", "memory"]),
     (
@@ -22,40 +22,114 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// Replaces the flat list of subcommands, which clap cannot divide under headings.
-pub fn grouped(command: Command) -> Command {
-    let header = *command.get_styles().get_header();
-    let literal = *command.get_styles().get_literal();
+/// The commands of a first week.
+const FIRST: [(&str, &str); 12] = [
+    ("serve", "Run a node, with its console"),
+    ("status", "Show what runs and what waits for you"),
+    ("flag create", "Create a flag, which is off"),
+    ("flag on", "Turn it on: for everyone, --for an audience, or for a --share"),
+    ("flag off", "Turn it off"),
+    ("flag list", "Show each flag's status in each environment"),
+    ("flag explain", "Show what one user gets, and why"),
+    ("experiment run", "Start an A/B test"),
+    ("experiment status", "Read its result"),
+    ("guardrail set", "Roll a flag back when its metrics get worse"),
+    ("trip", "Kill switch: give everyone the safe variant"),
+    ("change approve", "Approve another person's change"),
+];
+
+/// The common options of the commands that have many.
+const COMMON: [(&str, &[&str]); 6] = [
+    ("flag set", &["update", "type", "variant", "default", "safe", "rule", "description", "dry-run"]),
+    ("experiment run", &["metric", "guardrail", "autopilot", "reason", "dry-run"]),
+    ("experiment create", &["flag", "arm", "primary-metric", "guardrail", "policy", "dry-run"]),
+    ("experiment query", &["metric", "by", "where"]),
+    ("guardrail set", &["metric", "control", "dry-run"]),
+    ("metric set", &["kind", "event", "where", "value", "window", "dry-run"]),
+];
+
+/// Moves the other options of a command under a heading of their own.
+fn common_first(command: Command, path: &[&str], common: &[&str]) -> Command {
+    match path {
+        [] => command.mut_args(|arg| {
+            let is_rare = arg.get_long().is_some_and(|long| !common.contains(&long))
+                && arg.get_help_heading().is_none();
+            if is_rare { arg.help_heading("More options") } else { arg }
+        }),
+        [first, rest @ ..] => command.mut_subcommands(|child| {
+            if child.get_name() == *first { common_first(child, rest, common) } else { child }
+        }),
+    }
+}
+
+/// Replaces the flat list of subcommands, which clap cannot divide under headings. `help all` describes every command.
+pub fn grouped(mut command: Command) -> Command {
+    for (path, common) in COMMON {
+        command = common_first(command, &Vec::from_iter(path.split(' ')), common);
+    }
+    let (header, literal) = (*command.get_styles().get_header(), *command.get_styles().get_literal());
     let others: Vec<&str> = command
         .get_subcommands()
         .filter(|child| !child.is_hide_set())
         .map(Command::get_name)
         .filter(|name| !GROUPS.iter().any(|(_, names)| names.contains(name)))
         .collect();
-    let section = |heading: &str, names: &[&str]| {
-        let mut lines = vec![format!("{header}{heading}:{header:#}")];
-        for child in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            let about = child.get_about().unwrap_or_default();
-            lines.push(format!("  {literal}{:<12}{literal:#} {about}", child.get_name()));
-        }
-        lines.join("\n")
+    let groups = || GROUPS.into_iter().chain([("Other", others.as_slice())]);
+    let section =
+        |heading: &str, lines: Vec<String>| format!("{header}{heading}:{header:#}\n{}", lines.join("\n"));
+    let line = |name: &str, width: usize, text: &str| format!("  {literal}{name:<width$}{literal:#} {text}");
+    let describe = |child: &Command| {
+        line(child.get_name(), 12, &child.get_about().map(ToString::to_string).unwrap_or_default())
     };
-    let mut sections = vec!["{about}\n\n{usage-heading} {usage}".to_owned()];
-    sections.extend(GROUPS.iter().map(|&(heading, names)| section(heading, names)));
-    sections.push(section("Other", &others));
-    sections.push(format!("{header}Global options:{header:#}\n{{options}}{{after-help}}"));
-    command.help_template(sections.join("\n\n"))
+    let all = groups().map(|(heading, names)| {
+        section(
+            heading,
+            names.iter().filter_map(|name| command.find_subcommand(name)).map(describe).collect(),
+        )
+    });
+    let all = Command::new("all")
+        .hide(true)
+        .arg_required_else_help(true)
+        .help_template(Vec::from_iter(all).join("\n\n") + "\n");
+    let sections = [
+        "{about}\n\n{usage-heading} {usage}".to_owned(),
+        section("First steps", FIRST.iter().map(|(name, text)| line(name, 18, text)).collect()),
+        section(
+            "All commands ('featureops help all' describes them)",
+            groups().map(|(heading, names)| format!("  {heading}: {}", names.join(", "))).collect(),
+        ),
+        format!("{header}Global options:{header:#}\n{{options}}{{after-help}}"),
+    ];
+    command.subcommand(all).help_template(sections.join("\n\n"))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    fn find(path: &str) -> Command {
+        path.split(' ')
+            .fold(crate::command(), |command, name| command.find_subcommand(name).expect(path).clone())
+    }
+
     #[test]
-    fn help_lists_every_command_once_and_the_global_options() {
-        let help = crate::command().render_help().to_string();
+    fn help_all_lists_every_command_once() {
+        let help = find("all").render_help().to_string();
         for child in crate::command().get_subcommands().filter(|child| !child.is_hide_set()) {
             let name = child.get_name();
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
         }
-        assert!(help.contains("\nExperiments:\n  experiment ") && help.contains("--server"), "{help}");
+    }
+
+    #[test]
+    fn what_comes_first_exists() {
+        let help = crate::command().render_help().to_string();
+        assert!(help.find("flag create") < help.find("campaign") && help.contains("--server"), "{help}");
+        FIRST.iter().for_each(|(path, _)| drop(find(path)));
+        for (path, common) in COMMON {
+            let command = find(path);
+            let has = |long: &&str| command.get_arguments().any(|arg| arg.get_long() == Some(*long));
+            assert!(common.iter().all(has), "{path}");
+        }
     }
 }

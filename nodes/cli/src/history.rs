@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use featureops_api::rpc::history_service_client::HistoryServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::{moment_text, parse_span};
 use indicatif::HumanBytes;
@@ -99,12 +99,7 @@ pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failu
         HistoryCommand::Check { give_up } => check(session, give_up).await?,
         HistoryCommand::Status => fetch(session).await?,
         HistoryCommand::Set(args) => set(session, *args).await?,
-        HistoryCommand::Flush => {
-            let call = |channel, request| async move {
-                HistoryServiceClient::new(channel).flush_history(request).await
-            };
-            session.client.stream(v1::FlushHistoryRequest {}, call).await?
-        }
+        HistoryCommand::Flush => session.client.stream(v1::FlushHistoryRequest {}, unary).await?,
     };
     session.show(&history, |page| describe(page, &history))?;
     if is_check && !history.problem.is_empty() {
@@ -114,15 +109,11 @@ pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failu
 }
 
 async fn check(session: &Session, give_up: bool) -> Result<v1::History, Failure> {
-    let call =
-        |channel, request| async move { HistoryServiceClient::new(channel).check_history(request).await };
-    session.client.stream(v1::CheckHistoryRequest { give_up }, call).await
+    session.client.stream(v1::CheckHistoryRequest { give_up }, unary).await
 }
 
 async fn fetch(session: &Session) -> Result<v1::History, Failure> {
-    let call =
-        |channel, request| async move { HistoryServiceClient::new(channel).get_history(request).await };
-    session.client.read(v1::GetHistoryRequest {}, call).await
+    session.client.read(v1::GetHistoryRequest {}, unary).await
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
@@ -156,9 +147,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
-    let call =
-        |channel, request| async move { HistoryServiceClient::new(channel).set_history(request).await };
-    let history = session.client.write(&id, request, call).await?;
+    let history = session.client.write(&id, request, unary).await?;
     if moves && history.files > 0 { check(session, false).await } else { Ok(history) }
 }
 

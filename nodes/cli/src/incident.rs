@@ -1,7 +1,7 @@
 //! `incident list|show|resolve|event`: what went wrong, and why.
 
 use clap::Subcommand;
-use featureops_api::rpc::incident_service_client::IncidentServiceClient;
+use featureops_api::internal::unary;
 use featureops_guard::text;
 use featureops_proto::v1;
 use featureops_text::format::{key_of, word_of};
@@ -63,10 +63,7 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
     match command {
         IncidentCommand::List { flag, open } => list(session, flag.unwrap_or_default(), open).await,
         IncidentCommand::Show { number } => {
-            let call = |channel, request| async move {
-                IncidentServiceClient::new(channel).get_incident(request).await
-            };
-            let incident = session.client.read(v1::GetIncidentRequest { name: name(number) }, call).await?;
+            let incident = session.client.read(v1::GetIncidentRequest { name: name(number) }, unary).await?;
             session.show(&incident, |page| describe(page, &incident))
         }
         IncidentCommand::Resolve { number, resolution, write } => {
@@ -77,10 +74,7 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            let call = |channel, request| async move {
-                IncidentServiceClient::new(channel).resolve_incident(request).await
-            };
-            let incident = session.client.write(&id, request, call).await?;
+            let incident = session.client.write(&id, request, unary).await?;
             let verb = verb(write.dry_run, "resolved", "would resolve");
             session.show(&incident, |page| {
                 page.line(Tone::Good, format!("{verb} incident {}", key_of(&incident.name)))
@@ -94,10 +88,7 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            let call = |channel, request| async move {
-                IncidentServiceClient::new(channel).record_incident_event(request).await
-            };
-            let event = session.client.write(&id, request, call).await?;
+            let event = session.client.write(&id, request, unary).await?;
             let verb = verb(write.dry_run, "recorded", "would record");
             session.show(&event, |page| page.line(Tone::Good, format!("{verb} the {}", event.kind)))
         }
@@ -118,10 +109,7 @@ async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure
             flag: flag.clone(),
             state,
         };
-        let call = |channel, request| async move {
-            IncidentServiceClient::new(channel).list_incidents(request).await
-        };
-        session.client.read(request, call).await
+        session.client.read(request, unary).await
     })
     .await?;
     let row = |incident: &v1::Incident| {

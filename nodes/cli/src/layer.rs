@@ -10,8 +10,7 @@ use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, share_text};
 use super::session::{Session, verb};
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::layer_service_client::LayerServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum LayerCommand {
@@ -164,10 +163,7 @@ pub async fn run(session: &Session, command: LayerCommand) -> Result<(), Failure
                 validate_only: dry_run,
                 etag: change.etag.unwrap_or_default(),
             };
-            let act = |channel, request| async move {
-                LayerServiceClient::new(channel).delete_layer(request).await
-            };
-            let deleted = session.client.change(&id, request, act).await?;
+            let deleted = session.client.change(&id, request, unary).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} layer {key}", verb(dry_run, "deleted", "would delete")));
             })
@@ -178,16 +174,13 @@ pub async fn run(session: &Session, command: LayerCommand) -> Result<(), Failure
 /// Reads one layer.
 async fn fetch(session: &Session, key: &str) -> Result<v1::Layer, Failure> {
     let request = v1::GetLayerRequest { name: session.name(Layers, key)? };
-    let act = |channel, request| async move { LayerServiceClient::new(channel).get_layer(request).await };
-    session.client.read(request, act).await
+    session.client.read(request, unary).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request = v1::ListLayersRequest { parent: session.parent(), page_size, page_token };
-        let act =
-            |channel, request| async move { LayerServiceClient::new(channel).list_layers(request).await };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| {
@@ -245,8 +238,7 @@ async fn set(
     let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
     let request =
         v1::SetLayerRequest { layer: Some(layer), request_id: id.clone(), validate_only: dry_run, etag };
-    let act = |channel, request| async move { LayerServiceClient::new(channel).set_layer(request).await };
-    let layer = session.client.change(&id, request, act).await?;
+    let layer = session.client.change(&id, request, unary).await?;
     session.show(&layer, |page| {
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&layer.name));
         let free = share_text(layer.free_basis_points);
@@ -289,11 +281,8 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
                 validate_only: dry_run,
                 etag: change.etag.unwrap_or_default(),
             };
-            let act = |channel, request| async move {
-                LayerServiceClient::new(channel).delete_holdout(request).await
-            };
             let before = fetch_holdout(session, &key).await.unwrap_or_default();
-            let deleted = session.client.change(&id, request, act).await?;
+            let deleted = session.client.change(&id, request, unary).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} holdout {key}", verb(dry_run, "deleted", "would delete")));
                 describe_released(page, &before, dry_run);
@@ -305,16 +294,13 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
 /// Reads one holdout.
 async fn fetch_holdout(session: &Session, key: &str) -> Result<v1::Holdout, Failure> {
     let request = v1::GetHoldoutRequest { name: session.name(Holdouts, key)? };
-    let act = |channel, request| async move { LayerServiceClient::new(channel).get_holdout(request).await };
-    session.client.read(request, act).await
+    session.client.read(request, unary).await
 }
 
 async fn list_holdouts(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request = v1::ListHoldoutsRequest { parent: session.parent(), page_size, page_token };
-        let act =
-            |channel, request| async move { LayerServiceClient::new(channel).list_holdouts(request).await };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| {
@@ -372,8 +358,7 @@ async fn set_holdout(session: &Session, holdout: v1::Holdout, change: ChangeArgs
         validate_only: dry_run,
         etag,
     };
-    let act = |channel, request| async move { LayerServiceClient::new(channel).set_holdout(request).await };
-    let holdout = session.client.change(&id, request, act).await?;
+    let holdout = session.client.change(&id, request, unary).await?;
     session.show(&holdout, |page| {
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&holdout.name));
         let (share, place) = (share_text(holdout.basis_points), where_text(&holdout));
@@ -402,11 +387,8 @@ pub async fn set_share(
         validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
     };
-    let act = |channel, request| async move {
-        ExperimentServiceClient::new(channel).set_layer_share(request).await
-    };
     let before = experiment::fetch(session, key).await.unwrap_or_default();
-    let set = session.client.change(&id, request, act).await?;
+    let set = session.client.change(&id, request, unary).await?;
     session.show(&set, |page| {
         let (verb, key) = (verb(dry_run, "gave", "would give"), key_of(&set.name));
         page.line(Tone::Good, format!("{verb} experiment {key} {}", layer_text(&set)));

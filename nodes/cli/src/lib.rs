@@ -53,6 +53,7 @@ mod serve;
 mod signals;
 mod srm;
 mod stale;
+mod status;
 mod telemetry;
 mod token;
 mod trip;
@@ -89,6 +90,8 @@ enum Command {
     Serve(Box<serve::ServeArgs>),
     /// Run a guided demo on a temporary node.
     Demo(demo::DemoArgs),
+    /// Show what runs and what waits for you, in all environments.
+    Status,
     /// Ask a question or request a change in plain English.
     Ask(ask::AskArgs),
     /// Serve the Model Context Protocol for coding agents.
@@ -316,6 +319,8 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
         Command::Holdout(command) => layer::run_holdout(session, command).await,
         Command::Campaign(command) => Box::pin(campaign::run(session, command)).await,
         Command::Resume(args) => trip::resume(session, args).await,
+        Command::Decision(command) => Box::pin(decision::run(session, command)).await,
+        Command::Autonomy(command) => Box::pin(autonomy::run(session, command)).await,
         _ => Err(featureops_terminal::recording::unsupported()),
     }
 }
@@ -387,6 +392,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Backup(command) => backup::run(&session, command).await,
         Command::Restore(args) => backup::run_restore(&session, args).await,
         Command::Upgrade(command) => upgrade::run(&session, command).await,
+        Command::Status => status::run(&session).await,
         Command::Doctor => doctor::run(&session).await,
         Command::Serve(_)
         | Command::Completions(_)

@@ -16,7 +16,7 @@ use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, word_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{window_seconds, window_text};
 
@@ -252,9 +252,7 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
 pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> {
     listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request = v1::ListMetricsRequest { parent: session.parent(), page_size, page_token };
-        let act =
-            |channel, request| async move { MetricServiceClient::new(channel).list_metrics(request).await };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await
 }

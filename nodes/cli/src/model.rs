@@ -5,7 +5,7 @@ mod download;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use featureops_api::rpc::model_service_client::ModelServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1::{self, training_run::State};
 use featureops_text::span::moment_text;
 use tokio::time::Instant;
@@ -79,10 +79,7 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            let call = |channel, request| async move {
-                ModelServiceClient::new(channel).rollback_model(request).await
-            };
-            let model = session.client.write(&id, request, call).await?;
+            let model = session.client.write(&id, request, unary).await?;
             session.show(&model, |page| {
                 summarize(page, &model);
                 rehearsed(page, &write);
@@ -92,8 +89,7 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
 }
 
 async fn fetch(session: &Session, name: &Name) -> Result<v1::Model, Failure> {
-    let call = |channel, request| async move { ModelServiceClient::new(channel).get_model(request).await };
-    session.client.read(v1::GetModelRequest { name: name.full() }, call).await
+    session.client.read(v1::GetModelRequest { name: name.full() }, unary).await
 }
 
 fn state(model: &v1::Model) -> Option<State> {
@@ -104,8 +100,7 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
     let (id, deadline) = (write.id()?, Instant::now() + MAX_WAIT);
     let request =
         v1::TrainModelRequest { name: name.full(), request_id: id.clone(), validate_only: write.dry_run };
-    let call = |channel, request| async move { ModelServiceClient::new(channel).train_model(request).await };
-    let mut model = session.client.write(&id, request, call).await?;
+    let mut model = session.client.write(&id, request, unary).await?;
     while wait && matches!(state(&model), Some(State::Queued | State::Running)) {
         if Instant::now() > deadline {
             return Err(Failure::found("training has not finished")
@@ -126,8 +121,7 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let call = |channel, request| async move { ModelServiceClient::new(channel).list_models(request).await };
-    let all = session.client.read(v1::ListModelsRequest {}, call).await?;
+    let all = session.client.read(v1::ListModelsRequest {}, unary).await?;
     session.show(&all, |page| {
         let rows = all.models.iter().map(|model| {
             vec![

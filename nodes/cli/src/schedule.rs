@@ -14,7 +14,7 @@ use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::rpc::schedule_service_client::ScheduleServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::span::{moment_text, parse_moment_from};
 
 #[derive(Debug, Subcommand)]
@@ -84,12 +84,7 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
         ScheduleCommand::List { flag, finished } => list(session, flag.unwrap_or_default(), finished).await,
         ScheduleCommand::Get { id } => {
             let request = v1::GetScheduleRequest { name: session.name(Schedules, &id)? };
-            let schedule = session
-                .client
-                .read(request, |channel, request| async move {
-                    ScheduleServiceClient::new(channel).get_schedule(request).await
-                })
-                .await?;
+            let schedule = session.client.read(request, unary).await?;
             session.show(&schedule, |page| describe(page, &schedule))
         }
         ScheduleCommand::Cancel { id, etag, write } => {
@@ -100,12 +95,7 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
                 validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
             };
-            let schedule = session
-                .client
-                .change(&request_id, request, |channel, request| async move {
-                    ScheduleServiceClient::new(channel).cancel_schedule(request).await
-                })
-                .await?;
+            let schedule = session.client.change(&request_id, request, unary).await?;
             session.show(&schedule, |page| {
                 let verb = verb(write.dry_run, "cancelled", "would cancel");
                 page.line(Tone::Good, format!("{verb} {}: {}", key_of(&schedule.name), what(&schedule)));
@@ -144,12 +134,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         request_id: request_id.clone(),
         validate_only: args.write.dry_run,
     };
-    let schedule = session
-        .client
-        .change(&request_id, request, |channel, request| async move {
-            ScheduleServiceClient::new(channel).create_schedule(request).await
-        })
-        .await?;
+    let schedule = session.client.change(&request_id, request, unary).await?;
     session.show(&schedule, |page| {
         let verb = verb(args.write.dry_run, "scheduled", "would schedule");
         let (id, when) = (key_of(&schedule.name), moment_text(schedule.time.as_ref()));
@@ -166,10 +151,7 @@ async fn list(session: &Session, flag: String, show_finished: bool) -> Result<()
             flag: flag.clone(),
             show_finished,
         };
-        let act = |channel, request| async move {
-            ScheduleServiceClient::new(channel).list_schedules(request).await
-        };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| {

@@ -13,7 +13,7 @@ use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, count_text, key_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::segment_service_client::SegmentServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::rule::{describe_clause, parse_clause};
 use featureops_text::span::moment_text;
 
@@ -100,21 +100,14 @@ pub async fn run(session: &Session, command: SegmentCommand) -> Result<(), Failu
 
 async fn fetch(session: &Session, key: &str) -> Result<v1::Segment, Failure> {
     let request = v1::GetSegmentRequest { name: session.name(Segments, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            SegmentServiceClient::new(channel).get_segment(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 /// All of the environment.
 pub async fn fetch_all(session: &Session) -> Result<v1::ListSegmentsResponse, Failure> {
     listed(MAX_LISTED, 100, async |page_size, page_token| {
         let request = v1::ListSegmentsRequest { parent: session.parent(), page_size, page_token };
-        let act =
-            |channel, request| async move { SegmentServiceClient::new(channel).list_segments(request).await };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await
 }
@@ -187,12 +180,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         validate_only: args.write.dry_run,
         etag,
     };
-    let segment = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            SegmentServiceClient::new(channel).set_segment(request).await
-        })
-        .await?;
+    let segment = session.client.change(&id, request, unary).await?;
     session.show(&segment, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         let (version, etag) = (segment.segment_version, &segment.etag);
@@ -238,12 +226,7 @@ async fn delete(
         validate_only: write.dry_run,
         etag: etag.unwrap_or_default(),
     };
-    let deleted = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            SegmentServiceClient::new(channel).delete_segment(request).await
-        })
-        .await?;
+    let deleted = session.client.change(&id, request, unary).await?;
     session.show(&deleted, |page| {
         let verb = verb(write.dry_run, "deleted", "would delete");
         page.line(Tone::Good, format!("{verb} segment {} and its list", key_of(key)));
@@ -253,12 +236,7 @@ async fn delete(
 async fn test(session: &Session, key: &str, context: &ContextArgs) -> Result<(), Failure> {
     let request =
         v1::TestSegmentRequest { name: session.name(Segments, key)?, context: Some(context.context()?) };
-    let tested = session
-        .client
-        .read(request, |channel, request| async move {
-            SegmentServiceClient::new(channel).test_segment(request).await
-        })
-        .await?;
+    let tested = session.client.read(request, unary).await?;
     session.show(&tested, |page| {
         let (word, tone) = if tested.contained { ("is in", Tone::Good) } else { ("is not in", Tone::Plain) };
         page.line(tone, format!("the unit {word} {}", key_of(key)));

@@ -1,7 +1,7 @@
 //! `telemetry show|configure`.
 
 use clap::Subcommand;
-use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::{moment_text, parse_span, span_text};
 
@@ -60,10 +60,7 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
                 window_seconds: last,
                 by_segment: segments,
             };
-            let call = |channel, request| async move {
-                TelemetryServiceClient::new(channel).get_telemetry(request).await
-            };
-            let report = session.client.read(request, call).await?;
+            let report = session.client.read(request, unary).await?;
             session.show(&report, |page| describe(page, &report))
         }
         TelemetryCommand::Configure { period, segments, write } => {
@@ -87,10 +84,7 @@ async fn configure(
     write: &WriteArgs,
 ) -> Result<v1::TelemetrySettings, Failure> {
     if given == v1::TelemetrySettings::default() {
-        let call = |channel, request| async move {
-            TelemetryServiceClient::new(channel).get_telemetry_settings(request).await
-        };
-        return session.client.read(v1::GetTelemetrySettingsRequest {}, call).await;
+        return session.client.read(v1::GetTelemetrySettingsRequest {}, unary).await;
     }
     let id = write.id()?;
     let request = v1::SetTelemetrySettingsRequest {
@@ -98,10 +92,7 @@ async fn configure(
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    let call = |channel, request| async move {
-        TelemetryServiceClient::new(channel).set_telemetry_settings(request).await
-    };
-    session.client.write(&id, request, call).await
+    session.client.write(&id, request, unary).await
 }
 
 fn traffic(flag: &str, variant: &str, segment: &str) -> Cell {

@@ -1,7 +1,11 @@
 //! `token create|list|get|revoke`: who may do what.
 
+use std::ffi::OsStr;
+
+use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use featureops_cluster::environment::{Clock as _, SystemClock};
+use featureops_proto::internal::token as roles;
 use featureops_proto::v1;
 use featureops_proto::v1::token::Role;
 use prost_types::Timestamp;
@@ -10,7 +14,7 @@ use super::failure::{Exit, Failure};
 use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::rpc::token_service_client::TokenServiceClient;
+use featureops_api::internal::unary;
 use featureops_server::access::role_text;
 use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 
@@ -18,6 +22,14 @@ use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 pub enum TokenCommand {
     /// Create a token. Its secret is shown once.
     Create(CreateArgs),
+    /// Replace a token's roles and environments. Its secret and a person's session stay valid.
+    Update {
+        name_or_secret: String,
+        #[command(flatten)]
+        rights: RightsArgs,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
     /// List tokens with their roles, scopes, expiry and last use.
     List,
     /// Show a token.
@@ -79,6 +91,7 @@ impl RoleName {
 #[command(after_help = "Examples:
   featureops token create root --role admin                          # the first token turns authentication on
   featureops token create anna --role edit --role approve
+  featureops token create ben --role view --role edit@staging         # edits staging, and views the rest
   featureops token create shop --role evaluate --role track --in production --expires +90d
   featureops token create tuner --role agent --in staging --flags checkout-
   featureops token create node-4 --role join --expires +1h -o json | jq -r .secret > join.token
@@ -88,12 +101,8 @@ The name appears in the audit log, so give each person and service its own token
 pub struct CreateArgs {
     /// Token name, shown in the audit log.
     id: String,
-    /// Role to grant. Repeatable.
-    #[arg(long = "role", value_name = "ROLE", required = true)]
-    roles: Vec<RoleName>,
-    /// Restrict to this environment. Repeatable [default: all].
-    #[arg(long = "in", value_name = "ENVIRONMENT")]
-    environments: Vec<String>,
+    #[command(flatten)]
+    rights: RightsArgs,
     /// Restrict to flags with this key prefix [default: all].
     #[arg(long = "flags", value_name = "PREFIX", default_value = "", hide_default_value = true)]
     flag_prefix: String,
@@ -105,6 +114,47 @@ pub struct CreateArgs {
     note: String,
     #[command(flatten)]
     write: WriteArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct RightsArgs {
+    /// Role to grant, or ROLE@ENVIRONMENT for view, edit, approve or operate in one environment. Repeatable.
+    #[arg(long = "role", value_name = "ROLE", required = true, value_parser = RoleParser)]
+    roles: Vec<(Role, Option<String>)>,
+    /// Restrict to this environment. Repeatable [default: all].
+    #[arg(long = "in", value_name = "ENVIRONMENT")]
+    environments: Vec<String>,
+}
+
+impl RightsArgs {
+    fn token(&self, id: &str) -> Result<v1::Token, Failure> {
+        let token = roles::with_roles(&self.roles, &self.environments).map_err(Failure::usage)?;
+        Ok(v1::Token { name: name_of(id), ..token })
+    }
+}
+
+/// Reads a [`RoleName`], or a role with its environment.
+#[derive(Clone)]
+struct RoleParser;
+
+impl TypedValueParser for RoleParser {
+    type Value = (Role, Option<String>);
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        arg: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Self::Value, clap::Error> {
+        if value.as_encoded_bytes().contains(&b'@') {
+            return roles::parse_role.parse_ref(command, arg, value);
+        }
+        EnumValueParser::<RoleName>::new().parse_ref(command, arg, value).map(|name| (name.role(), None))
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(RoleName::value_variants().iter().filter_map(RoleName::to_possible_value)))
+    }
 }
 
 /// A span counts from this machine's clock; the cluster's log time decides when it is over.
@@ -126,16 +176,25 @@ fn id_of(token: &v1::Token) -> &str {
 pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(args) => create(session, args).await,
+        TokenCommand::Update { name_or_secret, rights, write } => {
+            let (token, request_id) =
+                (Some(rights.token(&resolve(session, name_or_secret).await?)?), write.id()?);
+            let request = v1::UpdateTokenRequest {
+                token,
+                request_id: request_id.clone(),
+                validate_only: write.dry_run,
+            };
+            let token = session.client.write(&request_id, request, unary).await?;
+            session.show(&token, |page| {
+                describe(page, &token);
+                crate::session::rehearsed(page, &write);
+            })
+        }
         TokenCommand::List => list(session).await,
         TokenCommand::Get { name_or_secret } => {
             let id = resolve(session, name_or_secret).await?;
             let request = v1::GetTokenRequest { name: name_of(&id) };
-            let token = session
-                .client
-                .read(request, |channel, request| async move {
-                    TokenServiceClient::new(channel).get_token(request).await
-                })
-                .await?;
+            let token = session.client.read(request, unary).await?;
             session.show(&token, |page| describe(page, &token))
         }
         TokenCommand::Revoke { name_or_secret, disable_auth, write } => {
@@ -147,12 +206,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
                 validate_only: write.dry_run,
                 disable_authentication: disable_auth,
             };
-            let answer = session
-                .client
-                .write(&request_id, request, |channel, request| async move {
-                    TokenServiceClient::new(channel).revoke_token(request).await
-                })
-                .await?;
+            let answer = session.client.write(&request_id, request, unary).await?;
             let verb = verb(write.dry_run, "revoked", "would revoke");
             let effect = if disable_auth { ", turning authentication off" } else { "" };
             session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {id}{effect}")))
@@ -164,23 +218,15 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     let request_id = args.write.id()?;
     let request = v1::CreateTokenRequest {
         token: Some(v1::Token {
-            name: name_of(&args.id),
-            roles: args.roles.iter().map(|name| name.role().into()).collect(),
-            environments: args.environments,
             flag_prefix: args.flag_prefix,
             expire_time: args.expires,
             description: args.note,
-            ..v1::Token::default()
+            ..args.rights.token(&args.id)?
         }),
         request_id: request_id.clone(),
         validate_only: args.write.dry_run,
     };
-    let answer = session
-        .client
-        .write(&request_id, request, |channel, request| async move {
-            TokenServiceClient::new(channel).create_token(request).await
-        })
-        .await?;
+    let answer = session.client.write(&request_id, request, unary).await?;
     let token = answer.token.clone().unwrap_or_default();
     session.show(&answer, |page| {
         let verb = verb(args.write.dry_run, "created", "would create");
@@ -216,9 +262,7 @@ async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Fa
 async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure> {
     listed(MAX_LISTED, 500, async |page_size, page_token| {
         let request = v1::ListTokensRequest { page_size, page_token };
-        let act =
-            |channel, request| async move { TokenServiceClient::new(channel).list_tokens(request).await };
-        session.client.read(request, act).await
+        session.client.read(request, unary).await
     })
     .await
 }
@@ -256,6 +300,9 @@ fn what(token: &v1::Token) -> String {
     let mut text = token.roles().map(role_text).collect::<Vec<_>>().join(", ");
     if !token.environments.is_empty() {
         text.push_str(&format!(" in {}", token.environments.join(", ")));
+    }
+    for own in &token.environment_roles {
+        text.push_str(&format!(", {}", roles::role_text(own)));
     }
     if !token.flag_prefix.is_empty() {
         text.push_str(&format!(" of {}*", token.flag_prefix));

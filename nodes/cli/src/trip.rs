@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::page::Tone;
 use super::render::key_of;
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 pub struct TripArgs {
@@ -30,17 +30,16 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
-    let flag = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            AdministrationServiceClient::new(channel).trip_flag(request).await
-        })
-        .await?;
+    let flag = session.client.change(&id, request, unary).await?;
     session.show(&flag, |page| {
         let safe = flag.safe_variant.as_deref().unwrap_or("the caller's code default");
         let verb = verb(args.write.dry_run, "tripped", "would trip");
         page.line(Tone::Bad, format!("{verb} flag {}: all users get {safe}", key_of(&flag.name)));
-        page.line(Tone::Plain, format!("resume with: featureops resume {} --reason ...", key_of(&flag.name)));
+        let command = if flag.trip.is_some() { "resume" } else { "flag on --restore" };
+        page.line(
+            Tone::Plain,
+            format!("resume with: featureops {command} {} --reason ...", key_of(&flag.name)),
+        );
     })
 }
 
@@ -52,12 +51,7 @@ pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
-    let flag = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            AdministrationServiceClient::new(channel).resume_flag(request).await
-        })
-        .await?;
+    let flag = session.client.change(&id, request, unary).await?;
     session.show(&flag, |page| {
         let verb = verb(args.write.dry_run, "resumed", "would resume");
         page.line(Tone::Good, format!("{verb} flag {}, version {}", key_of(&flag.name), flag.flag_version));

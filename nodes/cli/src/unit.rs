@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use featureops_api::rpc::history_service_client::HistoryServiceClient;
+use featureops_api::internal::unary;
 use featureops_datafile::{Options, Table};
 use featureops_proto::v1;
 use serde_json::json;
@@ -15,7 +15,6 @@ use super::render::count_text;
 use super::session::{Session, WriteArgs, print, verb};
 use super::settings::Output;
 use super::table_args::{TableArgs, in_file};
-use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
 
 #[derive(Debug, Subcommand)]
 pub enum UnitCommand {
@@ -95,9 +94,7 @@ async fn hash(session: &Session, keys: &[String], attribute: &str) -> Result<(),
     let mut hashes = Vec::with_capacity(keys.len());
     for units in keys.chunks(2_000) {
         let request = v1::HashUnitsRequest { units: units.to_vec(), attribute: attribute.to_owned() };
-        let call =
-            |channel, request| async move { HistoryServiceClient::new(channel).hash_units(request).await };
-        hashes.extend(session.client.read(request, call).await?.hashes.iter().map(i64::to_string));
+        hashes.extend(session.client.read(request, unary).await?.hashes.iter().map(i64::to_string));
     }
     let pairs = keys.iter().zip(&hashes);
     if session.settings.output != Output::Table {
@@ -148,9 +145,7 @@ async fn erase(
             request_id: if total == 1 { id.clone() } else { format!("{at}-{id}") },
             validate_only: write.dry_run,
         };
-        let call =
-            |channel, request| async move { LedgerServiceClient::new(channel).erase_unit(request).await };
-        let one = session.client.write(&id, request, call).await.map_err(|mut failure| {
+        let one = session.client.write(&id, request, unary).await.map_err(|mut failure| {
             if total > 1 {
                 failure.message =
                     format!("key {} of {total}: {}; those before it are done", at + 1, failure.message);

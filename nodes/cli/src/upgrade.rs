@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::word_of;
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::rpc::upgrade_service_client::UpgradeServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -42,12 +42,7 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
                 request_id: request_id.clone(),
                 validate_only: request.dry_run,
             };
-            let plan = session
-                .client
-                .write(&request_id, message, |channel, request| async move {
-                    UpgradeServiceClient::new(channel).raise_level(request).await
-                })
-                .await?;
+            let plan = session.client.write(&request_id, message, unary).await?;
             session.show(&plan, |page| {
                 describe(page, &plan);
                 rehearsed(page, &request);
@@ -58,9 +53,7 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
 
 /// The plan, for which the node asks every member now.
 pub(super) async fn fetch_plan(session: &Session) -> Result<v1::UpgradePlan, Failure> {
-    let act =
-        |channel, request| async move { UpgradeServiceClient::new(channel).get_upgrade_plan(request).await };
-    session.client.read(v1::GetUpgradePlanRequest {}, act).await
+    session.client.read(v1::GetUpgradePlanRequest {}, unary).await
 }
 
 fn describe(page: &mut Page, plan: &v1::UpgradePlan) {

@@ -1,7 +1,7 @@
 //! `webhook create|list|ping|delete`.
 
 use clap::{Args, Subcommand};
-use featureops_api::rpc::webhook_service_client::WebhookServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1::{self, webhook::Format};
 
 use crate::failure::Failure;
@@ -92,10 +92,7 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 request_id: id.clone(),
                 validate_only: target.write.dry_run,
             };
-            let call = |channel, request| async move {
-                WebhookServiceClient::new(channel).create_webhook(request).await
-            };
-            target.confirm(session, &session.client.write(&id, request, call).await?, "created")
+            target.confirm(session, &session.client.write(&id, request, unary).await?, "created")
         }
         WebhookCommand::Ping(target) => {
             let id = target.write.id()?;
@@ -104,11 +101,8 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 request_id: id.clone(),
                 validate_only: target.write.dry_run,
             };
-            let call = |channel, request| async move {
-                WebhookServiceClient::new(channel).ping_webhook(request).await
-            };
             let text = "test event queued; 'featureops webhook list' shows the result";
-            target.confirm(session, &session.client.write(&id, request, call).await?, text)
+            target.confirm(session, &session.client.write(&id, request, unary).await?, text)
         }
         WebhookCommand::Delete(target) => {
             let id = target.write.id()?;
@@ -117,18 +111,12 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 request_id: id.clone(),
                 validate_only: target.write.dry_run,
             };
-            let call = |channel, request| async move {
-                WebhookServiceClient::new(channel).delete_webhook(request).await
-            };
-            target.confirm(session, &session.client.write(&id, request, call).await?, "deleted")
+            target.confirm(session, &session.client.write(&id, request, unary).await?, "deleted")
         }
         WebhookCommand::List => {
             // A cluster's webhooks fit on one page.
             let request = v1::ListWebhooksRequest { parent: session.parent(), ..Default::default() };
-            let call = |channel, request| async move {
-                WebhookServiceClient::new(channel).list_webhooks(request).await
-            };
-            let all = session.client.read(request, call).await?;
+            let all = session.client.read(request, unary).await?;
             let headings =
                 ["WEBHOOK", "HOST", "FORMAT", "EVENTS", "FLAGS", "DELIVERED", "FAILED", "LAST ERROR"];
             session.show(&all, |page| {

@@ -78,6 +78,11 @@ impl Context {
     /// Only decides which controls are shown. The API enforces roles.
     pub fn may(&self, role: Role) -> bool {
         self.caller.roles().any(|held| held == role)
+            || featureops_proto::internal::token::adds(
+                &self.caller.environment_roles,
+                role,
+                &self.environment,
+            )
     }
 
     /// Whether the cluster's feature level has change requests and what came with them.

@@ -1,5 +1,6 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
+use featureops_proto::internal::flag as fields;
 use featureops_proto::v1::{
     BackupRecord, ChangeRequest, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric, Rule,
     ScheduledChange, Segment, Token, ask_step, rule,
@@ -17,29 +18,12 @@ pub fn flag(mut flag: Flag) -> Flag {
 
 /// The flag without what the log adds to it.
 pub fn without_log(flag: Flag) -> Flag {
-    Flag {
-        flag_version: 0,
-        etag: String::new(),
-        archived: false,
-        create_time: None,
-        update_time: None,
-        trip: None,
-        allocation: None,
-        autonomy: None,
-        held_variants: Vec::new(),
-        warnings: Vec::new(),
-        origin: None,
-        ..flag
-    }
+    fields::definition(&flag)
 }
 
 /// Takes the maps of sticky splits away: they are each environment's own.
 pub fn clear_maps(rules: &mut [Rule]) {
-    for rule in rules {
-        if let Some(rule::Serve::Split(split)) = &mut rule.serve {
-            split.runs.clear();
-        }
-    }
+    fields::clear_maps(rules);
 }
 
 /// The held flag with the named fields of the written one.
@@ -48,32 +32,11 @@ pub fn clear_maps(rules: &mut [Rule]) {
 /// A path is no field that can be written.
 pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, Status> {
     for (index, path) in paths.iter().enumerate() {
-        match path.as_str() {
-            "type" => held.r#type = written.r#type,
-            "variants" => held.variants.clone_from(&written.variants),
-            "default_variant" => held.default_variant.clone_from(&written.default_variant),
-            "safe_variant" => held.safe_variant.clone_from(&written.safe_variant),
-            "rules" => held.rules.clone_from(&written.rules),
-            "disabled" => held.disabled = written.disabled,
-            "disabled_serves_safe" => held.disabled_serves_safe = written.disabled_serves_safe,
-            "description" => held.description.clone_from(&written.description),
-            "owner" => held.owner.clone_from(&written.owner),
-            "tags" => held.tags.clone_from(&written.tags),
-            "stale_after_seconds" => held.stale_after_seconds = written.stale_after_seconds,
-            "targeting" => held.targeting.clone_from(&written.targeting),
-            "metadata" => held.metadata.clone_from(&written.metadata),
-            "purpose" => held.purpose = written.purpose,
-            "prerequisites" => held.prerequisites.clone_from(&written.prerequisites),
-            "forced" => held.forced.clone_from(&written.forced),
-            other => {
-                return Err(refusal::invalid(
-                    &format!("update_mask.paths[{index}]"),
-                    other,
-                    "is not a field that can be written; known: type, variants, default_variant, safe_variant, \
-                     rules, disabled, disabled_serves_safe, description, owner, tags, stale_after_seconds, targeting, metadata, purpose, \
-                     prerequisites, forced, or * for all",
-                ));
-            }
+        if !fields::copy(&mut held, &written, path) {
+            let known: Vec<&str> = fields::FIELDS.iter().map(|(name, _)| *name).collect();
+            let problem =
+                format!("is not a field that can be written; known: {}, or * for all", known.join(", "));
+            return Err(refusal::invalid(&format!("update_mask.paths[{index}]"), path, problem));
         }
     }
     Ok(held)
@@ -91,7 +54,29 @@ pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
     }
     let paths = change.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     let whole = paths.is_empty() || paths.iter().any(|path| path == "*");
-    Ok(flag(if whole { written } else { merge(held, written, paths)? }))
+    let after = flag(if whole { written } else { merge(held.clone(), written, paths)? });
+    Ok(keep_buckets(after, &held))
+}
+
+/// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
+/// narrower audience takes a variant from them.
+#[doc(hidden)]
+#[must_use]
+pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
+    for own in flag.rules.iter_mut().filter(|own| held.rules.iter().all(|known| known.id != own.id)) {
+        let covers =
+            |known: &&Rule| known.conditions.iter().all(|condition| own.conditions.contains(condition));
+        let same = held.rules.iter().find(|known| known.conditions == own.conditions);
+        let Some(donor) = same.or_else(|| held.rules.iter().find(covers)) else { continue };
+        let before = Flag { rules: vec![Rule { id: own.id.clone(), ..donor.clone() }], ..Flag::default() };
+        let mut after = Flag { rules: vec![own.clone()], ..Flag::default() };
+        if matches!(donor.serve, Some(rule::Serve::Split(_)))
+            && featureops_state::settle_sticky_splits(&mut after, Some(&before)).is_ok()
+        {
+            own.serve = after.rules.pop().and_then(|settled| settled.serve);
+        }
+    }
+    flag
 }
 
 /// Without the output fields.
@@ -163,6 +148,7 @@ pub fn token(token: Token) -> Token {
         name: token.name,
         roles: token.roles,
         single_sign_on: token.single_sign_on,
+        environment_roles: token.environment_roles,
         environments: token.environments,
         flag_prefix: token.flag_prefix,
         expire_time: token.expire_time,

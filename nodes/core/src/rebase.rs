@@ -6,31 +6,7 @@ use crate::definition::clear_maps;
 
 /// The fields in which two definitions differ, as the paths of an update mask.
 pub fn changed_fields(before: &Flag, after: &Flag) -> Vec<String> {
-    macro_rules! differing {
-        ($($field:ident),*) => { [$((stringify!($field), before.$field != after.$field)),*] };
-    }
-    let fields = differing!(
-        r#type,
-        variants,
-        default_variant,
-        safe_variant,
-        rules,
-        targeting,
-        disabled,
-        disabled_serves_safe,
-        prerequisites,
-        forced,
-        description,
-        owner,
-        tags,
-        purpose,
-        metadata
-    );
-    fields
-        .iter()
-        .filter(|(_, differs)| *differs)
-        .map(|(name, _)| name.trim_start_matches("r#").to_owned())
-        .collect()
+    featureops_proto::internal::flag::differing(before, after)
 }
 
 fn find<'a>(rules: &'a [Rule], id: &str) -> Option<&'a Rule> {
@@ -75,6 +51,9 @@ pub fn rules(base: &[Rule], edited: &[Rule], current: &[Rule]) -> Result<Vec<Rul
             (before, Some(own)) => {
                 if before.is_none_or(|before| before.serve != rule.serve) {
                     own.serve.clone_from(&rule.serve);
+                }
+                if before.is_some_and(|before| before.name != rule.name) {
+                    own.name.clone_from(&rule.name);
                 }
                 if before.is_some_and(|before| before.conditions != rule.conditions) {
                     own.conditions.clone_from(&rule.conditions);

@@ -1,6 +1,8 @@
 //! Finds flags by words. It reads every flag of an environment under the state's lock, so it lives in an optimized crate.
 
+use featureops_evaluation::lint;
 use featureops_proto::log::FlagRecord;
+use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::list_flag_matches_request::Filter;
 use featureops_state::State;
 
@@ -24,7 +26,9 @@ fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
         Filter::Unspecified | Filter::Archived => true,
         Filter::InExperiment => record.experiment != 0,
         Filter::Tripped => record.trip.is_some(),
-        Filter::Disabled => flag.disabled,
+        Filter::Disabled => {
+            flag.disabled || record.experiment == 0 && lint::status(flag, 0).kind() == Kind::Off
+        }
     };
     let texts = || [&record.flag, &flag.description, &flag.owner].into_iter().chain(&flag.tags);
     passes

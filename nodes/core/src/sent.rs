@@ -148,6 +148,7 @@ meant! {
     DeleteCodeScanRequest {}
     SetContextSampleRequest {}
     CreateTokenRequest { ; token: definition::token }
+    UpdateTokenRequest { ; token: definition::token }
     RevokeTokenRequest {}
     ConfirmTimeRequest {}
     ResetConnectorRequest {}

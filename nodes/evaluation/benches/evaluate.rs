@@ -57,6 +57,7 @@ fn flag(nth: usize, flag_version: u64) -> Flag {
             },
         ],
         serve: Some(Serve::Variant("b".to_owned())),
+        name: String::new(),
     };
     let rules = match nth % 4 {
         1 => (0..10)

@@ -55,6 +55,7 @@ fn rule(nth: usize) -> Rule {
         id: format!("rule-{nth}"),
         conditions: vec![equals(attribute, Value::from(format!("{value}{nth}")))],
         serve: Some(Serve::Variant("b".to_owned())),
+        name: String::new(),
     }
 }
 
@@ -68,6 +69,7 @@ fn rollout() -> Rule {
         id: "rollout".to_owned(),
         conditions: vec![],
         serve: Some(Serve::Split(Split { variants, ..Split::default() })),
+        name: String::new(),
     }
 }
 

@@ -149,7 +149,7 @@ const fn state(flag: &v1::Flag) -> State {
     match (flag.archived, flag.trip.is_some(), flag.disabled) {
         (true, _, _) => State::Archived,
         (_, true, _) => State::Tripped,
-        (_, _, true) if flag.disabled_serves_safe && flag.safe_variant.is_some() => State::Off,
+        (_, _, true) if featureops_proto::internal::flag::serves_safe(flag) => State::Off,
         (_, _, true) => State::Disabled,
         _ => State::Serving,
     }
@@ -306,6 +306,9 @@ fn rules(flag: &v1::Flag, variants: &[Variant], conditions: &mut Conditions) -> 
         .enumerate()
         .map(|(at, rule)| {
             check_name(|| format!("rules[{at}].id"), &rule.id)?;
+            if !rule.name.is_empty() {
+                check_name(|| format!("rules[{at}].name"), &rule.name)?;
+            }
             if !ids.insert(rule.id.as_str()) {
                 return refused(
                     format_args!("rules[{at}].id"),
@@ -319,7 +322,12 @@ fn rules(flag: &v1::Flag, variants: &[Variant], conditions: &mut Conditions) -> 
                     Serve::Variant(index_of(variants, name, || format!("rules[{at}].variant"))?)
                 }
                 Some(rule::Serve::Split(given)) => {
-                    Serve::Split { stretches: split(given, variants, at)?, sticky: given.sticky }
+                    let attribute =
+                        Some(given.attribute.as_str()).filter(|own| !own.is_empty()).map(Box::from);
+                    if attribute.is_some() {
+                        check_attribute(&given.attribute, &format!("rules[{at}].split"))?;
+                    }
+                    Serve::Split { stretches: split(given, variants, at)?, sticky: given.sticky, attribute }
                 }
                 Some(rule::Serve::Ramp(given)) => {
                     let default = find_default(flag, variants);
@@ -359,14 +367,19 @@ fn condition(given: &v1::Condition, path: &str, conditions: &mut Conditions) -> 
     if matches!(given.operator(), Operator::InSegment | Operator::NotInSegment) {
         return segment::condition(given, path);
     }
-    let keys: Vec<&str> = given.attribute.split('.').collect();
-    if given.attribute.len() > limits::MAX_ATTRIBUTE_BYTES
+    check_attribute(&given.attribute, path)?;
+    Ok(Condition { attribute: conditions.index_of(&given.attribute), test: test(given, path)? })
+}
+
+fn check_attribute(attribute: &str, path: &str) -> Outcome<()> {
+    let keys: Vec<&str> = attribute.split('.').collect();
+    if attribute.len() > limits::MAX_ATTRIBUTE_BYTES
         || keys.len() > limits::MAX_ATTRIBUTE_KEYS
         || keys.iter().any(|key| key.is_empty())
     {
         return refused(
             format_args!("{path}.attribute"),
-            &given.attribute,
+            attribute,
             format_args!(
                 "must be 1 to {} non-empty keys joined by dots, at most {} bytes",
                 limits::MAX_ATTRIBUTE_KEYS,
@@ -374,7 +387,7 @@ fn condition(given: &v1::Condition, path: &str, conditions: &mut Conditions) -> 
             ),
         );
     }
-    Ok(Condition { attribute: conditions.index_of(&given.attribute), test: test(given, path)? })
+    Ok(())
 }
 
 fn test(given: &v1::Condition, path: &str) -> Outcome<Test> {

@@ -132,7 +132,8 @@ pub fn split_share<'s>(
     let share = |name: &str| {
         let target = find(&flag.variants, name)?;
         let share = match &rule.serve {
-            Serve::Variant(_) => 0.0,
+            // Its users are not independent.
+            Serve::Variant(_) | Serve::Split { attribute: Some(_), .. } => 0.0,
             Serve::Ramp(ramp) => ramp.share(target, now_ms.div_euclid(1_000)),
             Serve::Split { stretches, .. } => {
                 let starts = std::iter::once(0).chain(stretches.iter().map(|stretch| stretch.end));
@@ -287,19 +288,22 @@ pub(crate) fn after_prerequisites<'s>(
             }
             return match &rule.serve {
                 Serve::Variant(variant) => serve(flag, Some(*variant), Reason::TargetingMatch, trace),
-                Serve::Split { stretches, sticky } => match find_bucket(flag, context, trace) {
-                    Some(bucket) => {
-                        if *sticky {
-                            let finding = || format!("sticky: uses {} stored bucket ranges", stretches.len());
-                            trace.step(|| step("split", finding(), true));
+                Serve::Split { stretches, sticky, attribute } => {
+                    match split_bucket(flag, attribute.as_deref(), context, trace) {
+                        Some(bucket) => {
+                            if *sticky {
+                                let finding =
+                                    || format!("sticky: uses {} stored bucket ranges", stretches.len());
+                                trace.step(|| step("split", finding(), true));
+                            }
+                            Evaluation {
+                                bucket: Some(bucket),
+                                ..serve(flag, target_of(stretches, bucket), Reason::Split, trace)
+                            }
                         }
-                        Evaluation {
-                            bucket: Some(bucket),
-                            ..serve(flag, target_of(stretches, bucket), Reason::Split, trace)
-                        }
+                        None => serve_default(flag, trace),
                     }
-                    None => serve_default(flag, trace),
-                },
+                }
                 Serve::Ramp(ramp) => serve_ramp(flag, ramp, context, now, trace),
             };
         }
@@ -510,6 +514,22 @@ fn serve_ramp<'s>(
         Some(variant) => Evaluation { bucket, ..serve(flag, Some(variant), Reason::Split, trace) },
         None => Evaluation { bucket, ..serve_default(flag, trace) },
     }
+}
+
+fn split_bucket(
+    flag: &CompiledFlag,
+    attribute: Option<&str>,
+    context: &Context<'_>,
+    trace: &mut impl Trace,
+) -> Option<u16> {
+    let Some(attribute) = attribute else { return find_bucket(flag, context, trace) };
+    let id = Id::of(context.attribute(attribute));
+    let bucket = id.map(|id| spread(flag.generation.hash_of_joined(&flag.key, id.as_str())));
+    trace.step(|| match bucket {
+        Some(bucket) => step("bucket", format!("{bucket} of 10000, by {attribute}"), true),
+        None => step("bucket", format!("the split needs {attribute} as text or a whole number"), false),
+    });
+    bucket
 }
 
 fn find_bucket(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u16> {

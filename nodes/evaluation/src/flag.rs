@@ -111,6 +111,8 @@ pub(crate) enum Serve {
         stretches: Box<[Stretch]>,
         /// The map is kept over the rule's writes.
         sticky: bool,
+        /// Absent: it splits by the targeting key.
+        attribute: Option<Box<str>>,
     },
     /// Boxed: most flags have none.
     Ramp(Box<Ramp>),

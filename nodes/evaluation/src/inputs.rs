@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::condition::{Condition, Test};
 use crate::context::Path;
-use crate::flag::State;
+use crate::flag::{Serve, State};
 use crate::{CompiledFlag, Snapshot};
 
 impl Snapshot {
@@ -47,6 +47,12 @@ impl<'a> Search<'a> {
         flag.targeting.as_ref().is_some_and(|program| program.reads(self.attribute))
             || flag.allocation.as_ref().is_some_and(|allocation| (self.experiment)(allocation.experiment))
             || flag.unit_attribute().is_some_and(self.attribute)
+            || flag.rules.iter().any(|rule| match &rule.serve {
+                Serve::Split { attribute: Some(path), .. } => {
+                    path.split('.').next().is_some_and(self.attribute)
+                }
+                _ => false,
+            })
             || self.conditions(&flag.attributes, &flag.conditions)
             || flag.prerequisites.iter().any(|needed| {
                 self.flags.insert(&needed.flag)

@@ -81,6 +81,7 @@ fn evaluating_segments_allocates_nothing() {
         id: id.to_owned(),
         conditions: vec![condition],
         serve: Some(rule::Serve::Variant("on".to_owned())),
+        name: String::new(),
     };
     let flag = Flag {
         name: format!("environments/{ENVIRONMENT}/flags/{FLAG}"),

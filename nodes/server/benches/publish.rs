@@ -79,6 +79,7 @@ fn flag(id: &str, disabled: bool, rules: usize) -> Flag {
         id: format!("rule-{n}"),
         conditions: vec![condition("country", format!("C{n}")), condition("plan", format!("plan-{n}"))],
         serve: Some(rule::Serve::Variant("on".to_owned())),
+        name: String::new(),
     });
     Flag {
         name: format!("environments/p/flags/{id}"),

@@ -13,6 +13,7 @@
 
 mod ask;
 pub mod backup;
+mod caller;
 mod changes;
 pub mod config;
 pub mod node;

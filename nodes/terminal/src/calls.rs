@@ -1,9 +1,6 @@
 //! The RPCs that commands in both crates of the command line make.
 
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::Collection::{Experiments, Flags, Metrics};
 use featureops_proto::v1;
 
@@ -15,12 +12,7 @@ use crate::session::{Session, progress};
 /// Reads one experiment.
 pub async fn experiment(session: &Session, key: &str) -> Result<v1::Experiment, Failure> {
     let request = v1::GetExperimentRequest { name: session.name(Experiments, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).get_experiment(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 /// Starts one experiment.
@@ -29,12 +21,7 @@ pub async fn start_experiment(
     request: v1::StartExperimentRequest,
 ) -> Result<v1::Experiment, Failure> {
     let id = request.request_id.clone();
-    session
-        .client
-        .change(&id, request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).start_experiment(request).await
-        })
-        .await
+    session.client.change(&id, request, unary).await
 }
 
 /// Creates one experiment.
@@ -46,34 +33,19 @@ pub async fn create_experiment(
 ) -> Result<v1::Experiment, Failure> {
     let request =
         v1::CreateExperimentRequest { experiment: Some(experiment), request_id: id.clone(), validate_only };
-    session
-        .client
-        .change(&id, request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).create_experiment(request).await
-        })
-        .await
+    session.client.change(&id, request, unary).await
 }
 
 /// Reads the committed status.
 pub async fn experiment_status(session: &Session, key: &str) -> Result<v1::ExperimentStatus, Failure> {
     let request = v1::GetExperimentStatusRequest { name: session.name(Experiments, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).get_experiment_status(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 /// Reads one metric.
 pub async fn metric(session: &Session, key: &str) -> Result<v1::Metric, Failure> {
     let request = v1::GetMetricRequest { name: session.name(Metrics, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            MetricServiceClient::new(channel).get_metric(request).await
-        })
-        .await
+    session.client.read(request, unary).await
 }
 
 /// Writes one metric.
@@ -82,34 +54,18 @@ pub async fn set_metric(
     id: String,
     request: v1::SetMetricRequest,
 ) -> Result<v1::Metric, Failure> {
-    session
-        .client
-        .change(&id, request, |channel, request| async move {
-            MetricServiceClient::new(channel).set_metric(request).await
-        })
-        .await
+    session.client.change(&id, request, unary).await
 }
 
 /// Reads one flag.
 pub async fn flag(session: &Session, key: &str) -> Result<v1::Flag, Failure> {
     let request = v1::GetFlagRequest { name: session.name(Flags, key)? };
-    session
-        .client
-        .read(
-            request,
-            |channel, request| async move { FlagServiceClient::new(channel).get_flag(request).await },
-        )
-        .await
+    session.client.read(request, unary).await
 }
 
 /// Reads the node's health.
 pub async fn health(session: &Session) -> Result<v1::NodeHealth, Failure> {
-    session
-        .client
-        .read(v1::GetNodeHealthRequest {}, |channel, request| async move {
-            AdministrationServiceClient::new(channel).get_node_health(request).await
-        })
-        .await
+    session.client.read(v1::GetNodeHealthRequest {}, unary).await
 }
 
 /// Writes a flag, unless it has changed since it was read.
@@ -121,8 +77,7 @@ pub async fn save_flag(session: &Session, flag: v1::Flag) -> Result<(), Failure>
         request_id: id.clone(),
         ..Default::default()
     };
-    let call = |channel, request| async move { FlagServiceClient::new(channel).set_flag(request).await };
-    let saved = session.client.change(&id, request, call).await?;
+    let saved = session.client.change(&id, request, unary).await?;
     progress(&format!("saved flag {}, version {}", key_of(&saved.name), saved.flag_version));
     Ok(())
 }

@@ -430,7 +430,7 @@ pub fn new_request_id() -> Result<String, Failure> {
 mod tests {
     use super::*;
     use crate::settings::Output;
-    use featureops_api::rpc::flag_service_client::FlagServiceClient;
+    use featureops_api::internal::unary;
     use featureops_proto::v1;
 
     fn settings(server: &str) -> Settings {
@@ -449,12 +449,7 @@ mod tests {
     async fn a_server_that_is_not_there_is_unavailable_and_says_how_to_start_one() {
         // Port 1 is privileged and closed everywhere this runs.
         let client = Client::new(&settings("http://127.0.0.1:1")).unwrap();
-        let failure = client
-            .write("id-1", v1::SetFlagRequest::default(), |channel, request| async move {
-                FlagServiceClient::new(channel).set_flag(request).await
-            })
-            .await
-            .unwrap_err();
+        let failure = client.write("id-1", v1::SetFlagRequest::default(), unary).await.unwrap_err();
         assert_eq!(failure.exit, Exit::Unavailable, "{failure:?}");
         assert!(failure.render().contains("featureops serve"), "{}", failure.render());
         assert!(failure.render().contains("refused"), "{}", failure.render());
@@ -474,20 +469,10 @@ mod tests {
         let mut settings = settings(&format!("http://{address}"));
         settings.request_timeout = Duration::from_millis(300);
         let client = Client::new(&settings).unwrap();
-        let write = client
-            .write("id-7", v1::SetFlagRequest::default(), |channel, request| async move {
-                FlagServiceClient::new(channel).set_flag(request).await
-            })
-            .await
-            .unwrap_err();
+        let write = client.write("id-7", v1::SetFlagRequest::default(), unary).await.unwrap_err();
         assert_eq!(write.exit, Exit::Unknown, "{write:?}");
         assert!(write.render().contains("--request-id id-7"), "{}", write.render());
-        let read = client
-            .read(v1::GetFlagRequest::default(), |channel, request| async move {
-                FlagServiceClient::new(channel).get_flag(request).await
-            })
-            .await
-            .unwrap_err();
+        let read = client.read(v1::GetFlagRequest::default(), unary).await.unwrap_err();
         assert_eq!(read.exit, Exit::Unavailable, "{read:?}");
     }
 

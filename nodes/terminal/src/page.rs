@@ -130,6 +130,12 @@ impl Page {
 
     /// Labels and values, aligned; empty values are left out.
     pub fn facts<const N: usize>(&mut self, facts: [(&str, String); N]) {
+        self.listed_facts(facts.into());
+    }
+
+    /// As [`Page::facts`], for any number of them.
+    #[doc(hidden)]
+    pub fn listed_facts(&mut self, facts: Vec<(&str, String)>) {
         let width =
             facts.iter().filter(|(_, v)| !v.is_empty()).map(|(label, _)| label.len()).max().unwrap_or(0);
         for (label, value) in facts {

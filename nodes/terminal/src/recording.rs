@@ -3,8 +3,9 @@
 use std::any::Any;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use featureops_proto::internal::operation::of_request;
+use featureops_proto::v1::AskStep;
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::{self, AskStep};
 
 use crate::failure::Failure;
 
@@ -14,28 +15,9 @@ const MAX_OPERATIONS: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub struct Recording(Arc<Mutex<Vec<AskStep>>>);
 
-/// The request as an operation, and whether it is a dry run.
-macro_rules! operation_of {
-    ($request:ident: $($variant:ident $kind:ident),*) => {
-        None$(.or_else(|| {
-            let request = $request.downcast_ref::<v1::$kind>()?;
-            Some((Operation::$variant(request.clone()), request.validate_only))
-        }))*
-    };
-}
-
 impl Recording {
     pub(crate) fn add(&self, request: &dyn Any) -> Result<(), Failure> {
-        let operation = operation_of!(request:
-            SetFlag SetFlagRequest, ArchiveFlag ArchiveFlagRequest, RevertFlag RevertFlagRequest,
-            ResumeFlag ResumeFlagRequest, CreateSchedule CreateScheduleRequest, CancelSchedule CancelScheduleRequest,
-            SetMetric SetMetricRequest, SetGuard SetGuardRequest, SetSegment SetSegmentRequest,
-            DeleteSegment DeleteSegmentRequest, UpdateSegmentUnits UpdateSegmentUnitsRequest, CreateExperiment CreateExperimentRequest,
-            StartExperiment StartExperimentRequest, PauseExperiment PauseExperimentRequest, StopExperiment StopExperimentRequest,
-            SetAllocation SetAllocationRequest, SetLayerShare SetLayerShareRequest, SetHoldout SetHoldoutRequest,
-            SetEnvironment SetEnvironmentRequest, ImportFlags ImportFlagsRequest, PromoteFlags PromoteFlagsRequest,
-            CreateCampaign CreateCampaignRequest
-        );
+        let operation = of_request(request).filter(|(own, _)| !matches!(own, Operation::TripFlag(_)));
         let (operation, dry_run) = operation.ok_or_else(unsupported)?;
         self.push(operation, dry_run)
     }

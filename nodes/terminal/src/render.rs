@@ -57,6 +57,7 @@ named!(
     RebalanceOwnersResponse,
     RevokeTokenResponse,
     Token,
+    Inbox,
     Cluster,
     ListSchedulesResponse,
     Schedule,

@@ -9,7 +9,7 @@
 //!            | [ "not" ] "in-segment" "(" segment { "," segment } ")"
 //! operator   = "=" | "==" | "!=" | "<" | "<=" | ">" | ">=" | "starts_with" | "ends_with" | "contains"
 //! value      = "text" | 'text' | number | true | false
-//! serve      = variant | ( "split" | "sticky" ) variant "=" weight { "," variant "=" weight }
+//! serve      = variant | ( "split" | "sticky" ) variant "=" weight { "," variant "=" weight } [ "by" attribute ]
 //!            | "ramp" variant "from" [ weight "at" ] time "to" [ weight "at" ] time [ "else" variant ]
 //! weight     = basis points, or a percentage as 12.5%
 //! time       = "2026-12-01T08:00:00Z", or unix seconds
@@ -95,7 +95,9 @@ pub fn parse_named_rule(text: &str) -> Result<(Option<String>, v1::Rule), RuleEr
     parser.symbol("->", "'->' and what to serve, e.g. country = \"DE\" -> on")?;
     let serve = parser.serve()?;
     match parser.peek().token {
-        Token::End => Ok((id, v1::Rule { id: String::new(), conditions, serve: Some(serve) })),
+        Token::End => {
+            Ok((id, v1::Rule { id: String::new(), conditions, serve: Some(serve), name: String::new() }))
+        }
         _ => Err(parser.error("unexpected text after the rule; use a separate --rule for each rule")),
     }
 }
@@ -480,7 +482,8 @@ impl Parser<'_> {
                 ),
             ));
         }
-        Ok(v1::rule::Serve::Split(v1::Split { variants, sticky, runs: Vec::new() }))
+        let attribute = if self.keyword("by") { self.variant()? } else { String::new() };
+        Ok(v1::rule::Serve::Split(v1::Split { variants, sticky, runs: Vec::new(), attribute }))
     }
 
     fn weight(&mut self) -> Result<u32, RuleError> {
@@ -529,7 +532,15 @@ fn describe_with(rule: &v1::Rule, weight: fn(u32) -> String) -> String {
                 .iter()
                 .map(|v| format!("{}={}", quoted_unless_plain(&v.variant), weight(v.weight_basis_points)))
                 .collect();
-            format!("{} {}", if split.sticky { "sticky" } else { "split" }, parts.join(","))
+            let by = Some(&split.attribute)
+                .filter(|own| !own.is_empty())
+                .map(|own| format!(" by {}", quoted_unless_plain(own)));
+            format!(
+                "{} {}{}",
+                if split.sticky { "sticky" } else { "split" },
+                parts.join(","),
+                by.unwrap_or_default()
+            )
         }
         Some(v1::rule::Serve::Ramp(ramp)) => ramp::describe(ramp),
         None => "(nothing)".to_owned(),

@@ -2,6 +2,7 @@
 
 use featureops_evaluation::Bound;
 use featureops_evaluation::lint::Shares;
+use featureops_proto::internal::flag::rule_name;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Segment};
@@ -103,7 +104,9 @@ pub fn rule(rule: &Rule) -> String {
                 .variants
                 .iter()
                 .map(|part| format!("{} {}", basis_points(part.weight_basis_points), part.variant));
-            parts.collect::<Vec<_>>().join(", ") + if split.sticky { "" } else { " (not sticky)" }
+            let by =
+                if split.attribute.is_empty() { String::new() } else { format!(" by {}", split.attribute) };
+            parts.collect::<Vec<_>>().join(", ") + &by + if split.sticky { "" } else { " (not sticky)" }
         }
         Some(Serve::Ramp(ramp)) => format!(
             "{} to {} on {}, rising to {} on {}{}{}",
@@ -169,7 +172,7 @@ pub fn flag(flag: &Flag) -> String {
         lines.add(&format!("Requires {} to serve", prerequisite.flag), &prerequisite.variants.join(" or "));
     }
     for own in &flag.rules {
-        lines.add(&format!("Rule {}", own.id), &rule(own));
+        lines.add(&format!("Rule {}", rule_name(own)), &rule(own));
     }
     lines.add("JsonLogic targeting", &flag.targeting);
     lines.add("Everyone else", flag.default_variant.as_deref().unwrap_or(CODE_DEFAULT));

@@ -19,7 +19,7 @@ use crate::page::Tone;
 use crate::render::{count_text, key_of, plural};
 use crate::session::{Session, WriteArgs, progress, verb};
 use crate::table_args::{TableArgs, in_file, print_notes};
-use featureops_api::rpc::segment_service_client::SegmentServiceClient;
+use featureops_api::internal::unary;
 use featureops_datafile::{Header, Options, Table};
 
 /// Units and bytes of one request, far below what a node takes.
@@ -151,9 +151,7 @@ impl Sending<'_> {
             validate_only: self.dry_run,
         };
         let way_out = format!("repeat the command with --request-id {}: it takes effect once", self.id);
-        let call = self.session.client.change_with_hint(&way_out, request, |channel, request| async move {
-            SegmentServiceClient::new(channel).update_segment_units(request).await
-        });
+        let call = self.session.client.change_with_hint(&way_out, request, unary);
         let told = call.await.map_err(|failure| self.so_far(failure))?;
         self.told.added += told.added;
         self.told.removed += told.removed;

@@ -149,6 +149,7 @@ impl Shop {
                 id: "all".to_owned(),
                 conditions: Vec::new(),
                 serve: Some(v1::rule::Serve::Split(split)),
+                name: String::new(),
             }
         });
         let flag = v1::Flag {

@@ -65,15 +65,14 @@ fn native(rules: usize, first: bool) -> v1::Flag {
                 operator: Operator::Equals.into(),
                 values: vec![Value::from(value)],
             }],
-            serve: Some(Serve::Variant("b".to_owned())),
-        }
+            serve: Some(Serve::Variant("b".to_owned())), name: String::new() }
     };
     let entry = |(variant, weight_basis_points): (&str, u32)| v1::WeightedVariant {
         variant: variant.to_owned(),
         weight_basis_points,
     };
     let split = v1::Split { variants: [("b", 3_000), ("c", 7_000)].map(entry).into(), ..v1::Split::default() };
-    let last = v1::Rule { id: "last".to_owned(), conditions: vec![], serve: Some(Serve::Split(split)) };
+    let last = v1::Rule { id: "last".to_owned(), conditions: vec![], serve: Some(Serve::Split(split)), name: String::new() };
     v1::Flag { rules: (0..rules).map(rule).chain([last]).collect(), ..targeted("") }
 }
 

@@ -42,6 +42,7 @@ impl State {
             id: format!("{RULE_PREFIX}{}", draft.number),
             conditions: vec![outside],
             serve,
+            name: String::new(),
         });
         let set = SetFlag { flag: Some(flag), etag: String::new() };
         self.atomically(effects, |state, effects| {

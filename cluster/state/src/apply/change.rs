@@ -9,6 +9,7 @@
 //!
 //! A change that cannot be applied is refused as a whole, and a pending one stays pending.
 
+use featureops_proto::internal::flag::keep_labels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{
@@ -23,15 +24,17 @@ use prost::Message as _;
 
 use super::{Context, Outcome, described, refuse};
 use crate::State;
-use crate::changes::part;
+use crate::changes::{STRICT_LEVEL, part};
 use crate::effect::Effect;
 use crate::flags::check_etag;
 use crate::state::key;
 use crate::store::{ABSENT, Resource, Stored, parse_record_name, record_name};
 
-const MAX_STEPS: usize = 64;
+pub(super) const MAX_STEPS: usize = 64;
 const MAX_TEXT_BYTES: usize = 2_000;
+/// In one environment.
 const MAX_PENDING: usize = 500;
+const MAX_PENDING_OF_AUTHOR: usize = 100;
 
 fn is_same(one: &Principal, other: &Principal) -> bool {
     (one.kind, &one.id) == (other.kind, &other.id)
@@ -130,9 +133,8 @@ impl State {
                 "is missing; tell the reviewer why",
             );
         }
-        if needs_approval && earlier.is_none() && self.changes_in(Phase::Pending).count() >= MAX_PENDING {
-            let message = format!("{MAX_PENDING} changes wait for approval; approve or reject some");
-            return refuse(ErrorCode::LimitReached, "", "", message);
+        if needs_approval && earlier.is_none() {
+            self.check_room_to_wait(ctx, environment)?;
         }
         let request = ChangeRequest {
             state: Phase::Pending.into(),
@@ -153,6 +155,41 @@ impl State {
             };
             state.store_change(ctx, record, request, touched)
         })
+    }
+
+    fn check_room_to_wait(&self, ctx: &Context, environment: &str) -> Result<(), Refusal> {
+        let is_strict = self.feature_level() >= STRICT_LEVEL;
+        let pending =
+            self.changes_in(Phase::Pending).filter(|own| !is_strict || part(&own.name, 1) == environment);
+        let authors: Vec<Option<Principal>> = pending.map(|own| own.author).collect();
+        let own = authors.iter().flatten().filter(|author| is_same(author, &ctx.principal)).count();
+        let message = if authors.len() >= MAX_PENDING {
+            format!("{MAX_PENDING} changes wait for approval; approve or reject some")
+        } else if is_strict && own >= MAX_PENDING_OF_AUTHOR {
+            format!(
+                "{own} of your changes wait for approval in {environment}; cancel some, or have them reviewed"
+            )
+        } else {
+            return Ok(());
+        };
+        refuse(ErrorCode::LimitReached, "", "", message)
+    }
+
+    /// Makes a step apply to a flag whose labels may have changed since the review. Its pin has shown that nothing else has.
+    fn over_new_labels(&self, environment: &str, step: &change_record::Step, command: &mut C) {
+        match command {
+            C::SetFlag(set) => {
+                set.etag.clear();
+                if let (Some(edited), Some(base), Some(now)) =
+                    (&mut set.flag, &step.base, self.flag(environment, &step.flag))
+                {
+                    keep_labels(edited, base, &now);
+                }
+            }
+            C::ArchiveFlag(archive) => archive.etag.clear(),
+            C::RevertFlag(revert) => revert.etag.clear(),
+            _ => {}
+        }
     }
 
     fn replaced_change(
@@ -291,16 +328,23 @@ impl State {
                 let message = format!("{} no longer has the right to make this change", author.principal.id);
                 return refuse(ErrorCode::NotPermitted, "", "", message);
             }
-            let entry = decode(step, environment)?;
-            if entry.compiled_against.is_some_and(|against| self.check_compiled(&against).is_err()) {
+            let mut entry = decode(step, environment)?;
+            if entry.compiled_against.as_ref().is_some_and(|against| self.check_compiled(against).is_err()) {
                 return outdated(environment);
             }
-            let Some(time) = time else {
+            // A step with a time of its own ends the change.
+            let end = step.schedule.as_ref().and_then(|schedule| schedule.time);
+            let Some(time) = end.or(time) else {
+                let is_pinned =
+                    record.pins.contains_key(&Name::format(environment, Collection::Flags, &step.flag));
+                if let Some(command) = entry.command.as_mut().filter(|_| is_pinned) {
+                    self.over_new_labels(environment, step, command);
+                }
                 commands.extend(entry.command);
                 continue;
             };
-            let name =
-                Name::format(environment, Collection::Schedules, format!("change-{}-{at}", ctx.position));
+            let id = format!("change-{}-{at}{}", ctx.position, if end.is_some() { "-end" } else { "" });
+            let name = Name::format(environment, Collection::Schedules, id);
             record.schedules.push(name.clone());
             let schedule =
                 Some(Schedule { name, time: Some(time), ..step.schedule.clone().unwrap_or_default() });

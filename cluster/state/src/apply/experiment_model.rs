@@ -108,7 +108,12 @@ fn with_rules(mut flag: Flag, model: &ContextModel, arms: &[Arm]) -> Result<Flag
                  a variant of the flag; ship a variant instead"
             ));
         };
-        flag.rules.push(Rule { id, conditions, serve: Some(Serve::Variant(variant.to_owned())) });
+        flag.rules.push(Rule {
+            id,
+            conditions,
+            serve: Some(Serve::Variant(variant.to_owned())),
+            name: String::new(),
+        });
     }
     if flag_bytes(&flag) > MAX_FLAG_BYTES {
         return cannot_ship(format!(

@@ -250,27 +250,7 @@ pub(super) fn checked(flag: &Flag) -> Result<Flag, Refusal> {
             return refuse(ErrorCode::InvalidArgument, field, variant, "not among the flag's variants");
         }
     }
-    Ok(Flag {
-        name: flag.name.clone(),
-        r#type: flag.r#type,
-        variants: flag.variants.clone(),
-        default_variant: flag.default_variant.clone(),
-        safe_variant: flag.safe_variant.clone(),
-        rules: flag.rules.clone(),
-        disabled: flag.disabled,
-        disabled_serves_safe: flag.disabled_serves_safe,
-        description: flag.description.clone(),
-        owner: flag.owner.clone(),
-        tags: flag.tags.clone(),
-        stale_after_seconds: flag.stale_after_seconds,
-        targeting: flag.targeting.clone(),
-        metadata: flag.metadata.clone(),
-        purpose: flag.purpose,
-        imported: flag.imported,
-        prerequisites: flag.prerequisites.clone(),
-        forced: flag.forced.clone(),
-        ..Flag::default()
-    })
+    Ok(featureops_proto::internal::flag::definition(flag))
 }
 
 /// Refuses a number that stands for nothing: it would be kept, and read as whatever a later version gives it.

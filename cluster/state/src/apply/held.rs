@@ -10,6 +10,7 @@
 //! An experiment's caps and floors bound only the split between its arms. An earlier rule, a changed variant
 //! value or a changed prerequisite would bypass them, so every write path calls these checks.
 
+pub(crate) use featureops_proto::internal::flag::serving as shown;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Environment, Flag};
@@ -130,16 +131,7 @@ impl State {
     }
 }
 
-/// The parts of a definition that determine evaluation.
-fn served(flag: &Flag) -> impl PartialEq + use<'_> {
-    (
-        (flag.r#type, &flag.variants, &flag.rules, &flag.targeting),
-        (&flag.default_variant, &flag.safe_variant, flag.disabled, flag.stale_after_seconds),
-        (&flag.prerequisites, &flag.forced, flag.disabled && flag.disabled_serves_safe),
-    )
-}
-
-/// The same, plus the metadata by which selectors choose the flags that a client sees.
-pub(crate) fn shown(flag: &Flag) -> impl PartialEq + use<'_> {
-    (served(flag), &flag.metadata)
+/// What determines evaluation: that part without the metadata by which selectors choose the flags that a client sees.
+fn served(flag: &Flag) -> Flag {
+    Flag { metadata: None, ..shown(flag) }
 }

@@ -330,6 +330,10 @@ impl State {
             C::RotateReceiptKey(c) => self.rotate_receipt_key(ctx, c, effects),
             C::SetBudgets(c) => self.set_budgets(ctx, c, effects),
             C::SetEnvironment(c) => self.set_environment(ctx, c, effects),
+            C::ImportFlags(c) if !c.segments.is_empty() => self.atomically(effects, |state, effects| {
+                state.copy_segments(ctx, c, effects)?;
+                state.import_flags(ctx, c, effects)
+            }),
             C::ImportFlags(c) => self.import_flags(ctx, c, effects),
             C::SetFlag(c) => self.set_flag(ctx, c, effects),
             C::SetSegment(c) => self.set_segment(ctx, c, effects),
@@ -362,7 +366,7 @@ impl State {
             C::AssignOwners(c) => self.assign_owners(ctx, c, effects),
             C::CreateSchedule(c) => self.create_schedule(ctx, c),
             C::CancelSchedule(c) => self.cancel_schedule(ctx, c),
-            C::ExecuteSchedule(c) => self.execute_schedule(ctx, c, effects),
+            C::ExecuteSchedule(c) => self.execute_schedules(ctx, c, effects),
             C::EraseUnit(c) => self.erase_unit(ctx, c, effects),
             C::PutRecord(c) => self.put_record(ctx, c),
             C::DeleteRecord(c) => {
@@ -370,6 +374,7 @@ impl State {
             }
             C::PutBlobChunk(c) => self.put_blob_chunk(ctx, c),
             C::AddAggregates(c) => self.add_aggregates(ctx, c),
+            C::CreateToken(c) if self.is_token_update(c) => self.update_token(ctx, c, effects),
             C::CreateToken(c) => self.create_token(ctx, c, effects),
             C::RevokeToken(c) => self.revoke_token(ctx, c, false, effects),
             C::RevokeLastToken(c) => self.revoke_token(ctx, c, true, effects),
@@ -525,6 +530,9 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::DeleteRecord(c) => ("record.delete", c.name.clone()),
         C::PutBlobChunk(c) => ("blob.put", c.digest.clone()),
         C::AddAggregates(c) => ("aggregate.add", c.kind.clone()),
+        C::CreateToken(c) if c.key_id.is_empty() && c.secret_hash.is_empty() => {
+            ("token.update", token::resource_of(c))
+        }
         C::CreateToken(c) => ("token.create", token::resource_of(c)),
         C::RevokeToken(c) => ("token.revoke", c.name.clone()),
         C::RevokeLastToken(c) => ("token.disable_authentication", c.name.clone()),

@@ -17,12 +17,13 @@ use featureops_proto::log::{
 use featureops_proto::v1::schedule::{Action, State as Phase};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, Principal, Schedule, principal};
-use featureops_proto::{Collection, ErrorCode, unix_ms};
+use featureops_proto::{Collection, ErrorCode, Name, unix_ms};
 use prost::Message as _;
 
 use super::flag::known_enums;
 use super::{Context, Outcome, caller_of, check_description, flag_name, refuse};
 use crate::State;
+use crate::changes::{STRICT_LEVEL, change_of, is_end, part};
 use crate::effect::Effect;
 use crate::environments;
 use crate::flags::{self, check_etag, parse};
@@ -142,10 +143,43 @@ impl State {
             ctx.require_human("cancelling what another has scheduled")?;
         }
         self.end_schedule(ctx, &record, Phase::Cancelled, String::new(), 0);
+        if !is_end(&c.name) {
+            self.end_rest_of_change(ctx, &record, Phase::Cancelled, "");
+        }
         Ok(self.schedule_done(&id, c.name.clone(), Vec::new()))
     }
 
-    pub(super) fn execute_schedule(
+    /// The other pending schedules of the change request that made this one.
+    fn rest_of_change(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        let change = change_of(&record.schedule).filter(|_| self.feature_level() >= STRICT_LEVEL);
+        let Some(change) = change else { return Vec::new() };
+        let ids = (0..super::change::MAX_STEPS)
+            .flat_map(|step| ["", "-end"].map(|end| format!("{change}{step}{end}")));
+        let found = ids
+            .filter(|id| *id != record.schedule)
+            .filter_map(|id| self.schedules.get(&key(&record.environment, &id)));
+        let is_part =
+            |own: &&Arc<ScheduleRecord>| (&own.author, own.create_ms) == (&record.author, record.create_ms);
+        found.filter(is_part).filter(|own| own.state() == Phase::Pending).cloned().collect()
+    }
+
+    /// The names of the schedules that apply in one entry with this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn schedules_together(&self, name: &str) -> Vec<String> {
+        let Ok((_, record)) = self.pending_schedule(name) else { return Vec::new() };
+        let rest = self.rest_of_change(&record).into_iter().filter(|own| time_ms(own) == time_ms(&record));
+        rest.map(|own| Name::format(&own.environment, Collection::Schedules, &own.schedule)).collect()
+    }
+
+    fn end_rest_of_change(&mut self, ctx: &Context, record: &ScheduleRecord, state: Phase, reason: &str) {
+        for other in self.rest_of_change(record) {
+            self.end_schedule(ctx, &other, state, reason.to_owned(), 0);
+        }
+    }
+
+    /// Applies all schedules that a change request has at one time, or fails them all.
+    pub(super) fn execute_schedules(
         &mut self,
         ctx: &Context,
         c: &ExecuteSchedule,
@@ -155,6 +189,42 @@ impl State {
             let message = "schedules are executed by the leader's node; write the flag instead";
             return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message);
         }
+        let (_, record) = self.pending_schedule(&c.name)?;
+        if self.rest_of_change(&record).is_empty() {
+            return self.execute_schedule(ctx, c, effects);
+        }
+        if !c.together.iter().map(|own| &own.name).eq(&self.schedules_together(&c.name)) {
+            return refuse(ErrorCode::EtagMismatch, "together", &c.name, "must be the rest of its change");
+        }
+        let all = || std::iter::once(c).chain(&c.together);
+        let mut copy = self.clone();
+        for one in all() {
+            if copy.execute_schedule(ctx, one, &mut Vec::new())?.done.took_effect {
+                continue;
+            }
+            let failed = copy.schedule(part(&one.name, 1), part(&one.name, 3));
+            let reason = failed.map(|own| format!("{}: {}", own.flag, own.reason)).unwrap_or_default();
+            self.end_schedule(ctx, &record, Phase::Failed, reason.clone(), 0);
+            self.end_rest_of_change(ctx, &record, Phase::Failed, &reason);
+            return Ok(self.schedule_done(
+                &key(&record.environment, &record.schedule),
+                c.name.clone(),
+                Vec::new(),
+            ));
+        }
+        let mut outcome = self.execute_schedule(ctx, c, effects)?;
+        for one in &c.together {
+            outcome.touched.extend(self.execute_schedule(ctx, one, effects)?.touched);
+        }
+        Ok(outcome)
+    }
+
+    fn execute_schedule(
+        &mut self,
+        ctx: &Context,
+        c: &ExecuteSchedule,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
         let (id, record) = self.pending_schedule(&c.name)?;
         let due_ms = time_ms(&record);
         if ctx.now_ms < due_ms {

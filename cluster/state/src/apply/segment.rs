@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use featureops_proto::log::{
-    DeleteSegment, Done, Refusal, SegmentRecord, SegmentUnitsChanged, SetSegment, UpdateSegmentUnits,
+    DeleteSegment, Done, ImportFlags, Refusal, SegmentRecord, SegmentUnitsChanged, SetSegment,
+    UpdateSegmentUnits,
 };
 use featureops_proto::v1::{Segment, SegmentClause};
 use featureops_proto::{Collection, ErrorCode};
@@ -83,6 +84,44 @@ impl State {
         effects.push(changed(&key));
         let done = done(&c.name, version, String::new());
         Ok(Outcome { done, detail: format!("{units} units on its list"), ..Outcome::default() })
+    }
+
+    /// Copies the segments of a promotion, with their lists.
+    pub(super) fn copy_segments(
+        &mut self,
+        ctx: &Context,
+        c: &ImportFlags,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        for own in &c.segments {
+            let [source, name] =
+                [&c.promoted_from, &c.parent].map(|parent| format!("{parent}/segments/{}", own.segment));
+            let (from, to) = (parse(&source, Collection::Segments)?, parse(&name, Collection::Segments)?);
+            let Some(segment) = self.segment(&from.0, &from.1).filter(|_| self.pin(&source) == own.pin)
+            else {
+                let message = format!(
+                    "the segment {} has changed in {} since it was read; promote again",
+                    from.1, from.0
+                );
+                return refuse(ErrorCode::WrongState, "", "", message);
+            };
+            self.check_asked_by_held(ctx, &to)?;
+            let set = SetSegment { segment: Some(Segment { name, ..segment }), etag: String::new() };
+            self.set_segment(ctx, &set, effects)?;
+            let [copied, replaced] =
+                [&from, &to].map(|key| self.segment_units.get(key).map_or(0, Units::len));
+            if self.listed_units - replaced + copied > MAX_UNITS_OVER_ALL {
+                let message =
+                    format!("all lists together have at most {MAX_UNITS_OVER_ALL} units; remove some first");
+                return refuse(ErrorCode::LimitReached, "segments", &own.segment, message);
+            }
+            let record = self
+                .segments
+                .get(&to)
+                .map(|own| SegmentRecord { units_version: own.version, ..own.as_ref().clone() });
+            self.write_segment(&to, record.map(Arc::new), self.segment_units.get(&from).cloned());
+        }
+        Ok(())
     }
 
     pub(super) fn update_segment_units(

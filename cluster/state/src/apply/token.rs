@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_proto::internal::token::{LOCAL_ROLES, role_text};
 use featureops_proto::log::{CreateToken, Refusal, RevokeToken, TokenRecord};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Token, principal};
@@ -82,6 +83,51 @@ impl State {
         self.tokens.insert(id.to_owned(), Arc::new(record));
         effects.push(Effect::TokensChanged);
         Ok(Outcome { done: done(&given.name, 1, String::new()), detail, touched: Vec::new() })
+    }
+
+    pub(super) fn is_token_update(&self, c: &CreateToken) -> bool {
+        self.feature_level() >= crate::changes::STRICT_LEVEL
+            && c.key_id.is_empty()
+            && c.secret_hash.is_empty()
+    }
+
+    /// Replaces a token's roles and environments.
+    pub(super) fn update_token(
+        &mut self,
+        ctx: &Context,
+        c: &CreateToken,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        self.check_may_manage(ctx)?;
+        let Some(Token { name, roles, environments, environment_roles, .. }) = c.token.clone() else {
+            return refuse(ErrorCode::InvalidArgument, "token", "", "missing");
+        };
+        let id = id_of(&name, "token.name")?;
+        let Some((held, before)) =
+            self.tokens.get(id).and_then(|held| Some((held, held.definition.clone()?)))
+        else {
+            return refuse(ErrorCode::NotFound, "token.name", &name, "no such token");
+        };
+        // Its kind decides what it may approve, and a public or a node's secret must not gain rights.
+        let kind =
+            |roles: &[i32]| [Role::Agent, Role::Browser, Role::Join].map(|role| roles.contains(&role.into()));
+        if kind(&roles) != kind(&before.roles) {
+            let message = "agent, browser and join cannot be added or removed; create another token";
+            return refuse(ErrorCode::InvalidArgument, "token.roles", "", message);
+        }
+        let was = told(&before);
+        let definition = checked(ctx, &Token { roles, environments, environment_roles, ..before })?;
+        let detail = format!("{was} -> {}", told(&definition));
+        let record = TokenRecord { definition: Some(definition), ..held.as_ref().clone() };
+        if !is_whole_admin(&record)
+            && !self.tokens.iter().any(|(other, own)| other != id && is_whole_admin(own))
+        {
+            let message = "is the only admin of everything; make another such one first";
+            return refuse(ErrorCode::WrongState, "token.name", &name, message);
+        }
+        self.tokens.insert(id.to_owned(), Arc::new(record));
+        effects.push(Effect::TokensChanged);
+        Ok(Outcome { done: done(&name, 1, String::new()), detail, touched: Vec::new() })
     }
 
     pub(super) fn revoke_token(
@@ -209,6 +255,25 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
             return bad("environments", (*environment).clone(), error.to_string());
         }
     }
+    if given.environment_roles.len() > MAX_TOKEN_ENVIRONMENTS * LOCAL_ROLES.len() {
+        return bad(
+            "environment_roles",
+            String::new(),
+            format!("name at most {MAX_TOKEN_ENVIRONMENTS} environments"),
+        );
+    }
+    for own in &given.environment_roles {
+        let views = [Role::View, Role::Admin, Role::Agent].into_iter().chain(LOCAL_ROLES).any(has)
+            && (environments.is_empty() || environments.contains(&own.environment));
+        let message = match own.role() {
+            role if !LOCAL_ROLES.contains(&role) => "must be edit, approve or operate",
+            _ if featureops_proto::check_id(&own.environment).is_err() => "must name an environment",
+            Role::Approve if has(Role::Agent) => "an agent never approves",
+            _ if !views => "the token's other roles must let it view that environment",
+            _ => continue,
+        };
+        return bad("environment_roles", role_text(own), message.to_owned());
+    }
     let prefix = &given.flag_prefix;
     if !prefix.is_empty() && environment_of(&format!("environments/{prefix}.")).is_err() {
         let message = "no flag's key begins so: up to 127 letters, digits or . _ - :".to_owned();
@@ -238,6 +303,7 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         expire_time: given.expire_time,
         description: given.description.clone(),
         single_sign_on: given.single_sign_on,
+        environment_roles: given.environment_roles.clone(),
         ..Token::default()
     })
 }
@@ -248,6 +314,9 @@ fn told(token: &Token) -> String {
     let mut text = roles.join("+");
     if !token.environments.is_empty() {
         text.push_str(&format!(" in {}", token.environments.join(", ")));
+    }
+    for own in &token.environment_roles {
+        text.push_str(&format!(", {}", role_text(own)));
     }
     if !token.flag_prefix.is_empty() {
         text.push_str(&format!(", flags {}*", token.flag_prefix));

@@ -31,6 +31,11 @@ impl State {
                 format!("at most {MAX_REASON_BYTES} bytes"),
             );
         }
+        if !c.alarm
+            && let Some(disabled) = self.provide_kill_switch(ctx, &key, &c.reason, effects)?
+        {
+            return Ok(disabled);
+        }
         self.can_trip(&key, &c.name)?;
         let mut decision = String::new();
         let mut took_effect = true;
@@ -64,6 +69,30 @@ impl State {
         let (touched, version, etag) = self.flag_facts(&key);
         let done = Done { decision, took_effect, ..done(&flag_name(&key), version, etag) };
         Ok(Outcome { done, detail: c.reason.clone(), touched })
+    }
+
+    /// Where choosing a safe variant would wait for approval, a trip takes the variant that is false. A flag without one is
+    /// disabled instead, and that is the trip's outcome.
+    fn provide_kill_switch(
+        &mut self,
+        ctx: &Context,
+        key: &Key,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Option<Outcome>, Refusal> {
+        let is_protected =
+            self.feature_level() >= crate::changes::STRICT_LEVEL && self.requires_approval(&key.0);
+        let held = self.flags.get(key).and_then(|record| record.definition.as_ref());
+        let Some(mut flag) = held.filter(|own| is_protected && own.safe_variant.is_none()).cloned() else {
+            return Ok(None);
+        };
+        ctx.require_human("tripping by hand")?;
+        flag.safe_variant = featureops_proto::internal::flag::boolean_variant(&flag, false).cloned();
+        let disables = flag.safe_variant.is_none();
+        flag.disabled |= disables;
+        let serves = self.define(key, Some(flag));
+        let detail = format!("disabled, because it has no safe variant: {reason}");
+        Ok(Some(self.flag_written(ctx, key, Change::Set, serves, detail, effects)).filter(|_| disables))
     }
 
     pub(super) fn can_trip(&self, key: &Key, name: &str) -> Result<(), Refusal> {

@@ -79,8 +79,9 @@ fn per_event(record: &ExperimentRecord) -> impl Iterator<Item = &Guardrail> {
 /// Whether two definitions differ in nothing but metadata.
 #[must_use]
 pub fn serves_alike(a: &Flag, b: &Flag) -> bool {
-    (&a.rules, &a.targeting, &a.default_variant, &a.variants, &a.prerequisites, a.disabled)
-        == (&b.rules, &b.targeting, &b.default_variant, &b.variants, &b.prerequisites, b.disabled)
+    let [a, b] = [a, b].map(featureops_proto::internal::flag::serving);
+    (a.rules, a.targeting, a.default_variant, a.variants, a.prerequisites, a.disabled)
+        == (b.rules, b.targeting, b.default_variant, b.variants, b.prerequisites, b.disabled)
 }
 
 impl State {

@@ -49,7 +49,8 @@ fn furnished() -> Driver {
 /// A guarded flag without a safe variant.
 fn serving(serve: Serve) -> Driver {
     let mut driver = furnished();
-    let rules = vec![v1::Rule { id: "all".into(), conditions: Vec::new(), serve: Some(serve) }];
+    let rules =
+        vec![v1::Rule { id: "all".into(), conditions: Vec::new(), serve: Some(serve), name: String::new() }];
     let flag = v1::Flag { rules, safe_variant: None, ..boolean_flag("checkout") };
     driver.done(Command::SetFlag(log::SetFlag { flag: Some(flag), etag: String::new() }));
     driver

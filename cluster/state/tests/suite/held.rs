@@ -120,7 +120,7 @@ fn a_segment_below_a_held_flag_and_what_the_environment_shares_take_a_person() {
         ..v1::Condition::default()
     };
     let serve = Some(v1::rule::Serve::Variant("on".to_owned()));
-    let rule = v1::Rule { id: "r".to_owned(), conditions: vec![asks], serve };
+    let rule = v1::Rule { id: "r".to_owned(), conditions: vec![asks], serve, name: String::new() };
     d.done(set(v1::Flag { rules: vec![rule], ..flag("payments") }));
     let refused = refusal(d.command_as(agent(), segment("FR")));
     assert_eq!(refused.code, "NOT_PERMITTED", "{}", refused.message);

@@ -50,6 +50,7 @@ fn execution(d: &Driver, id: &str) -> entry::Command {
         environment_etag: d.state.environment("production").etag,
         flag: Some(Flag { default_variant, ..held }),
         failure: String::new(),
+        together: Vec::new(),
     })
 }
 

@@ -58,6 +58,7 @@ fn flag(id: &str, names: &[&str]) -> Flag {
         id: (*name).to_owned(),
         conditions: vec![asks(Operator::NotInSegment, &[name])],
         serve: Some(rule::Serve::Variant("on".to_owned())),
+        name: String::new(),
     });
     Flag { rules: rules.collect(), ..boolean_flag(id) }
 }

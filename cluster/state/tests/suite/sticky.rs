@@ -14,7 +14,12 @@ fn split(entries: &[(&str, u32)], sticky: bool) -> Split {
         variant: (*variant).to_owned(),
         weight_basis_points: *weight,
     };
-    Split { variants: entries.iter().map(entry).collect(), sticky, runs: Vec::new() }
+    Split {
+        variants: entries.iter().map(entry).collect(),
+        sticky,
+        runs: Vec::new(),
+        attribute: String::new(),
+    }
 }
 
 fn set(id: &str, split: Split) -> entry::Command {
@@ -28,6 +33,7 @@ fn set(id: &str, split: Split) -> entry::Command {
             id: id.to_owned(),
             conditions: Vec::new(),
             serve: Some(rule::Serve::Split(split)),
+            name: String::new(),
         }],
         ..Flag::default()
     };

@@ -399,7 +399,8 @@ impl Replay<'_> {
             ..Flag::default()
         };
         let any_variant = flag.variants.keys().next().cloned().map(Serve::Variant);
-        let rule = |conditions| Rule { id: "alone".to_owned(), conditions, serve: any_variant };
+        let rule =
+            |conditions| Rule { id: "alone".to_owned(), conditions, serve: any_variant, name: String::new() };
         match cause {
             Cause::Trip | Cause::Disabled => return Reach::Everyone,
             Cause::Overrides => alone.forced.clone_from(&flag.forced),

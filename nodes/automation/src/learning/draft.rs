@@ -56,7 +56,7 @@ pub fn before_creation(name: &str, draft: &FlagDraft) -> Result<Flag, Status> {
 
 /// The parts of a flag that decide which value a user gets: no descriptions, rule ids or unused variants.
 pub(super) fn serving(flag: &Flag) -> Flag {
-    let serves_safe = flag.trip.is_some() || flag.stale_after_seconds > 0;
+    let serves_safe = featureops_proto::internal::flag::uses_safe(flag);
     let safe_variant = flag.safe_variant.clone().filter(|_| serves_safe);
     let mut used: BTreeSet<&String> =
         flag.default_variant.iter().chain(&safe_variant).chain(flag.forced.values()).collect();

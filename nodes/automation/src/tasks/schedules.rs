@@ -47,16 +47,27 @@ pub async fn run(replica: Replica, bell: Arc<Bell>) {
     loop {
         if replica.health().leads {
             // One after the other: of two for one flag the second rests on what the first has made.
-            for schedule in replica.read(|state| state.due_schedules(DUE_MAX)) {
-                execute(&replica, &schedule).await;
+            let due = replica.read(|state| state.due_schedules(usize::MAX));
+            // A change waits as a whole while one of its parts must.
+            let ready = due.iter().filter_map(|schedule| {
+                let names = replica.read(|state| state.schedules_together(&schedule.name));
+                let rest: Option<Vec<_>> =
+                    names.iter().map(|name| due.iter().find(|own| own.name == *name)).collect();
+                rest.filter(|rest| rest.iter().all(|own| own.name > schedule.name))
+                    .map(|rest| (schedule, rest))
+            });
+            let ready: Vec<_> = ready.take(DUE_MAX).collect();
+            for (schedule, rest) in ready {
+                execute(&replica, schedule, &rest).await;
             }
         }
         let _ = idle(tokio::time::timeout(LOOK, bell.0.notified())).await;
     }
 }
 
-async fn execute(replica: &Replica, schedule: &Schedule) {
-    let command = entry::Command::ExecuteSchedule(merged(replica, schedule));
+async fn execute(replica: &Replica, schedule: &Schedule, rest: &[&Schedule]) {
+    let together = rest.iter().map(|own| merged(replica, own)).collect();
+    let command = entry::Command::ExecuteSchedule(ExecuteSchedule { together, ..merged(replica, schedule) });
     let entry =
         Entry { principal: Some(caller::system("schedule")), command: Some(command), ..Entry::default() };
     match replica.propose(entry.encode_to_vec()).await {

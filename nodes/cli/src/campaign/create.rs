@@ -1,7 +1,7 @@
 //! `campaign create`.
 
 use clap::Args;
-use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 
 use super::{Target, name};
@@ -100,7 +100,5 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    let call =
-        |channel, request| async move { CampaignServiceClient::new(channel).create_campaign(request).await };
-    session.client.change(&id, request, call).await
+    session.client.change(&id, request, unary).await
 }

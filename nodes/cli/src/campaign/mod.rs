@@ -4,6 +4,7 @@ mod create;
 mod show;
 
 use clap::{Args, Subcommand};
+use featureops_api::internal::unary;
 use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
 use featureops_proto::v1;
 
@@ -64,11 +65,8 @@ pub async fn run(session: &Session, command: CampaignCommand) -> Result<(), Fail
     let (campaign, target) = match command {
         CampaignCommand::List => return list(session).await,
         CampaignCommand::Status { key } => {
-            let call = |channel, request| async move {
-                CampaignServiceClient::new(channel).get_campaign(request).await
-            };
             let campaign =
-                session.client.read(v1::GetCampaignRequest { name: name(session, &key) }, call).await?;
+                session.client.read(v1::GetCampaignRequest { name: name(session, &key) }, unary).await?;
             return session.show(&campaign, |page| show::status(page, &campaign));
         }
         CampaignCommand::Create(args) => (create::run(session, &args).await?, args.target),
@@ -115,19 +113,14 @@ async fn review(
         etag: String::new(),
         rejected_variants,
     };
-    let call =
-        |channel, request| async move { CampaignServiceClient::new(channel).review_campaign(request).await };
-    session.client.write(&id, request, call).await
+    session.client.write(&id, request, unary).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let call = |channel, request| async move {
-            CampaignServiceClient::new(channel).list_campaigns(request).await
-        };
         session
             .client
-            .read(v1::ListCampaignsRequest { parent: session.parent(), page_size, page_token }, call)
+            .read(v1::ListCampaignsRequest { parent: session.parent(), page_size, page_token }, unary)
             .await
     })
     .await?;
@@ -135,12 +128,9 @@ async fn list(session: &Session) -> Result<(), Failure> {
 }
 
 pub async fn digest(session: &Session, window_seconds: u32) -> Result<(), Failure> {
-    let call = |channel, request| async move {
-        CampaignServiceClient::new(channel).get_decision_digest(request).await
-    };
     let digest = session
         .client
-        .read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }, call)
+        .read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }, unary)
         .await?;
     session.show(&digest, |page| show::digest(page, &digest))
 }

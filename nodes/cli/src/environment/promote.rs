@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{key_of, plural};
 use crate::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 #[command(
@@ -33,6 +33,9 @@ pub struct PromoteArgs {
     /// Archive target flags that are not in the source, unless they are tripped or in use.
     #[arg(long, conflicts_with = "flag")]
     prune: bool,
+    /// Also replace the segments that have other users in the target. Missing ones are always copied.
+    #[arg(long)]
+    replace_segments: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -44,16 +47,12 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         to: name(session, Some(&args.to))?,
         flags: args.flag,
         prune: args.prune,
+        replace_segments: args.replace_segments,
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
     let to = request.to.clone();
-    let done = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            EnvironmentServiceClient::new(channel).promote_flags(request).await
-        })
-        .await?;
+    let done = session.client.change(&id, request, unary).await?;
     session.show(&done, |page| describe(page, &done, key_of(&to), args.write.dry_run))
 }
 
@@ -78,4 +77,13 @@ fn describe(page: &mut Page, done: &v1::PromoteFlagsResponse, to: &str, dry: boo
         .map(|id| vec![Cell::new(id), Cell::new("kept: tripped, or used by an experiment or another flag")]);
     let rows: Vec<_> = differences.chain(archived).chain(kept).collect();
     page.table(&["FLAG", "DIFFERENCE"], rows, "no differences");
+    if !done.copied_segments.is_empty() {
+        page.line(Tone::Plain, format!("segments that come along: {}", done.copied_segments.join(", ")));
+    }
+    for segment in &done.differing_segments {
+        page.line(
+            Tone::Warn,
+            format!("the segment {segment} has other users in {to}; add --replace-segments to copy it too"),
+        );
+    }
 }

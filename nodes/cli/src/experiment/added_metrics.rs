@@ -1,7 +1,7 @@
 //! `experiment add-metric` and `experiment remove-metric`.
 
 use clap::Args;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
@@ -56,8 +56,5 @@ fn request(session: &Session, args: &MetricsArgs) -> Result<v1::ChangeAddedMetri
 
 async fn send(session: &Session, request: v1::ChangeAddedMetricsRequest) -> Result<v1::Experiment, Failure> {
     let id = request.request_id.clone();
-    let act = |channel, request| async move {
-        ExperimentServiceClient::new(channel).change_added_metrics(request).await
-    };
-    session.client.change(&id, request, act).await
+    session.client.change(&id, request, unary).await
 }

@@ -1,6 +1,6 @@
 //! `experiment set-allocation`: weights set by hand.
 
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 
 use super::{ChangeArgs, fetch, phases, show_written};
@@ -29,12 +29,7 @@ pub async fn run(
         validate_only: change.write.dry_run,
         etag: change.etag.unwrap_or_default(),
     };
-    let set = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).set_allocation(request).await
-        })
-        .await?;
+    let set = session.client.change(&id, request, unary).await?;
     show_written(session, &set, verb(change.write.dry_run, "allocated", "would allocate"))?;
     session.say(|page| {
         if phases::has_begun(&experiment, &set) {

@@ -1,6 +1,6 @@
 //! `experiment close`.
 
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
@@ -17,10 +17,7 @@ pub async fn run(session: &Session, key: &str, change: ChangeArgs) -> Result<(),
         validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
     };
-    let act = |channel, request| async move {
-        ExperimentServiceClient::new(channel).close_enrollment(request).await
-    };
-    let closed = session.client.change(&id, request, act).await?;
+    let closed = session.client.change(&id, request, unary).await?;
     session.show(&closed, |page| {
         let verb = verb(dry_run, "closed", "would close");
         page.line(Tone::Good, format!("{verb} the enrollment of experiment {key}"));

@@ -1,7 +1,7 @@
 //! `experiment create|edit|discard`: an experiment before its start.
 
 use clap::{Args, ValueEnum};
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 use featureops_text::draft::remove_generated_arms;
@@ -139,10 +139,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
         request_id: id.clone(),
         validate_only: dry_run,
     };
-    let call = |channel, request| async move {
-        ExperimentServiceClient::new(channel).update_experiment(request).await
-    };
-    let edited = session.client.change(&id, request, call).await?;
+    let edited = session.client.change(&id, request, unary).await?;
     show_written(session, &edited, verb(dry_run, "edited", "would edit"))?;
     layer::warn_of_place(session, &edited).await
 }
@@ -155,10 +152,7 @@ pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result
         validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
     };
-    let call = |channel, request| async move {
-        ExperimentServiceClient::new(channel).discard_experiment(request).await
-    };
-    let discarded = session.client.change(&id, request, call).await?;
+    let discarded = session.client.change(&id, request, unary).await?;
     session.show(&discarded, |page| {
         page.line(Tone::Good, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")));
     })

@@ -1,6 +1,6 @@
 //! `experiment stop`: ends an experiment and says what its users get from now on.
 
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::{PERSONALIZED_ARM, v1};
@@ -28,12 +28,7 @@ pub async fn run(
     };
     // Read first, because a stop closes the windows that are still open.
     let before = if ship.is_some() { status::fetch(session, key).await.ok() } else { None };
-    let stopped = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).stop_experiment(request).await
-        })
-        .await?;
+    let stopped = session.client.change(&id, request, unary).await?;
     // The stop has succeeded even if these reads fail. A draft never held its flag.
     let flag = crate::flag::fetch(session, &stopped.flag).await.ok().filter(|_| stopped.start_time.is_some());
     let current = status::fetch(session, key).await.unwrap_or_default();

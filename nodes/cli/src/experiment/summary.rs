@@ -1,7 +1,7 @@
 //! `experiment summary get|list`: the stored results of ended experiments.
 
 use clap::Subcommand;
-use featureops_api::rpc::summary_service_client::SummaryServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::internal::{fallback, result::reading_text};
 use featureops_text::span::moment_text;
@@ -38,9 +38,6 @@ pub async fn run(session: &Session, command: SummaryCommand) -> Result<(), Failu
 
 async fn get(session: &Session, key: String) -> Result<(), Failure> {
     let name = if key.contains('/') { key } else { format!("{}/summaries/{key}", session.parent()) };
-    let call = |channel, request| async move {
-        SummaryServiceClient::new(channel).get_experiment_summary(request).await
-    };
     let hint = |failure: Failure| {
         if failure.exit == Exit::NotFound {
             failure.note("a summary is written a few seconds after an experiment ends; until then, use `experiment analyze`")
@@ -48,7 +45,7 @@ async fn get(session: &Session, key: String) -> Result<(), Failure> {
             failure
         }
     };
-    let summary = session.client.read(v1::GetExperimentSummaryRequest { name }, call).await.map_err(hint)?;
+    let summary = session.client.read(v1::GetExperimentSummaryRequest { name }, unary).await.map_err(hint)?;
     session.show(&summary, |page| describe(page, &summary))
 }
 
@@ -60,10 +57,7 @@ async fn list(session: &Session, flag: String) -> Result<(), Failure> {
             page_token,
             flag: flag.clone(),
         };
-        let call = |channel, request| async move {
-            SummaryServiceClient::new(channel).list_experiment_summaries(request).await
-        };
-        session.client.read(request, call).await
+        session.client.read(request, unary).await
     })
     .await?;
     session.show(&all, |page| {

@@ -10,7 +10,7 @@ use super::show_written;
 use crate::failure::{Exit, Failure};
 use crate::render::{self, value_of_json};
 use crate::session::{Session, WriteArgs, progress, verb};
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::internal::unary;
 use featureops_text::rule::parse_named_rule;
 use featureops_text::span::parse_span;
 
@@ -170,20 +170,14 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         validate_only: args.write.dry_run,
         etag,
     };
-    let flag = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            FlagServiceClient::new(channel).set_flag(request).await
-        })
-        .await
-        .map_err(|failure| match failure.exit {
-            Exit::Conflict if guarded => failure
-                .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
-            _ if replaces_variants && failure.message.contains("no such variant") => {
-                failure.note("--variant replaces all variants; repeat it for each one that stays")
-            }
-            _ => failure,
-        })?;
+    let flag = session.client.change(&id, request, unary).await.map_err(|failure| match failure.exit {
+        Exit::Conflict if guarded => failure
+            .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
+        _ if replaces_variants && failure.message.contains("no such variant") => {
+            failure.note("--variant replaces all variants; repeat it for each one that stays")
+        }
+        _ => failure,
+    })?;
     for warning in before.iter().flat_map(|before| super::consequences::warnings(before, &flag)) {
         progress(&format!("warning: {warning}"));
     }

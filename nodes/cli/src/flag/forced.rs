@@ -12,7 +12,7 @@ use featureops_proto::v1;
 use super::{fetch, show_written};
 use crate::failure::Failure;
 use crate::session::{Session, WriteArgs, verb};
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 pub struct ForceArgs {
@@ -85,12 +85,7 @@ async fn write(
         validate_only: args.dry_run,
         etag: flag.etag,
     };
-    let flag = session
-        .client
-        .change(&id, request, |channel, request| async move {
-            FlagServiceClient::new(channel).set_flag(request).await
-        })
-        .await?;
+    let flag = session.client.change(&id, request, unary).await?;
     show_written(session, &flag, done)
 }
 

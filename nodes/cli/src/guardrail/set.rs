@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
+use featureops_api::internal::unary;
 use featureops_guard::{quantile_of, suggest, text};
 use featureops_proto::v1;
 use featureops_proto::v1::guard_rule::Source;
@@ -26,9 +26,7 @@ async fn tagged_series(session: &Session, flag: &str) -> Result<Vec<(String, f64
         window_seconds: 3_600,
         ..Default::default()
     };
-    let call =
-        |channel, request| async move { TelemetryServiceClient::new(channel).get_telemetry(request).await };
-    let report: v1::TelemetryReport = session.client.read(request, call).await?;
+    let report: v1::TelemetryReport = session.client.read(request, unary).await?;
     let mut events = BTreeMap::<String, f64>::new();
     for series in report.series {
         *events.entry(series.metric).or_default() += series.count;

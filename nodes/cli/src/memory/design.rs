@@ -1,9 +1,7 @@
 //! `design goal`: experiments for a goal, optionally started at once.
 
 use clap::Args;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::memory_service_client::MemoryServiceClient;
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_server::memory::text;
 pub use featureops_terminal::calls::save_flag;
@@ -61,9 +59,7 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
         funnel: args.funnel,
         limit: args.limit,
     };
-    let call =
-        |channel, request| async move { MemoryServiceClient::new(channel).design_experiment(request).await };
-    let design = session.client.read(request, call).await?;
+    let design = session.client.read(request, unary).await?;
     let Some(number) = args.start.or(args.create) else {
         return session.show(&design, |page| {
             super::write_text(page, &text::design(&design));
@@ -82,12 +78,9 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
             request_id: id.clone(),
             ..Default::default()
         };
-        let call = |channel, request| async move {
-            ExperimentServiceClient::new(channel).start_experiment(request).await
-        };
         experiment = session
             .client
-            .write(&id, request, call)
+            .write(&id, request, unary)
             .await
             .map_err(|failure| failure.note("the experiment was created as a draft"))?;
     }
@@ -109,9 +102,7 @@ async fn create(
     if metric.is_some() {
         let id = new_request_id()?;
         let request = v1::SetMetricRequest { metric, request_id: id.clone(), ..Default::default() };
-        let call =
-            |channel, request| async move { MetricServiceClient::new(channel).set_metric(request).await };
-        let created = session.client.write(&id, request, call).await?;
+        let created = session.client.write(&id, request, unary).await?;
         progress(&format!("created metric {}", key_of(&created.name)));
     }
     save_flag(session, chosen.flag.unwrap_or_default()).await?;
@@ -121,8 +112,5 @@ async fn create(
         request_id: id.clone(),
         ..Default::default()
     };
-    let call = |channel, request| async move {
-        ExperimentServiceClient::new(channel).create_experiment(request).await
-    };
-    session.client.write(&id, request, call).await
+    session.client.write(&id, request, unary).await
 }

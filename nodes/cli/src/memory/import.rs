@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::rpc::memory_service_client::MemoryServiceClient;
+use featureops_api::internal::unary;
 use featureops_datafile::{Options, Row, Table};
 use featureops_memory::entry::is_usable;
 use featureops_memory::variations::flag_key;
@@ -159,13 +159,10 @@ fn read(args: &ImportArgs, source: &str, costs: &[String]) -> Result<Vec<MemoryE
 }
 
 async fn costs(session: &Session) -> Result<Vec<String>, Failure> {
-    use featureops_api::rpc::metric_service_client::MetricServiceClient;
     use featureops_proto::v1::{ListMetricsRequest, metric::Direction};
-    let call =
-        |channel, request| async move { MetricServiceClient::new(channel).list_metrics(request).await };
     let listed = session
         .client
-        .read(ListMetricsRequest { parent: session.parent(), page_size: 1_000, ..Default::default() }, call)
+        .read(ListMetricsRequest { parent: session.parent(), page_size: 1_000, ..Default::default() }, unary)
         .await?;
     let costs = listed.metrics.iter().filter(|metric| metric.direction() == Direction::LowerIsBetter);
     Ok(costs.map(|metric| crate::render::key_of(&metric.name).to_owned()).collect())
@@ -190,9 +187,7 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
-    let call =
-        |channel, request| async move { MemoryServiceClient::new(channel).import_memory(request).await };
-    let stored = session.client.write(&id, request, call).await?;
+    let stored = session.client.write(&id, request, unary).await?;
     let done = verb(args.write.dry_run, "Imported", "Would import");
     session.show(&stored, |page| {
         page.line(Tone::Good, format!("{done} {} experiments as {source}", stored.experiments))

@@ -7,7 +7,7 @@ mod sheet;
 pub mod variation;
 
 use clap::{Args, Subcommand};
-use featureops_api::rpc::memory_service_client::MemoryServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_server::memory::text;
 
@@ -80,10 +80,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Search { words, pattern, options: MatchArgs { metric, limit } } => {
             let (metric, pattern) = (metric.unwrap_or_default(), pattern.unwrap_or_default());
             let request = v1::SearchMemoryRequest { parent, query: words.join(" "), limit, metric, pattern };
-            let call = |channel, request| async move {
-                MemoryServiceClient::new(channel).search_memory(request).await
-            };
-            session.client.read(request, call).await?
+            session.client.read(request, unary).await?
         }
         MemoryCommand::Similar { subject, options: MatchArgs { metric, limit } } => {
             let request = v1::FindSimilarExperimentsRequest {
@@ -92,17 +89,11 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
                 limit,
                 metric: metric.unwrap_or_default(),
             };
-            let call = |channel, request| async move {
-                MemoryServiceClient::new(channel).find_similar_experiments(request).await
-            };
-            session.client.read(request, call).await?
+            session.client.read(request, unary).await?
         }
         MemoryCommand::Stats { metric, dot } => {
             let request = v1::GetMemoryStatsRequest { parent, metric: metric.unwrap_or_default() };
-            let call = |channel, request| async move {
-                MemoryServiceClient::new(channel).get_memory_stats(request).await
-            };
-            let stats = session.client.read(request, call).await?;
+            let stats = session.client.read(request, unary).await?;
             return session
                 .show(&stats, |page| if dot { graph(page, &stats) } else { describe(page, &stats) });
         }
@@ -120,10 +111,7 @@ async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<()
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    let call = |channel, request| async move {
-        MemoryServiceClient::new(channel).delete_memory_import(request).await
-    };
-    let removed = session.client.write(&id, request, call).await?;
+    let removed = session.client.write(&id, request, unary).await?;
     session.show(&removed, |page| {
         page.line(Tone::Good, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
     })

@@ -182,10 +182,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .write(v1::RejectDecisionRequest { name, note, ..Default::default() })
             .await
             .and(cx.done("Decision rejected")),
-        "revert" => cx
-            .write(v1::RevertDecisionRequest { name, note, ..Default::default() })
-            .await
-            .and(cx.done("Decision reverted")),
+        "revert" => {
+            let reason = if note.is_empty() { "Revert a decision".to_owned() } else { note.clone() };
+            let revert =
+                Operation::RevertDecision(v1::RevertDecisionRequest { name, note, ..Default::default() });
+            super::changes::submit::direct_or_request(cx, revert, &reason, "Decision reverted").await
+        }
         "replay" => {
             let replay = cx.read(v1::ReplayDecisionRequest { name }).await?;
             Ok(Outcome::Show(match (replay.unavailable.as_str(), replay.same) {

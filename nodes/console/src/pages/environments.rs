@@ -62,6 +62,28 @@ pub async fn list(cx: &Context) -> Result<Page> {
         }
         rows.push(cells);
     }
+    if cx.page_token().is_empty() {
+        let all =
+            cx.read(v1::ListFlagStatusesRequest { page_size: 1_000, ..Default::default() }).await?.flags;
+        let is_elsewhere = |own: &&v1::list_flag_statuses_response::Row| {
+            !own.statuses.contains_key(&cx.environment) && own.flag.contains(&cx.form.text("q"))
+        };
+        for own in all.iter().filter(is_elsewhere).take(FLAGS_PER_PAGE as usize) {
+            let absent = || html! { span.muted { "Not there" } };
+            let status = |id: &&str| {
+                own.statuses.get(*id).map_or_else(
+                    absent,
+                    |status| html! { (featureops_text::internal::review::status(status)) },
+                )
+            };
+            rows.push(
+                [cx.link("flags", &own.flag), absent()]
+                    .into_iter()
+                    .chain(compared.iter().map(status))
+                    .collect(),
+            );
+        }
+    }
     let headings = [&["Flag", &cx.environment][..], &compared].concat();
     let content = html! {
         (cx.search("Search flags"))
@@ -156,17 +178,40 @@ fn copying(cx: &Context) -> Result<Change> {
             from,
             to: cx.parent(),
             flags,
+            replace_segments: cx.form.get("replace_segments").is_some(),
             ..Default::default()
         })],
     )
 }
 
+/// Whether a segment that the copied flag needs has other users here.
+async fn has_other_users(cx: &Context) -> bool {
+    let (from, flags) = (format!("environments/{}", cx.form.raw("from")), vec![cx.form.text("flag")]);
+    let request = v1::PromoteFlagsRequest {
+        from,
+        to: cx.parent(),
+        flags,
+        replace_segments: true,
+        ..Default::default()
+    };
+    let previews = [Change::new(cx, [Operation::PromoteFlags(request)]), copying(cx)];
+    let [Ok(replacing), Ok(plain)] = previews else { return false };
+    let (Ok(replacing), Ok(plain)) = (replacing.preview(cx).await, plain.preview(cx).await) else {
+        return false;
+    };
+    replacing.review.map(|own| own.summary) != plain.review.map(|own| own.summary)
+}
+
 pub async fn show_copy(cx: &Context) -> Result<Page> {
     let (from, key) = (cx.form.raw("from"), cx.form.raw("flag"));
+    let can_replace = has_other_users(cx).await;
     let content = match copying(cx)?.preview(cx).await {
         Ok(preview) => cx.post(html! {
             (hidden("from", from))
             (hidden("flag", key))
+            @if cx.form.get("replace_segments").is_some() { (hidden("replace_segments", "on")) } @else if can_replace {
+                p { a.button href=(cx.url_with("environments/copy", &[("from", from), ("flag", key), ("replace_segments", "on")])) { "Copy its segments too" } }
+            }
             (change::panel(cx, &preview, false, html! { p.muted { "Overrides, experiments, guardrails and the kill switch are not copied." } }))
         }),
         Err(error) => ui::error(&error),

@@ -93,7 +93,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     if guard.rules.is_empty() {
         cx.write(v1::DeleteGuardRequest { name: guard.name, etag, ..Default::default() }).await?;
     } else {
-        cx.write(v1::SetGuardRequest { guard: Some(guard), etag, ..Default::default() }).await?;
+        let set = Operation::SetGuard(v1::SetGuardRequest { guard: Some(guard), etag, ..Default::default() });
+        return super::changes::submit::direct_or_request(cx, set, "Set guardrails", "Guardrails saved")
+            .await;
     }
     cx.done("Guardrails saved")
 }

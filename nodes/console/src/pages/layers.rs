@@ -89,14 +89,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 .and(cx.done("Layer deleted"));
         }
         "delete-holdout" => {
-            return cx
-                .write(v1::DeleteHoldoutRequest {
-                    name: cx.name("holdouts", &id),
-                    etag,
-                    ..Default::default()
-                })
-                .await
-                .and(cx.done("Holdout deleted"));
+            let delete = Operation::DeleteHoldout(v1::DeleteHoldoutRequest {
+                name: cx.name("holdouts", &id),
+                etag,
+                ..Default::default()
+            });
+            return super::changes::submit::direct_or_request(cx, delete, "End a holdout", "Holdout deleted")
+                .await;
         }
         "holdout" => {
             let everywhere = cx.form.get("everywhere").is_some();

@@ -1,6 +1,6 @@
 //! The start page: what needs attention, and what the platform did this week.
 
-use v1::list_flag_matches_request::Filter;
+use v1::inbox::item::Kind;
 
 use super::experiments::shipping;
 use super::{changes, connect, create_button, decisions};
@@ -55,66 +55,36 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
 async fn attention(cx: &Context) -> Result<Vec<Markup>> {
     let mut items = Vec::new();
-    let open = v1::ListIncidentsRequest {
-        parent: cx.parent(),
-        page_size: ITEMS_MAX,
-        state: v1::incident::State::Open.into(),
-        ..Default::default()
-    };
-    for incident in cx.optional(open).await?.unwrap_or_default().incidents {
-        let title = format!("Incident {}", key_of(&incident.name));
+    let inbox = cx.read(v1::GetInboxRequest {}).await?;
+    for own in inbox
+        .items
+        .chunk_by(|one, other| one.kind == other.kind)
+        .flat_map(|kind| kind.iter().take(2 * ITEMS_MAX as usize))
+    {
+        let [_, environment, collection, id] = Vec::from_iter(own.name.split('/'))[..] else { continue };
+        let is_here = environment == cx.environment;
+        let badge = match own.kind() {
+            Kind::Proposal if is_here => {
+                items.push(
+                    decision_item(cx, &cx.read(v1::GetDecisionRequest { name: own.name.clone() }).await?)
+                        .await?,
+                );
+                continue;
+            }
+            Kind::Incident | Kind::Unspecified => ui::state("open"),
+            Kind::RolledBack => ui::state("tripped"),
+            Kind::Change => ui::badge(Tone::Warning, "Awaiting approval"),
+            Kind::Proposal | Kind::Campaign => ui::state("proposed"),
+            Kind::RejectedChange => ui::state("rejected"),
+            Kind::FailedChange => ui::state("failed"),
+        };
+        let detail = html! { @if !is_here { span.tag { (environment) } " " } (own.detail) };
+        let status = ui::titled(badge, html! { @if own.time.is_some() { (cx.time(own.time)) } });
         items.push(item(
-            &cx.url_of("incidents", &incident.name),
-            &title,
-            &incident.summary,
-            ui::titled(ui::state("open"), cx.time(incident.create_time)),
-        ));
-    }
-    let tripped = v1::ListFlagMatchesRequest {
-        parent: cx.parent(),
-        page_size: ITEMS_MAX,
-        filter: Filter::Tripped.into(),
-        ..Default::default()
-    };
-    for flag in cx.read(tripped).await?.flags {
-        let (title, trip) =
-            (format!("{} serves its safe variant", key_of(&flag.name)), flag.trip.unwrap_or_default());
-        items.push(item(
-            &cx.url_of("flags", &flag.name),
-            &title,
-            &trip.reason,
-            ui::titled(ui::state("tripped"), cx.time(trip.time)),
-        ));
-    }
-    for change in changes::pending(cx, "").await?.iter().take(ITEMS_MAX as usize) {
-        let status = ui::titled(changes::badge(change), cx.time(change.create_time));
-        items.push(item(
-            &cx.url_of("changes", &change.name),
-            changes::summary(change),
-            &change.reason,
+            &format!("/console/{collection}/{id}?env={environment}"),
+            &own.summary,
+            detail,
             status,
-        ));
-    }
-    let proposed = v1::ListDecisionsRequest {
-        parent: cx.parent(),
-        page_size: ITEMS_MAX,
-        status: v1::decision::Status::Proposed.into(),
-        ..Default::default()
-    };
-    for decision in cx.read(proposed).await?.decisions {
-        items.push(decision_item(cx, &decision).await?);
-    }
-    let campaigns = cx
-        .optional(v1::ListCampaignsRequest { parent: cx.parent(), ..Default::default() })
-        .await?
-        .unwrap_or_default();
-    for campaign in campaigns.campaigns.iter().filter(|campaign| campaign.needs_approval) {
-        let title = format!("Review new variants for {}", campaign.flag);
-        items.push(item(
-            &cx.url_of("campaigns", &campaign.name),
-            &title,
-            &campaign.status,
-            ui::state("proposed"),
         ));
     }
     let stale =

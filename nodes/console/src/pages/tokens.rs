@@ -1,5 +1,7 @@
 //! Access tokens, for people and for programs.
 
+use featureops_proto::internal::token as roles;
+
 use crate::pages::prelude::*;
 
 const ROLES: [(Role, &str); 9] = [
@@ -98,14 +100,39 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     };
     row![
         ui::titled(html! { strong { (name) } }, &token.description),
-        html! { @for role in token.roles() { span.tag { (text::label(role.as_str_name())) } " " } },
+        html! {
+            @for role in token.roles() { span.tag { (text::label(role.as_str_name())) } " " }
+            @for own in &token.environment_roles { span.tag { (text::label(own.role().as_str_name())) " in " (own.environment) } " " }
+        },
         ui::titled(
             environments,
             html! { @if !token.flag_prefix.is_empty() { "Flags " (token.flag_prefix) "*" } }
         ),
         html! { @if token.expired { (ui::state("expired")) } @else if token.expire_time.is_some() { (cx.time(token.expire_time)) } @else { "Never" } },
-        cx.confirm("revoke", "Revoke", "danger", revoke),
+        html! { (update_dialog(cx, token)) (cx.confirm("revoke", "Revoke", "danger", revoke)) },
     ]
+}
+
+const ROLES_HINT: &str =
+    "As view, edit@staging. A role without an environment applies in all of the token's.";
+
+fn update_dialog(cx: &Context, token: &v1::Token) -> Markup {
+    let plain = token.roles().map(|role| role.as_str_name().to_ascii_lowercase());
+    let all: Vec<String> = plain.chain(token.environment_roles.iter().map(roles::role_text)).collect();
+    html! { @if cx.caller.feature_level >= 6 { (cx.confirm("update", "Change roles", "", html! {
+        (hidden("updated", &token.name))
+        label.field { span { "Roles" } input name="new_roles" value=(all.join(", ")) required; small { (ROLES_HINT) } }
+        label.field { span { "Only in these environments" } input name="scope" value=(token.environments.join(", ")) placeholder="All"; }
+        @if token.single_sign_on { p { "At their next sign-in, the identity provider's roles apply again." } }
+    })) } }
+}
+
+fn read_roles(cx: &Context, field: &str) -> Result<Vec<(Role, Option<String>)>> {
+    cx.form
+        .list(field)
+        .iter()
+        .map(|text| roles::parse_role(text).map_err(|problem| invalid(field, problem)))
+        .collect()
 }
 
 fn create_dialog(cx: &Context) -> Markup {
@@ -124,6 +151,7 @@ fn create_dialog(cx: &Context) -> Markup {
                 }
                 (ui::field_error(cx.error_of("roles")))
             }
+            (cx.field("further", "Roles in one environment").example("edit@staging"))
             div.fields { (cx.field("environments", "Environments").example("All")) (cx.field("prefix", "Flag key prefix").example("Any")) }
             (cx.field("days", "Expires after (days)").kind("number").example("Never"))
         }
@@ -137,16 +165,28 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
             .and(cx.done("Token revoked"));
     }
-    let roles: Vec<Role> = cx.form.all("role").iter().filter_map(|name| Role::from_str_name(name)).collect();
+    if cx.action() == "update" {
+        let token = roles::with_roles(&read_roles(cx, "new_roles")?, &cx.form.list("scope"))
+            .map_err(Status::invalid_argument)?;
+        let token = Some(v1::Token { name: cx.form.text("updated"), ..token });
+        return cx
+            .write(v1::UpdateTokenRequest { token, ..Default::default() })
+            .await
+            .and(cx.done("Roles changed"));
+    }
+    let plain = cx.form.all("role").iter().filter_map(|name| Some((Role::from_str_name(name)?, None)));
+    let all: Vec<_> = plain.chain(read_roles(cx, "further")?).collect();
+    let rights = roles::with_roles(&all, &cx.form.list("environments"))
+        .map_err(|problem| invalid("roles", problem))?;
+    let roles: Vec<Role> = rights.roles().collect();
     let token = v1::Token {
-        environments: cx.form.list("environments"),
         flag_prefix: cx.form.text("prefix"),
         expire_time: cx
             .form
             .number("days")?
             .map(|days| featureops_proto::timestamp(cx.now_ms.saturating_add((days * DAY_MS) as i64))),
         description: if is_for_people(cx) { PERSON } else { "" }.to_owned(),
-        ..Default::default()
+        ..rights
     };
     create(cx, &roles, token).await
 }

@@ -122,7 +122,7 @@ impl Identity {
 }
 
 /// The setting `oidc.roles`.
-pub struct RoleMap(Vec<(String, Role)>);
+pub struct RoleMap(Vec<(String, (Role, Option<String>))>);
 
 impl RoleMap {
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -137,13 +137,13 @@ impl RoleMap {
                 format!("oidc.roles: '{entry}' must be group:NAME=ROLE, EMAIL=ROLE or *@DOMAIN=ROLE")
             })?;
             for name in roles.split('+') {
-                match Role::from_str_name(&name.trim().to_ascii_uppercase()) {
-                    Some(role @ (Role::View | Role::Edit | Role::Approve | Role::Operate | Role::Admin)) => {
+                match featureops_proto::internal::token::parse_role(name) {
+                    Ok(role @ (Role::View | Role::Edit | Role::Approve | Role::Operate | Role::Admin, _)) => {
                         grants.push((who.trim().to_owned(), role))
                     }
                     _ => {
                         return Err(format!(
-                            "oidc.roles: '{name}' must be view, edit, approve, operate or admin"
+                            "oidc.roles: '{name}' must be view, edit, approve, operate or admin, and all but admin may end in @ENVIRONMENT"
                         ));
                     }
                 }
@@ -156,8 +156,8 @@ impl RoleMap {
         self.0.iter().any(|(who, _)| who.starts_with("group:"))
     }
 
-    pub fn roles(&self, identity: &Identity) -> Vec<Role> {
-        self.0.iter().filter(|(who, _)| identity.matches(who)).map(|(_, role)| *role).collect()
+    pub fn roles(&self, identity: &Identity) -> Vec<(Role, Option<String>)> {
+        self.0.iter().filter(|(who, _)| identity.matches(who)).map(|(_, role)| role.clone()).collect()
     }
 }
 
@@ -174,8 +174,11 @@ mod tests {
     #[test]
     fn roles_need_a_verified_address_or_a_group() {
         let map = RoleMap::parse("*@example.com=view, group:sre=edit+operate").unwrap();
-        assert_eq!(map.roles(&identity("A@Example.com", true, &[])), [Role::View]);
-        assert_eq!(map.roles(&identity("a@example.com", false, &["sre"])), [Role::Edit, Role::Operate]);
+        assert_eq!(map.roles(&identity("A@Example.com", true, &[])), [(Role::View, None)]);
+        assert_eq!(
+            map.roles(&identity("a@example.com", false, &["sre"])),
+            [(Role::Edit, None), (Role::Operate, None)]
+        );
         assert_eq!(map.roles(&identity("a@not-example.com", true, &["sre-2"])), []);
         for invalid in ["", "sre=edit", "group:sre=join", "group:sre="] {
             assert!(RoleMap::parse(invalid).is_err(), "{invalid}");

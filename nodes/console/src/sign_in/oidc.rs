@@ -150,10 +150,9 @@ impl Provider {
         }
         let token = v1::Token {
             name,
-            roles: roles.into_iter().map(i32::from).collect(),
             expire_time: Some(timestamp(cx.token_time_ms.saturating_add(Session::SECONDS * 1_000))),
             description: "Console single sign-on".to_owned(),
-            ..Default::default()
+            ..featureops_proto::internal::token::with_roles(&roles, &[]).map_err(Status::permission_denied)?
         };
         jar.set(&Session { issued: true, ..Session::new(self.replace(cx, token).await?)? })?;
         Ok(next)
@@ -170,10 +169,7 @@ impl Provider {
         if !token.single_sign_on {
             return self.revoke(cx, name).await;
         }
-        let v1::Token { roles, description, expire_time, .. } = token;
-        self.replace(cx, v1::Token { name, roles, description, expire_time, ..Default::default() })
-            .await
-            .map(drop)
+        self.replace(cx, token).await.map(drop)
     }
 
     /// Returns the new secret.

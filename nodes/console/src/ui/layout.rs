@@ -120,7 +120,7 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                 header.top {
                     button.quiet.menu popovertarget="navigation" aria-label="Menu" { (icon("M3 5h14M3 10h14M3 15h14")) }
                     details.switcher {
-                        summary { span.hidden { "Environment: " } (cx.environment) }
+                        summary.production[cx.environment == featureops_proto::internal::PRODUCTION] { span.hidden { "Environment: " } (cx.environment) }
                         div {
                             // Flags and segments have the same key everywhere.
                             @let path = if matches!(cx.segment(0), "flags" | "segments") { &cx.path } else { section };

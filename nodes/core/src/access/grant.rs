@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use axum::http::Extensions;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Principal, principal::Kind};
+use featureops_proto::v1::{EnvironmentRole, Principal, principal::Kind};
 use featureops_state::token_expire_ms;
 use parking_lot::Mutex;
 use tonic::Status;
@@ -26,6 +26,7 @@ pub struct Grant {
     roles: Vec<Role>,
     /// `None` for all environments.
     environments: Option<Vec<String>>,
+    environment_roles: Vec<EnvironmentRole>,
     flag_prefix: String,
     expire_ms: Option<i64>,
     key_id: String,
@@ -66,6 +67,7 @@ impl Grant {
             principal: Some(Principal { kind: kind.into(), id: record.token.clone(), verified: true }),
             roles,
             environments: (!environments.is_empty()).then(|| environments.clone()),
+            environment_roles: definition.environment_roles.clone(),
             flag_prefix: definition.flag_prefix.clone(),
             expire_ms: token_expire_ms(definition),
             key_id: record.key_id.clone(),
@@ -82,6 +84,7 @@ impl Grant {
             principal: None,
             roles: vec![Role::Evaluate],
             environments: Some(environments),
+            environment_roles: Vec::new(),
             flag_prefix: String::new(),
             expire_ms: None,
             key_id: String::new(),
@@ -109,6 +112,19 @@ impl Grant {
         &self.roles
     }
 
+    /// Its further roles in single environments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn environment_roles(&self) -> &[EnvironmentRole] {
+        &self.environment_roles
+    }
+
+    /// Whether both allow the same.
+    pub(super) fn has_rights_of(&self, other: &Self) -> bool {
+        (&self.roles, &self.environments, &self.environment_roles)
+            == (&other.roles, &other.environments, &other.environment_roles)
+    }
+
     pub(super) fn key_id(&self) -> &str {
         &self.key_id
     }
@@ -122,7 +138,8 @@ impl Grant {
     }
 
     pub(super) fn roles_text(&self) -> String {
-        self.roles.iter().map(|role| role_text(*role)).collect::<Vec<_>>().join(", ")
+        let further = self.environment_roles.iter().map(featureops_proto::internal::token::role_text);
+        self.roles.iter().map(|role| role_text(*role)).chain(further).collect::<Vec<_>>().join(", ")
     }
 
     pub(super) fn is_expired(&self, log_ms: i64) -> bool {

@@ -118,9 +118,10 @@ impl Access {
     pub fn publish(&self, state: &State) {
         let before = self.keys.load();
         let keys = state.token_records().filter_map(|record| {
+            let grant = Grant::of(record)?;
             let grant = match before.get(&record.key_id) {
-                Some(key) => Arc::clone(&key.grant),
-                None => Arc::new(Grant::of(record)?),
+                Some(key) if key.grant.has_rights_of(&grant) => Arc::clone(&key.grant),
+                _ => Arc::new(grant),
             };
             Some((record.key_id.clone(), Key { secret_hash: record.secret_hash.clone(), grant }))
         });
@@ -201,7 +202,11 @@ impl Access {
     }
 
     fn check(&self, rule: &Rule, grant: &Grant, now: Now) -> Result<(), Status> {
-        check_roles(rule, grant)?;
+        // Where the request names its environment, the check of its scope looks at the role there.
+        let is_named = matches!(rule.at, rules::At::Names(_));
+        if !(is_named && grant.environment_roles().iter().any(|own| rule.roles.contains(&own.role()))) {
+            check_roles(rule, grant)?;
+        }
         let (bucket, rate, what): (&Mutex<Bucket>, _, _) = match rule.kind() {
             Kind::Read => return Ok(()),
             Kind::Write => (&grant.writes, self.writes, "writes"),
@@ -239,7 +244,9 @@ impl Access {
     /// Whether a grant is still valid.
     #[must_use]
     pub fn holds(&self, grant: &Grant, log_ms: i64) -> bool {
-        grant.is_stranger() || (!grant.is_expired(log_ms) && self.keys.load().contains_key(grant.key_id()))
+        let is_current =
+            || self.keys.load().get(grant.key_id()).is_some_and(|key| key.grant.has_rights_of(grant));
+        grant.is_stranger() || (!grant.is_expired(log_ms) && is_current())
     }
 
     /// Rechecks an admitted request after this node may have learned of new tokens.
@@ -327,6 +334,14 @@ pub fn no_token() -> Status {
          create one with 'featureops token create'"
             .to_owned(),
     )
+}
+
+/// As [`check_roles`], with the roles that the token has in one environment.
+#[doc(hidden)]
+pub fn check_roles_in(rule: &Rule, grant: &Grant, environment: &str) -> Result<(), Status> {
+    let adds =
+        |role: &Role| featureops_proto::internal::token::adds(grant.environment_roles(), *role, environment);
+    if rule.roles.iter().any(adds) { Ok(()) } else { check_roles(rule, grant) }
 }
 
 pub fn check_roles(rule: &Rule, grant: &Grant) -> Result<(), Status> {

@@ -193,7 +193,13 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
     ),
     (
         "featureops.v1.TokenService",
-        &[("CreateToken", ADMIN), ("GetToken", ADMIN), ("ListTokens", ADMIN), ("RevokeToken", ADMIN)],
+        &[
+            ("CreateToken", ADMIN),
+            ("GetToken", ADMIN),
+            ("ListTokens", ADMIN),
+            ("UpdateToken", ADMIN),
+            ("RevokeToken", ADMIN),
+        ],
     ),
     (
         "featureops.v1.ClusterService",
@@ -215,6 +221,8 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         "featureops.v1.OverviewService",
         &[
             ("GetCaller", view(Listed, Any)),
+            ("GetInbox", view(Listed, Flags::Left)),
+            ("ListFlagStatuses", view(Listed, Flags::Left)),
             ("GetOverview", view(Names(&["parent"]), Flags::Left)),
             ("ListFlagMatches", view(Names(&["parent"]), Flags::Left)),
             ("GetAllocationHistory", view(Names(&["name"]), ByName)),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::{CompiledFlag, CompiledSegment, Snapshot};
+use featureops_proto::internal::flag as fields;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{Environment, Flag, Segment, Trip};
 use prost::Message as _;
@@ -54,22 +55,16 @@ pub fn face(flag: Flag, shared: Shared) -> u64 {
     if flag.archived {
         return 0;
     }
-    let serves_safe = flag.trip.is_some() || flag.stale_after_seconds > 0;
+    let uses_safe = fields::uses_safe(&flag);
     let refers = flag.targeting.contains("$ref");
     let shown = Flag {
-        flag_version: 0,
-        etag: String::new(),
-        create_time: None,
-        update_time: None,
-        autonomy: None,
-        description: String::new(),
-        owner: String::new(),
-        tags: Vec::new(),
-        purpose: 0,
-        warnings: Vec::new(),
-        safe_variant: flag.safe_variant.filter(|_| serves_safe),
-        trip: flag.trip.map(|_| Trip::default()),
-        ..flag
+        name: flag.name.clone(),
+        imported: flag.imported,
+        allocation: flag.allocation.clone(),
+        held_variants: flag.held_variants.clone(),
+        safe_variant: flag.safe_variant.clone().filter(|_| uses_safe),
+        trip: flag.trip.as_ref().map(|_| Trip::default()),
+        ..fields::serving(&flag)
     };
     let mut bytes = shown.encode_to_vec();
     bytes.extend_from_slice(&shared.all.to_le_bytes());

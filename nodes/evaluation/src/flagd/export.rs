@@ -22,6 +22,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::flag::serves_safe;
 use featureops_proto::v1;
 use featureops_proto::{Collection, Name};
 use prost_types::Struct;
@@ -201,10 +202,6 @@ fn merged(shared: Option<&Struct>, own: Option<&Struct>) -> Json {
 
 const fn is_scalar(value: &prost_types::Value) -> bool {
     matches!(value.kind, Some(Kind::BoolValue(_) | Kind::NumberValue(_) | Kind::StringValue(_)))
-}
-
-const fn serves_safe(flag: &v1::Flag) -> bool {
-    flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe && flag.safe_variant.is_some()
 }
 
 /// A flag without its key. A tripped flag has one answer for everybody.

@@ -212,7 +212,9 @@ impl<'i, 'f> Inlined<'i, 'f> {
             let end = match rule.serve.as_ref()? {
                 rule::Serve::Variant(variant) => wanted(variant),
                 rule::Serve::Split(split) => {
-                    self.bucketed(id, None, split::stretches(split), wanted, &default)
+                    let salt = Some(id).filter(|_| !split.attribute.is_empty());
+                    let found = self.bucketed(id, salt, split::stretches(split), wanted, &default);
+                    super::rules::by_attribute(&split.attribute, found)
                 }
                 rule::Serve::Ramp(ramp) => {
                     let off =

@@ -46,7 +46,15 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
     for rule in &flag.rules {
         let served = match &rule.serve {
             Some(rule::Serve::Variant(variant)) => Json::from(variant.as_str()),
-            Some(rule::Serve::Split(split)) => fractional(split::stretches(split)),
+            Some(rule::Serve::Split(split)) if split.attribute.is_empty() => {
+                fractional(split::stretches(split))
+            }
+            Some(rule::Serve::Split(split)) => {
+                let key = featureops_proto::id_of(&flag.name, featureops_proto::Collection::Flags);
+                let rule =
+                    json!({ "if": [super::prerequisites::has_unit(), salted(key, split::stretches(split))] });
+                by_attribute(&split.attribute, rule)
+            }
             Some(rule::Serve::Ramp(ramp)) => {
                 let Ok(shares) = Shares::of(ramp) else { return Some(broken()) };
                 let default = flag.default_variant.as_deref();
@@ -153,9 +161,14 @@ fn by_first_id(mut rule: Json, attribute: &str) -> Json {
 }
 
 /// Makes an allocation's rule read the attribute that the experiment is randomized by, as text.
-pub(super) fn by_unit(given: &v1::Allocation, mut rule: Json) -> Json {
-    if !given.unit_attribute.is_empty() {
-        replace_key(&mut rule, &json!({ "cat": ["", { "var": [given.unit_attribute, ""] }] }));
+pub(super) fn by_unit(given: &v1::Allocation, rule: Json) -> Json {
+    by_attribute(&given.unit_attribute, rule)
+}
+
+/// Makes a rule read an attribute as text instead of the targeting key, unless the attribute is empty.
+pub(super) fn by_attribute(attribute: &str, mut rule: Json) -> Json {
+    if !attribute.is_empty() {
+        replace_key(&mut rule, &json!({ "cat": ["", { "var": [attribute, ""] }] }));
     }
     rule
 }

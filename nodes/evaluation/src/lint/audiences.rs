@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::flag::{off_variant, serves_safe};
+use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag};
+use featureops_proto::v1::{Condition, Flag, FlagStatus};
 
 use super::shadow;
 
@@ -57,12 +59,50 @@ pub fn shares_of_everyone_else(flag: &Flag) -> Shares {
     shares(flag, &[])
 }
 
+/// Who gets the flag at this time.
+#[doc(hidden)]
+#[must_use]
+pub fn status(flag: &Flag, now_ms: i64) -> FlagStatus {
+    let plain = |kind: Kind| FlagStatus { kind: kind.into(), basis_points: 0 };
+    let is_growing = |serve: &Serve| matches!(serve, Serve::Ramp(own) if own.end_time.is_some_and(|end| end.seconds > now_ms / 1_000));
+    match () {
+        () if flag.archived => return plain(Kind::Archived),
+        () if flag.trip.is_some() => return plain(Kind::RolledBack),
+        () if flag.disabled => return plain(Kind::Off),
+        () if flag.allocation.is_some() => return plain(Kind::InExperiment),
+        () if !flag.targeting.is_empty() => return plain(Kind::Targeted),
+        () if flag.rules.iter().filter_map(|rule| rule.serve.as_ref()).any(is_growing) => {
+            return plain(Kind::RollingOut);
+        }
+        () => {}
+    }
+    let is_on = |variant: &str| !variant.is_empty() && off_variant(flag).is_none_or(|off| off != variant);
+    let share = |conditions: &[Condition]| {
+        let on: f64 =
+            shares(flag, conditions).iter().filter(|(name, _)| is_on(name)).map(|(_, share)| share).sum();
+        (on * f64::from(crate::BUCKETS)).round() as u32
+    };
+    let basis_points = share(&[]);
+    let unmet = (!flag.prerequisites.is_empty()).then(|| flag.default_variant());
+    let mut exceptions = flag.forced.values().map(String::as_str).chain(unmet);
+    if flag.rules.iter().any(|rule| share(&rule.conditions) != basis_points)
+        || exceptions.any(|variant| u32::from(is_on(variant)) * crate::BUCKETS != basis_points)
+    {
+        return plain(Kind::Targeted);
+    }
+    match basis_points {
+        0 => plain(Kind::Off),
+        crate::BUCKETS => plain(Kind::On),
+        _ => FlagStatus { kind: Kind::Share.into(), basis_points },
+    }
+}
+
 fn shares(flag: &Flag, conditions: &[Condition]) -> Shares {
     let whole = |variant: &str| vec![(variant.to_owned(), crate::BUCKETS)];
     let rule = flag.rules.iter().find(|rule| shadow::covers(&rule.conditions, conditions));
     let parts = match (rule.and_then(|rule| rule.serve.as_ref()), &flag.allocation) {
         _ if flag.archived => whole(""),
-        _ if flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe => whole(flag.safe_variant()),
+        _ if serves_safe(flag) => whole(flag.safe_variant()),
         _ if flag.disabled => whole(""),
         _ if !flag.targeting.is_empty() => Vec::new(),
         (Some(Serve::Variant(variant)), _) => whole(variant),

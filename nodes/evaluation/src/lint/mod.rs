@@ -13,7 +13,7 @@ use crate::flagd::always_decides;
 use featureops_proto::v1::{self, rule};
 use serde_json::{Value as Json, json};
 
-pub use audiences::{Audience, Shares, audiences, shares_of_everyone_else};
+pub use audiences::{Audience, Shares, audiences, shares_of_everyone_else, status};
 pub use nature::{Nature, Natures};
 
 /// Levels of targeting that are looked through; deeper ones are taken for computed.

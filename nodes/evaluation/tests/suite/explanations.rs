@@ -20,6 +20,7 @@ fn flag() -> Flag {
                 values: ["DE", "FR"].map(Value::from).into(),
             }],
             serve: Some(Serve::Variant("b".to_owned())),
+            name: String::new(),
         }],
         allocation: Some(v1::Allocation {
             generation: 2,

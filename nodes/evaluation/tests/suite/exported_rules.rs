@@ -40,7 +40,7 @@ fn condition(attribute: &str, operator: Operator, values: impl IntoIterator<Item
 }
 
 fn rule(conditions: Vec<v1::Condition>, serve: rule::Serve) -> v1::Rule {
-    v1::Rule { id: "r".to_owned(), conditions, serve: Some(serve) }
+    v1::Rule { id: "r".to_owned(), conditions, serve: Some(serve), name: String::new() }
 }
 
 fn variant(name: &str) -> rule::Serve {

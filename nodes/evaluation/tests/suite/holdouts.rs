@@ -137,6 +137,7 @@ fn trips_and_rules_apply_to_held_out_users_but_shipped_rules_do_not() {
         id: "r".to_owned(),
         conditions: Vec::new(),
         serve: Some(rule::Serve::Variant("c".into())),
+        name: String::new(),
     };
     let mut flag = Flag { rules: vec![rule], ..shipped() };
     assert_eq!(served(flag.clone(), visitor), everyone);

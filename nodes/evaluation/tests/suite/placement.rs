@@ -66,6 +66,7 @@ fn the_document_checks_layer_and_holdouts_before_the_arms() {
             values: vec![],
         }],
         serve: Some(rule::Serve::Variant("a".to_owned())),
+        name: String::new(),
     }];
     let beta = json!({"!==": [{"var": "beta"}, null]});
     let ruled = Flag { rules, ..flag(|given| given.holdouts.clear()) };
@@ -154,9 +155,14 @@ fn a_map_that_is_not_its_weights_is_refused() {
             variants: [("a", 4_000), ("b", 6_000)].map(entry).into(),
             sticky: true,
             runs: runs.iter().map(|(arm, length)| v1::Run { arm: *arm, length: *length }).collect(),
+            attribute: String::new(),
         };
-        let rule =
-            v1::Rule { id: "r".to_owned(), conditions: vec![], serve: Some(rule::Serve::Split(split)) };
+        let rule = v1::Rule {
+            id: "r".to_owned(),
+            conditions: vec![],
+            serve: Some(rule::Serve::Split(split)),
+            name: String::new(),
+        };
         Flag { rules: vec![rule], allocation: None, ..flag(|_| {}) }
     };
     let environment = v1::Environment::default();

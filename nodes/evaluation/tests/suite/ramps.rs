@@ -31,7 +31,12 @@ fn flag(ramp: Ramp) -> v1::Flag {
         r#type: v1::ValueType::Boolean.into(),
         variants: [("off".to_owned(), Value::from(false)), ("on".to_owned(), Value::from(true))].into(),
         default_variant: Some("off".to_owned()),
-        rules: vec![v1::Rule { id: "ramp".to_owned(), conditions: vec![], serve: Some(Serve::Ramp(ramp)) }],
+        rules: vec![v1::Rule {
+            id: "ramp".to_owned(),
+            conditions: vec![],
+            serve: Some(Serve::Ramp(ramp)),
+            name: String::new(),
+        }],
         ..v1::Flag::default()
     }
 }

@@ -29,11 +29,13 @@ fn good() -> Flag {
                     condition("age", Operator::GreaterOrEqual, &[Value::from(18.0)]),
                 ],
                 serve: Some(Serve::Variant("b".to_owned())),
+                name: String::new(),
             },
             Rule {
                 id: "rest".to_owned(),
                 conditions: vec![],
                 serve: Some(Serve::Split(Split { variants: vec![half("a"), half("b")], ..Split::default() })),
+                name: String::new(),
             },
         ],
         allocation: Some(Allocation {

@@ -53,6 +53,7 @@ fn flag(rules: Vec<Vec<v1::Condition>>) -> v1::Flag {
         id: format!("r{nth}"),
         conditions,
         serve: Some(rule::Serve::Variant(format!("v{nth}"))),
+        name: String::new(),
     });
     v1::Flag {
         name: format!("environments/{ENVIRONMENT}/flags/{FLAG}"),

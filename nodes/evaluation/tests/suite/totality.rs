@@ -65,6 +65,7 @@ fn any_rule() -> impl Strategy<Value = v1::Rule> {
         id,
         conditions,
         serve,
+        name: String::new(),
     })
 }
 
@@ -185,6 +186,7 @@ fn deep_and_long_inputs_are_answered() {
                 variants: vec![v1::WeightedVariant { variant: "a".to_owned(), weight_basis_points: 10_000 }],
                 ..v1::Split::default()
             })),
+            name: String::new(),
         }],
         ..Flag::default()
     };

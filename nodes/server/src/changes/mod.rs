@@ -1,23 +1,30 @@
 //! Turns a change request's operations into the record that the state machine stores and applies.
 
+mod edit;
+mod evidence;
 pub mod operation;
 mod review;
+pub mod share;
+
+use std::collections::BTreeMap;
 
 use featureops_core::capture::capture;
 use featureops_core::{definition, rebase};
 use featureops_proto::log::{ChangeRecord, Entry, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{ChangeRequest, Schedule, ScheduledChange, schedule};
-use featureops_proto::v1::{Flag, SetFlagRequest};
+use featureops_proto::v1::{CreateScheduleRequest, Flag, Principal, SetFlagRequest};
+use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
+use featureops_state::changes::STRICT_LEVEL;
 use featureops_text::format::key_of;
 use prost::Message as _;
-use prost_types::FieldMask;
+use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
 
 use crate::access::grant::check;
 use crate::access::rules;
-use crate::ask::Caller;
+use crate::caller::Caller;
 use crate::refusal;
 use crate::services::required;
 
@@ -30,6 +37,11 @@ fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
         (Operation::CreateSchedule(create), _) => create.schedule.as_ref().map(|own| own.flag.clone()),
         (Operation::CreateExperiment(create), _) => create.experiment.as_ref().map(|own| own.flag.clone()),
         (Operation::CreateCampaign(create), _) => create.campaign.as_ref().map(|own| own.flag.clone()),
+        (_, Some("decisions")) => id
+            .parse()
+            .ok()
+            .and_then(|number| state.decision(environment, number))
+            .map(|own| key_of(&own.flag).to_owned()),
         (_, Some("flags" | "guards")) => Some(id.to_owned()),
         (_, Some("schedules")) => state.schedule(environment, id).map(|own| own.flag),
         (_, Some("experiments")) => state.experiment(environment, id).map(|own| own.flag),
@@ -116,6 +128,119 @@ fn as_schedule(caller: &Caller, operation: &Operation, flag: &str) -> Result<Sch
     Ok(Schedule { flag: flag.to_owned(), action: Some(action), ..Schedule::default() })
 }
 
+/// Refuses a time at which the caller's token no longer allows the change.
+pub fn check_rights_last(
+    state: &State,
+    who: &Principal,
+    time: Option<&Timestamp>,
+    field: &str,
+) -> Result<(), Status> {
+    let Some(end_ms) =
+        state.rights_end_ms(who).filter(|end_ms| time.is_some_and(|time| unix_ms(time) >= *end_ms))
+    else {
+        return Ok(());
+    };
+    let end = featureops_text::words::time(Some(&timestamp(end_ms)));
+    let fix = format!(
+        "is after your token's rights end on {end}, so the change would fail; use a token that lasts longer"
+    );
+    Err(refusal::invalid(field, "", fix))
+}
+
+/// An operation that has a handler, with the schedule that takes its place if it ends the change.
+struct Expanded {
+    operation: Operation,
+    end: Option<Schedule>,
+}
+
+/// Turns the small edits of each flag into one write, and their end into a schedule.
+fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<Expanded>, Status> {
+    let (mut all, mut edited) = (Vec::new(), BTreeMap::<&str, (usize, Flag, Option<Timestamp>)>::new());
+    for step in &change.operations {
+        let operation = required(step.request.as_ref(), "change.operations.request")?;
+        let Operation::EditFlag(request) = operation else {
+            all.push(Expanded { operation: operation.clone(), end: None });
+            continue;
+        };
+        authorize(caller, operation)?;
+        crate::services::name(&request.name, Collection::Flags, "change.operations.name")?;
+        let (at, held) = match edited.remove(request.name.as_str()) {
+            Some((at, flag, end)) if end == request.end_time => (at, Some(flag)),
+            Some(_) => {
+                return Err(refusal::invalid("end_time", "", "must be the same for all edits of one flag"));
+            }
+            None => {
+                all.push(Expanded { operation: operation.clone(), end: None });
+                (all.len() - 1, state.flag(&caller.environment, key_of(&request.name)))
+            }
+        };
+        let flag = edit::apply(
+            &request.name,
+            held.as_ref(),
+            required(request.edit.as_ref(), "change.operations.edit")?,
+        )?;
+        edited.insert(&request.name, (at, flag, request.end_time));
+    }
+    for (name, (at, flag, end)) in edited {
+        let base = state.flag(&caller.environment, key_of(name)).map(definition::flag);
+        let flag = definition::flag(flag);
+        let paths = base.as_ref().map(|base| rebase::changed_fields(base, &flag)).unwrap_or_default();
+        if let Some(time) = end {
+            all.push(ending(state, (base.as_ref(), &flag), &paths, time, change)?);
+        }
+        let set = SetFlagRequest {
+            flag: Some(flag),
+            update_mask: Some(FieldMask { paths }),
+            ..SetFlagRequest::default()
+        };
+        all.get_mut(at).into_iter().for_each(|own| own.operation = Operation::SetFlag(set.clone()));
+    }
+    Ok(all)
+}
+
+/// The schedule that takes an edit back.
+fn ending(
+    state: &State,
+    (base, flag): (Option<&Flag>, &Flag),
+    paths: &[String],
+    time: Timestamp,
+    change: &ChangeRequest,
+) -> Result<Expanded, Status> {
+    let start_ms = change.apply_time.as_ref().map_or(state.log_time_ms(), unix_ms);
+    let base = match base {
+        _ if state.feature_level() < STRICT_LEVEL => {
+            Err("needs feature level 6; see 'featureops upgrade plan'")
+        }
+        _ if unix_ms(&time) <= start_ms => Err("must be after the change's start"),
+        Some(base) if !paths.is_empty() => Ok(base),
+        _ => Err(
+            "has nothing to take back, because the edit changes nothing; schedule the opposite edit with --at",
+        ),
+    };
+    let base = base.map_err(|problem| refusal::invalid("end_time", "", problem))?;
+    let undo = ScheduledChange {
+        flag: Some(base.clone()),
+        update_mask: Some(FieldMask { paths: paths.to_vec() }),
+        base: (base.rules != flag.rules).then(|| Flag { rules: flag.rules.clone(), ..Flag::default() }),
+    };
+    let key = key_of(&flag.name);
+    let end = Schedule {
+        flag: key.to_owned(),
+        time: Some(time),
+        action: Some(schedule::Action::Change(undo)),
+        description: format!("Take back the change {}", key_of(&change.name)),
+        ..Schedule::default()
+    };
+    let name = Name::format(
+        flag.name.split('/').nth(1).unwrap_or_default(),
+        Collection::Schedules,
+        format!("end-{}-{key:.64}", state.position()),
+    );
+    let request =
+        CreateScheduleRequest { schedule: Some(Schedule { name, ..end.clone() }), ..Default::default() };
+    Ok(Expanded { operation: Operation::CreateSchedule(request), end: Some(end) })
+}
+
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
 pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeRecord, Status> {
     if !(1..=MAX_OPERATIONS).contains(&given.operations.len()) {
@@ -128,11 +253,22 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
     let mut record = ChangeRecord::default();
-    for step in &given.operations {
-        let operation = required(step.request.as_ref(), "change.operations.request")?;
+    check_rights_last(&state, &caller.principal, given.apply_time.as_ref(), "change.apply_time")?;
+    for Expanded { operation, end } in &expand(caller, &state, &given)? {
         let mut step = authorize(caller, operation)?;
+        if given.apply_time.is_some() && end.is_none() && record.steps.iter().any(|own| own.flag == step.flag)
+        {
+            return Err(refusal::invalid(
+                "change.operations",
+                &step.flag,
+                "is written twice; a timed change writes each flag once",
+            ));
+        }
         step.entry = capture(operation::call(caller, operation, String::new(), true)).await?.encode_to_vec();
-        step.schedule = given.apply_time.map(|_| as_schedule(caller, operation, &step.flag)).transpose()?;
+        step.schedule = match end {
+            Some(end) => Some(end.clone()),
+            None => given.apply_time.map(|_| as_schedule(caller, operation, &step.flag)).transpose()?,
+        };
         match (operation, operation::target(operation)) {
             (Operation::SetFlag(_), _) => {
                 step.base = state.flag(&caller.environment, &step.flag).map(definition::flag)
@@ -154,7 +290,12 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
         }
     }
     let owned = caller.clone();
-    caller.host.beside(move || reviewed(&owned, &state, record, request)).await?
+    let (mut record, drafts) =
+        caller.host.beside(move || reviewed(&owned, &state, record, request)).await??;
+    if let Some(review) = record.request.as_mut().and_then(|request| request.review.as_mut()) {
+        Box::pin(evidence::add_readings(caller, review, drafts)).await;
+    }
+    Ok(record)
 }
 
 fn reviewed(
@@ -162,7 +303,7 @@ fn reviewed(
     before: &State,
     mut record: ChangeRecord,
     mut request: ChangeRequest,
-) -> Result<ChangeRecord, Status> {
+) -> Result<(ChangeRecord, Vec<Flag>), Status> {
     let commands: Vec<_> =
         record.steps.iter().filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command).collect();
     let mut after = before.clone();
@@ -172,14 +313,34 @@ fn reviewed(
     request.flags = review::changed_flags(&caller.environment, before, &after, &commands, &record.steps);
     let etag =
         |flag: &String| (flag.clone(), before.flag(&caller.environment, flag).unwrap_or_default().etag);
-    record.flag_etags = request.flags.iter().map(etag).collect();
+    if before.feature_level() < STRICT_LEVEL {
+        record.flag_etags = request.flags.iter().map(etag).collect();
+    } else {
+        let names = request.flags.iter().map(|flag| caller.name("flags", flag));
+        record.pins.extend(names.map(|name| (name.clone(), before.pin(&name))));
+    }
     request.needs_approval = request.request_approval
         || request.apply_time.is_some() && before.requires_approval(&caller.environment)
         || commands.iter().any(|command| before.needs_approval(command));
-    let review = review::of(caller, (before, &after), &commands, &request);
-    for schedule in record.steps.iter_mut().filter_map(|step| step.schedule.as_mut()) {
+    let is_end = |step: &&change_record::Step| step.schedule.as_ref().is_some_and(|own| own.time.is_some());
+    let ends: Vec<Schedule> =
+        record.steps.iter().filter(is_end).filter_map(|step| step.schedule.clone()).collect();
+    // They come last.
+    let (commands, _) = commands.split_at(commands.len().saturating_sub(ends.len()));
+    let mut review = review::of(caller, (before, &after), commands, &request);
+    for end in &ends {
+        review.summary += &format!(
+            " It is taken back for {} on {}.",
+            end.flag,
+            featureops_text::words::time(end.time.as_ref())
+        );
+    }
+    let drafts = evidence::add(&mut review, &caller.environment, (before, &after), commands, &request.flags);
+    for schedule in
+        record.steps.iter_mut().filter_map(|step| step.schedule.as_mut()).filter(|own| own.time.is_none())
+    {
         schedule.description = review::schedule_description(&review, &request.reason);
     }
     request.review = Some(review);
-    Ok(ChangeRecord { request: Some(request), ..record })
+    Ok((ChangeRecord { request: Some(request), ..record }, drafts))
 }

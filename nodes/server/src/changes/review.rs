@@ -11,7 +11,7 @@ use featureops_state::State;
 use featureops_text::format::{count_text, key_of, plural};
 use featureops_text::words;
 
-use crate::ask::Caller;
+use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
@@ -52,7 +52,12 @@ pub fn of(
     if let Some(first) = review.summary.get_mut(..1) {
         first.make_ascii_uppercase();
     }
-    let segments: BTreeSet<&str> = commands.iter().filter_map(segment_of).collect();
+    let promoted = commands.iter().flat_map(|command| match command {
+        Command::ImportFlags(import) => import.segments.as_slice(),
+        _ => &[],
+    });
+    let segments: BTreeSet<&str> =
+        commands.iter().filter_map(segment_of).chain(promoted.map(|own| own.segment.as_str())).collect();
     for key in segments {
         let [old, new] = [before, after].map(|state| state.segment(environment, key));
         add_diff(
@@ -103,17 +108,11 @@ pub fn of(
 fn differing_segments(environment: &str, state: &State, command: &Command, flag: &Flag) -> Vec<String> {
     let Command::ImportFlags(import) = command else { return Vec::new() };
     let from = key_of(&import.promoted_from);
-    let conditions = flag
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.conditions)
-        .filter(|own| own.attribute.is_empty() && !from.is_empty());
-    let keys: BTreeSet<String> = conditions
-        .flat_map(|own| &own.values)
-        .map(|value| featureops_text::format::value_text(value).replace('"', ""))
-        .collect();
-    let members = |place: &str, key: &str| state.segment(place, key).map(|own| (own.clauses, own.unit_count));
-    let differing = keys.into_iter().filter(|key| members(from, key) != members(environment, key));
+    let is_promoted = import.flags.iter().any(|own| own.name == flag.name) && !from.is_empty();
+    let keys = state.segments_asked(from, is_promoted.then_some(flag));
+    let is_copied = |key: &String| import.segments.iter().any(|own| own.segment == *key);
+    let differing =
+        keys.into_iter().filter(|key| !is_copied(key) && !state.is_same_segment(key, [from, environment]));
     differing
         .map(|key| {
             format!("The segment {key} has other users in {environment} than in {from}, and is not copied.")
@@ -213,6 +212,19 @@ fn conflicts(
         warnings.extend((usage > 0).then(|| {
             format!("{key} was evaluated {} times in the last {USAGE_DAYS} days. Those clients will get the default in their code.", count_text(usage))
         }));
+    }
+    for rule in &new.rules {
+        let attribute = |rule: &featureops_proto::v1::Rule| match &rule.serve {
+            Some(featureops_proto::v1::rule::Serve::Split(split)) => Some(split.attribute.clone()),
+            _ => None,
+        };
+        let before = old.rules.iter().find(|own| own.id == rule.id).and_then(attribute);
+        if before.zip(attribute(rule)).is_some_and(|(before, after)| before != after) {
+            warnings.push(format!(
+                "{key}: the rule {} splits by something else now, so other users get its variants.",
+                rule.id
+            ));
+        }
     }
     if old.rules == new.rules
         && old.disabled == new.disabled
@@ -342,12 +354,36 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
         Command::SetMetric(set) => {
             format!("save the metric {}", set.metric.as_ref().map_or("", |own| key_of(&own.name)))
         }
-        Command::PutRecord(put) => format!("set the guardrails of {}", key(&put.name)),
+        Command::PutRecord(put) => {
+            let guard = <featureops_proto::v1::Guard as prost::Message>::decode(put.value.as_slice());
+            let control = guard.ok().map(|own| own.control).filter(|control| !control.is_empty());
+            let rollback =
+                control.map(|control| format!(", which can give everyone {control} by themselves"));
+            format!("set the guardrails of {}{}", key(&put.name), rollback.unwrap_or_default())
+        }
+        Command::ResolveDecision(resolve) => format!("revert the decision {}", key(&resolve.name)),
+        Command::SetFlagAutonomy(set) => format!("set the autonomy of the flag {}", key(&set.name)),
+        Command::DeleteHoldout(delete) => {
+            format!("end the holdout {}, whose users get what the others get", key(&delete.name))
+        }
+        Command::CloseEnrollment(close) => {
+            format!("close the experiment {} to new users, who get the default", key(&close.name))
+        }
         Command::ImportFlags(import) if import.promoted_from.is_empty() => {
             format!("import {}", plural(import.flags.len() as u64, "flag"))
         }
         Command::ImportFlags(import) => {
-            format!("copy {} from {}", plural(import.flags.len() as u64, "flag"), key(&import.promoted_from))
+            let segments: Vec<&str> = import.segments.iter().map(|own| own.segment.as_str()).collect();
+            let with = if segments.is_empty() {
+                String::new()
+            } else {
+                format!(", with the users of {}", segments.join(", "))
+            };
+            format!(
+                "copy {} from {}{with}",
+                plural(import.flags.len() as u64, "flag"),
+                key(&import.promoted_from)
+            )
         }
         Command::SetEnvironment(set) => {
             let shared = set

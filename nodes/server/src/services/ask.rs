@@ -6,7 +6,8 @@ use featureops_api::rpc::ask_service_server::AskService;
 use featureops_proto::v1::{ApplyPlanRequest, ApplyPlanResponse, AskRequest, AskResponse};
 use tonic::{Request, Response, Status};
 
-use crate::ask::{self, Caller};
+use crate::ask;
+use crate::caller::Caller;
 use crate::host::Host;
 use crate::services::{request_id, required};
 

@@ -17,7 +17,7 @@ use featureops_state::store::{Stored, parse_record_name, put_record};
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::{Grant, granted};
-use crate::ask::Caller;
+use crate::caller::Caller;
 use crate::host::{Host, Write};
 use crate::services::page::Page;
 use crate::services::required;
@@ -155,8 +155,11 @@ impl ChangeService for Changes {
             ));
         }
         change.operations.iter_mut().filter_map(|step| step.request.as_mut()).try_for_each(drop_etag)?;
-        for (operation, step) in change.operations.iter_mut().zip(&stored.value.steps) {
-            if let (Some(Operation::SetFlag(set)), Some(base)) = (&mut operation.request, &step.base) {
+        for operation in change.operations.iter_mut().filter_map(|step| step.request.as_mut()) {
+            let Operation::SetFlag(set) = operation else { continue };
+            let mut bases = stored.value.steps.iter().filter_map(|step| step.base.as_ref());
+            if let Some(base) = bases.find(|base| set.flag.as_ref().is_some_and(|own| own.name == base.name))
+            {
                 changes::rebase_write(&caller, set, base)?;
             }
         }

@@ -61,7 +61,7 @@ impl EnvironmentService for Environments {
         let page = Page::of(request.page_size, &request.page_token, &["environments"])?;
         let read = |after: &str, limit| {
             self.0.replica.read(|state| {
-                let ids = state.environments_after(after, limit);
+                let ids = super::inbox::environments(state, after, limit);
                 ids.iter().map(|id| state.environment(id)).collect()
             })
         };
@@ -224,6 +224,7 @@ impl Environments {
             prune: request.prune,
             etag: String::new(),
             promoted_from: String::new(),
+            segments: Vec::new(),
         });
         let write =
             Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };

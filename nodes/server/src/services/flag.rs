@@ -114,7 +114,8 @@ impl Flags {
     async fn set(&self, from: &Sent, request: SetFlagRequest) -> Result<Flag, Status> {
         let mut flag = required(request.flag, "flag")?;
         let mut etag = request.etag;
-        let name = name(&flag.name, Collection::Flags, "flag.name")?;
+        let whole_name = flag.name.clone();
+        let name = name(&whole_name, Collection::Flags, "flag.name")?;
         let environment = self.0.replica.read(|state| state.environment(name.environment));
         // Treat an empty mask as no mask, as is conventional. Otherwise it would write nothing and succeed.
         if let Some(mask) = &request.update_mask
@@ -130,7 +131,10 @@ impl Flags {
             }
             flag = merge(held, flag, &mask.paths)?;
         }
-        let flag = definition(flag);
+        let mut flag = definition(flag);
+        if let Some(held) = self.0.replica.read(|state| state.flag(name.environment, name.id)) {
+            flag = featureops_core::definition::keep_buckets(flag, &held);
+        }
         featureops_evaluation::check(&flag, &environment).map_err(|error| {
             refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message)
         })?;

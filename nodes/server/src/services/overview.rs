@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::overview_service_server::OverviewService;
-use featureops_core::search;
+use featureops_core::{offload, search};
 use featureops_decision::draft::{Draft, units_to_plan};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
@@ -21,7 +21,7 @@ use crate::campaigns::awaits_approval;
 use crate::host::Host;
 use crate::refusal;
 use crate::services::page::Page;
-use crate::services::{Streamed, name, until_drain};
+use crate::services::{Streamed, inbox, name, until_drain};
 
 const WEEK_MS: i64 = 7 * 86_400_000;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,7 +48,7 @@ impl OverviewService for Overviews {
         let roles = grant.map_or(all.as_slice(), |grant| grant.roles());
         let environments = match grant.and_then(|grant| grant.environments()) {
             Some(scope) => scope.to_vec(),
-            None => self.0.replica.read(|state| state.environments_after("", ENVIRONMENTS_MAX)),
+            None => self.0.replica.read(|state| inbox::environments(state, "", ENVIRONMENTS_MAX)),
         };
         Ok(Response::new(v1::Caller {
             id: grant.map(|grant| grant.id().to_owned()).unwrap_or_default(),
@@ -56,7 +56,32 @@ impl OverviewService for Overviews {
             environments,
             revision: self.0.replica.read(revision),
             feature_level: self.0.replica.read(State::feature_level),
+            environment_roles: grant.map(|grant| grant.environment_roles().to_vec()).unwrap_or_default(),
         }))
+    }
+
+    async fn list_flag_statuses(
+        &self,
+        request: Request<v1::ListFlagStatusesRequest>,
+    ) -> Result<Response<v1::ListFlagStatusesResponse>, Status> {
+        let grant = granted(request.extensions()).cloned();
+        let page = Page::of(request.get_ref().page_size, &request.get_ref().page_token, &["flag statuses"])?;
+        offload(&self.0, move |host| {
+            let state = host.replica.copy();
+            let (flags, next_page_token) =
+                page.cut(inbox::statuses(&state, grant.as_deref(), &page.after), |row| row.flag.clone());
+            Ok(Response::new(v1::ListFlagStatusesResponse { flags, next_page_token }))
+        })
+        .await
+    }
+
+    async fn get_inbox(&self, request: Request<v1::GetInboxRequest>) -> Result<Response<v1::Inbox>, Status> {
+        let grant = granted(request.extensions()).cloned();
+        let me = self.0.principal_of(grant.as_ref(), request.metadata())?;
+        offload(&self.0, move |host| {
+            Ok(Response::new(inbox::inbox(&host.replica.copy(), grant.as_deref(), &me)))
+        })
+        .await
     }
 
     async fn get_overview(

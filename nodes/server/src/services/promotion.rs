@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
-use featureops_proto::v1::{Flag, FlagDifference, PromoteFlagsRequest, PromoteFlagsResponse, Rule};
+use featureops_proto::v1::{Flag, FlagDifference, PromoteFlagsRequest, PromoteFlagsResponse};
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_state::{MAX_IMPORT_BYTES, State};
 use prost::Message as _;
@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::host::{Host, Write};
 use crate::refusal;
-use crate::services::flag::{clear_maps, without_log};
+use crate::services::flag::without_log;
 use crate::services::sent::Sent;
 
 /// Flags that one request names at most.
@@ -29,6 +29,9 @@ struct Promotion {
     flags: Vec<Flag>,
     differences: Vec<FlagDifference>,
     against: CompiledAgainst,
+    segments: Vec<log::PromotedSegment>,
+    /// Those that have other users in the target, and stay as they are.
+    differing_segments: Vec<String>,
 }
 
 /// One attempt to promote, against the target's current state.
@@ -59,13 +62,16 @@ pub async fn promote(
         return Err(refusal::invalid("prune", "true", way_out));
     }
     let (replica, named) = (host.replica.clone(), request.flags.clone());
-    let planned = host.beside(move || plan(&replica.copy(), &from, &to, &named)).await?;
-    let Promotion { flags, differences, against } = planned?;
+    let replaces = request.replace_segments;
+    let planned = host.beside(move || plan(&replica.copy(), &from, &to, &named, replaces)).await?;
+    let Promotion { flags, differences, against, segments, differing_segments } = planned?;
+    let copied_segments = segments.iter().map(|own| own.segment.clone()).collect();
     let command = log::ImportFlags {
         parent: request.to.clone(),
         flags,
         prune: request.prune,
         promoted_from: request.from.clone(),
+        segments,
         ..log::ImportFlags::default()
     };
     let bytes = command.encoded_len();
@@ -82,7 +88,10 @@ pub async fn promote(
         validate_only: request.validate_only,
         command: entry::Command::ImportFlags(command),
     };
-    host.write_compiled(write, Some(against), |_, done| Some(told(done, differences))).await
+    let answer = |_: &State, done: &Done| {
+        Some(PromoteFlagsResponse { copied_segments, differing_segments, ..told(done, differences) })
+    };
+    host.write_compiled(write, Some(against), answer).await
 }
 
 fn told(done: &Done, differences: Vec<FlagDifference>) -> PromoteFlagsResponse {
@@ -95,10 +104,11 @@ fn told(done: &Done, differences: Vec<FlagDifference>) -> PromoteFlagsResponse {
         archived_count: imported.archived_count,
         kept: imported.kept,
         differences,
+        ..PromoteFlagsResponse::default()
     }
 }
 
-fn plan(state: &State, from: &str, to: &str, named: &[String]) -> Result<Promotion, Status> {
+fn plan(state: &State, from: &str, to: &str, named: &[String], replaces: bool) -> Result<Promotion, Status> {
     let environment = state.environment(to);
     let against = CompiledAgainst {
         environment: environment.name.clone(),
@@ -107,7 +117,25 @@ fn plan(state: &State, from: &str, to: &str, named: &[String]) -> Result<Promoti
     };
     let held = held(state, from, named)?;
     let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();
-    let mut promotion = Promotion { flags: Vec::new(), differences: Vec::new(), against };
+    let mut promotion = Promotion {
+        flags: Vec::new(),
+        differences: Vec::new(),
+        against,
+        segments: Vec::new(),
+        differing_segments: Vec::new(),
+    };
+    for segment in state.segments_in_order(from, held.values()) {
+        if state.is_same_segment(&segment, [from, to]) {
+            continue;
+        }
+        if replaces || state.segment(to, &segment).is_none() {
+            let pin = state.pin(&Name::format(from, Collection::Segments, &segment));
+            let can_copy = replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
+            promotion.segments.extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
+        } else {
+            promotion.differing_segments.push(segment);
+        }
+    }
     for (id, flag) in &held {
         let present = state.flag(to, id);
         let flag = moved(flag, to, id, present.as_ref());
@@ -186,32 +214,11 @@ fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
     }
 }
 
-/// The rules without sticky bucket maps, which each environment keeps for itself.
-fn without_maps(rules: &[Rule]) -> Vec<Rule> {
-    let mut rules = rules.to_vec();
-    clear_maps(&mut rules);
-    rules
-}
-
 /// Names of the fields by which two definitions differ.
 fn differing(one: &Flag, other: &Flag) -> Vec<String> {
-    let compared = [
-        ("type", one.r#type == other.r#type),
-        ("variants", one.variants == other.variants),
-        ("default_variant", one.default_variant == other.default_variant),
-        ("safe_variant", one.safe_variant == other.safe_variant),
-        ("rules", without_maps(&one.rules) == without_maps(&other.rules)),
-        ("disabled", one.disabled == other.disabled),
-        ("disabled_serves_safe", one.disabled_serves_safe == other.disabled_serves_safe),
-        ("description", one.description == other.description),
-        ("owner", one.owner == other.owner),
-        ("tags", one.tags == other.tags),
-        ("stale_after_seconds", one.stale_after_seconds == other.stale_after_seconds),
-        ("targeting", one.targeting == other.targeting),
-        ("metadata", one.metadata == other.metadata),
-        ("purpose", one.purpose == other.purpose),
-        ("imported", one.imported == other.imported),
-        ("prerequisites", one.prerequisites == other.prerequisites),
-    ];
-    compared.iter().filter(|(_, equal)| !equal).map(|(name, _)| (*name).to_owned()).collect()
+    let mut fields = featureops_proto::internal::flag::differing(one, other);
+    // Overrides are not promoted.
+    fields.retain(|field| field != "forced");
+    fields.extend((one.imported != other.imported).then(|| "imported".to_owned()));
+    fields
 }

@@ -41,6 +41,11 @@ impl ScheduleService for Schedules {
         let mut schedule = required(request.schedule, "schedule")?;
         name(&schedule.name, Collection::Schedules, "schedule.name")?;
         let flag = self.writable(&from, &schedule).await?;
+        if let Some(who) = from.grant.as_ref().and_then(|grant| grant.principal()) {
+            self.0.replica.read(|state| {
+                crate::changes::check_rights_last(state, who, schedule.time.as_ref(), "schedule.time")
+            })?;
+        }
         if let Some(Action::Change(change)) = &mut schedule.action {
             let written = change.flag.take().unwrap_or_default();
             change.flag = Some(Flag { name: flag, ..definition(written) });

@@ -7,7 +7,7 @@ use featureops_proto::log::{self, entry};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, GetTokenRequest, ListTokensRequest, ListTokensResponse,
-    RevokeTokenRequest, RevokeTokenResponse, Token,
+    RevokeTokenRequest, RevokeTokenResponse, Token, UpdateTokenRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -72,6 +72,30 @@ impl TokenService for Tokens {
         let secret = if is_shown { made.text } else { String::new() };
         let key_id = if request.validate_only { String::new() } else { token.key_id.clone() };
         Ok(Response::new(CreateTokenResponse { token: Some(Token { key_id, ..token }), secret }))
+    }
+
+    async fn update_token(&self, request: Request<UpdateTokenRequest>) -> Result<Response<Token>, Status> {
+        let (from, request) = sent(request);
+        let token = definition(required(request.token, "token")?);
+        let id = id_of(&token.name)?.to_owned();
+        if self.0.replica.read(featureops_state::State::feature_level)
+            < featureops_state::changes::STRICT_LEVEL
+        {
+            return Err(Status::failed_precondition(
+                "changing a token needs feature level 6; see 'featureops upgrade plan'",
+            ));
+        }
+        let command = entry::Command::CreateToken(log::CreateToken {
+            token: Some(token),
+            ..log::CreateToken::default()
+        });
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |state, _| state.token(&id)).await.map(Response::new)
     }
 
     async fn get_token(&self, request: Request<GetTokenRequest>) -> Result<Response<Token>, Status> {

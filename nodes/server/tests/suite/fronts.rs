@@ -58,7 +58,7 @@ fn german(flag: Flag, variant: &str) -> Flag {
         values: vec!["DE".into()],
     };
     let serve = Some(Serve::Variant(variant.to_owned()));
-    let rule = Rule { id: "de".into(), conditions: vec![condition], serve };
+    let rule = Rule { id: "de".into(), conditions: vec![condition], serve, name: String::new() };
     Flag { rules: vec![rule], ..flag }
 }
 

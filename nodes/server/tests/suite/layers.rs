@@ -248,7 +248,7 @@ async fn a_sticky_split_keeps_who_has_what_over_its_writes() {
         let variants = ["on", "off"].into_iter().zip(weights).map(entry).collect();
         // A map sent by the client is ignored.
         let runs = vec![featureops_proto::v1::Run { arm: 9, length: 1 }];
-        let serve = Some(rule::Serve::Split(Split { variants, sticky, runs }));
+        let serve = Some(rule::Serve::Split(Split { variants, sticky, runs, attribute: String::new() }));
         Flag { rules: vec![Rule { id: "rollout".to_owned(), serve, ..Rule::default() }], ..flag("banner") }
     };
     let on = async |world: &World| -> BTreeSet<usize> {
@@ -277,6 +277,7 @@ async fn a_sticky_split_keeps_who_has_what_over_its_writes() {
                     .into(),
                 sticky: true,
                 runs: vec![],
+                attribute: String::new(),
             })),
             ..Rule::default()
         }],

@@ -305,6 +305,7 @@ fn laborious(id: usize) -> Flag {
         id: format!("r{n}"),
         conditions: vec![condition(n)],
         serve: Some(rule::Serve::Variant("on".into())),
+        name: String::new(),
     };
     let rules = (0..256).map(rule).collect();
     Flag { name: format!("environments/test/flags/slow-{id:03}"), rules, ..checkout() }

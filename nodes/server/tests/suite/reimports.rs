@@ -20,7 +20,7 @@ fn flag(id: &str) -> Flag {
 }
 
 fn rule(id: &str, conditions: Vec<Condition>, serve: Serve) -> Rule {
-    Rule { id: id.to_owned(), conditions, serve: Some(serve) }
+    Rule { id: id.to_owned(), conditions, serve: Some(serve), name: String::new() }
 }
 
 fn on() -> Serve {

@@ -202,6 +202,7 @@ async fn a_change_that_names_what_is_not_there_is_refused_when_it_is_scheduled()
             id: "r".to_owned(),
             conditions: vec![condition("", Operator::InSegment, "nobody")],
             serve: Some(Serve::Variant("on".to_owned())),
+            name: String::new(),
         }],
         ..Flag::default()
     };

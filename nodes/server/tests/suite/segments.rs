@@ -35,6 +35,7 @@ fn asking(segment: &str) -> Flag {
         id: "r".into(),
         conditions: vec![condition("", Operator::InSegment, segment)],
         serve: Some(Serve::Variant("on".into())),
+        name: String::new(),
     };
     Flag { rules: vec![rule], ..checkout() }
 }

@@ -23,13 +23,15 @@ const HEAD_BYTES: usize = 5;
 
 /// Checks a gRPC request against the caller's scope, and passes it on.
 pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) -> Response {
-    let Some(grant) = granted(request.extensions()).filter(|grant| grant.is_scoped()).cloned() else {
+    let is_limited = |grant: &&Arc<Grant>| grant.is_scoped() || !grant.environment_roles().is_empty();
+    let Some(grant) = granted(request.extensions()).filter(is_limited).cloned() else {
         return next.run(request).await;
     };
     let Some(rule) = rules::of(request.uri().path()) else { return next.run(request).await };
     let fields = match rule.at {
         At::Nothing | At::Listed | At::Handler => return next.run(request).await,
-        At::Whole => return refused(whole(&grant)),
+        At::Whole if grant.is_scoped() => return refused(whole(&grant)),
+        At::Whole => return next.run(request).await,
         At::Names(fields) => fields,
     };
     let (parts, body) = request.into_parts();
@@ -94,6 +96,10 @@ fn fits(
         let name = text(message, field);
         let environment = name.strip_prefix("environments/").unwrap_or(&name).split('/').next().unwrap_or("");
         grant.check_environment(environment)?;
+        // The last one is written. Any other is only read.
+        if fields.last() == Some(field) {
+            featureops_core::access::check_roles_in(rule, grant, environment)?;
+        }
         match rule.flags {
             Flags::Any | Flags::Left => {}
             Flags::All => grant.check_all_flags()?,

@@ -2,4 +2,5 @@
 
 pub mod fallback;
 pub mod result;
+pub mod review;
 pub mod segment;

@@ -90,6 +90,7 @@ fn flag() -> v1::Flag {
         id: "at-home".to_owned(),
         conditions: vec![condition],
         serve: Some(v1::rule::Serve::Variant("on".to_owned())),
+        name: String::new(),
     };
     v1::Flag {
         name: format!("{ENVIRONMENT}/flags/{FLAG}"),

@@ -203,6 +203,7 @@ fn flag(number: usize) -> Flag {
             },
         ],
         serve: Some(Serve::Variant("new".to_owned())),
+        name: String::new(),
     };
     Flag {
         name: format!("{ENVIRONMENT}/flags/service-{}-feature-{number}", number % 100),

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use featureops_api::rpc::load_service_client::LoadServiceClient;
+use featureops_api::internal::unary;
 use featureops_datafile::Table;
 use featureops_evaluation::events::{EventReader, Reading, nested};
 use featureops_proto::log::event_log::Source;
@@ -305,9 +305,7 @@ fn read(
 /// Those of the ids that the history has, once its buffer has room for a part.
 async fn find(session: &Session, request: v1::FindEventsRequest) -> Result<HashSet<u64>, Failure> {
     for _ in 0..BUSY_PAUSES {
-        let call =
-            |channel, request| async move { LoadServiceClient::new(channel).find_events(request).await };
-        let found = session.client.read(request.clone(), call).await?;
+        let found = session.client.read(request.clone(), unary).await?;
         if !found.busy {
             return Ok(found.ids.into_iter().collect());
         }
@@ -336,9 +334,7 @@ async fn check_overlap(
                 end_time: Some(timestamp(last_ms + margin_ms)),
                 with_loads,
             };
-            let call =
-                |channel, request| async move { LoadServiceClient::new(channel).get_overlap(request).await };
-            let found = session.client.read(request, call).await?;
+            let found = session.client.read(request, unary).await?;
             count += found.count;
             earliest_ms = earliest_ms.min(found.first_time.as_ref().map_or(i64::MAX, unix_ms));
         }
@@ -445,8 +441,7 @@ pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
 
 async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let (began, parent) = (Instant::now(), session.parent());
-    let call = |channel, request| async move { LoadServiceClient::new(channel).prepare_load(request).await };
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, call).await?;
+    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, unary).await?;
     if args.complete_until.zip(terms.time).is_some_and(|(own, now)| unix_ms(&own) > unix_ms(&now) + EARLY_MS)
     {
         return Err(Failure::usage(
@@ -473,9 +468,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && refused == 0) {
         let request =
             v1::ReportLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
-        let call =
-            |channel, request| async move { LoadServiceClient::new(channel).report_load(request).await };
-        session.client.call(Intent::Write { repeat_with: "" }, request, call).await?;
+        session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?;
     }
     let mut warnings = report.warnings(&args, &terms);
     warnings.extend(summary.shown);

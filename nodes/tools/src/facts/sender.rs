@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::count_text;
 use crate::session::{Session, progress};
-use featureops_api::rpc::fact_service_client::FactServiceClient;
+use featureops_api::internal::unary;
 
 /// Batches in flight: far below the window of 4,096 the server remembers, enough to fill a round trip.
 const WINDOW: usize = 8;
@@ -249,11 +249,7 @@ async fn report(client: &Client, batch: Batch) -> Result<v1::ReportFactsResponse
             sequence: facts.sequence,
             exposures: facts.exposures,
         };
-        return client
-            .call(intent, request, |channel, request| async move {
-                FactServiceClient::new(channel).report_exposures(request).await
-            })
-            .await;
+        return client.call(intent, request, unary).await;
     }
     let request = v1::ReportOutcomesRequest {
         environment: facts.environment,
@@ -261,11 +257,7 @@ async fn report(client: &Client, batch: Batch) -> Result<v1::ReportFactsResponse
         sequence: facts.sequence,
         outcomes: facts.outcomes,
     };
-    client
-        .call(intent, request, |channel, request| async move {
-            FactServiceClient::new(channel).report_outcomes(request).await
-        })
-        .await
+    client.call(intent, request, unary).await
 }
 
 #[cfg(test)]

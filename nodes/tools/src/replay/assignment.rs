@@ -10,7 +10,7 @@ use super::units::Unit;
 use crate::failure::{Exit, Failure};
 use crate::render::word_of;
 use crate::session::Session;
-use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::internal::unary;
 
 /// Evaluations in flight.
 const WINDOW: usize = 64;
@@ -38,11 +38,7 @@ pub async fn assign(
                 ..v1::EvaluateRequest::default()
             };
             flying.spawn(async move {
-                let answer = client
-                    .read(request, |channel, request| async move {
-                        EvaluationServiceClient::new(channel).evaluate(request).await
-                    })
-                    .await;
+                let answer = client.read(request, unary).await;
                 (place, answer)
             });
         }

@@ -10,7 +10,7 @@ use crate::client::new_request_id;
 use crate::failure::{Exit, Failure};
 use crate::render::{key_of, value_of_json};
 use crate::session::{Session, progress};
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::internal::unary;
 
 /// The running experiment. Metrics that exist say what kind their column is.
 pub async fn prepare(
@@ -157,12 +157,7 @@ async fn create_flag(
     };
     let request =
         v1::SetFlagRequest { flag: Some(flag), request_id: id.clone(), ..v1::SetFlagRequest::default() };
-    let created = session
-        .client
-        .write(&id, request, |channel, request| async move {
-            FlagServiceClient::new(channel).set_flag(request).await
-        })
-        .await?;
+    let created = session.client.write(&id, request, unary).await?;
     progress(&format!("created flag {}", key_of(&created.name)));
     Ok(())
 }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_api::rpc::uplift_service_client::UpliftServiceClient;
+use featureops_api::internal::unary;
 use featureops_proto::v1::training_run::State;
 use featureops_proto::{Collection, v1};
 use tokio::time::Instant;
@@ -39,8 +38,7 @@ pub struct LiveArgs {
 }
 
 async fn fetch(session: &Session, name: &str) -> Result<v1::Uplift, Failure> {
-    let call = |channel, request| async move { UpliftServiceClient::new(channel).get_uplift(request).await };
-    session.client.read(v1::GetUpliftRequest { name: name.to_owned() }, call).await
+    session.client.read(v1::GetUpliftRequest { name: name.to_owned() }, unary).await
 }
 
 async fn train(session: &Session, name: &str, options: v1::UpliftOptions) -> Result<v1::Uplift, Failure> {
@@ -51,9 +49,7 @@ async fn train(session: &Session, name: &str, options: v1::UpliftOptions) -> Res
         request_id: id.clone(),
         validate_only: false,
     };
-    let call =
-        |channel, request| async move { UpliftServiceClient::new(channel).train_uplift(request).await };
-    let mut uplift = session.client.write(&id, request, call).await?;
+    let mut uplift = session.client.write(&id, request, unary).await?;
     progress("training …");
     while Instant::now() < deadline {
         let run = uplift.run.clone().unwrap_or_default();
@@ -73,10 +69,9 @@ async fn apply(session: &Session, uplift: &v1::Uplift, report: &v1::UpliftReport
         return Err(Failure::found("there is no rule to apply").note(report.summary.clone()));
     }
     let parent = uplift.name.rsplit_once("/experiments/").unwrap_or_default().0;
-    let call = |channel, request| async move { FlagServiceClient::new(channel).get_flag(request).await };
     let mut flag = session
         .client
-        .read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }, call)
+        .read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }, unary)
         .await?;
     if flag.allocation.is_some() {
         let failure =

@@ -88,6 +88,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 }],
             }],
             serve: Some(v1::rule::Serve::Variant(text("blue"))),
+            name: String::new(),
         }],
         ..v1::Flag::default()
     };
@@ -404,6 +405,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 prune: true,
                 etag: text("n1"),
                 promoted_from: String::new(),
+                segments: Vec::new(),
             }),
         ),
         (
@@ -442,6 +444,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                             start_basis_points: 100,
                             end_basis_points: Some(5_000),
                         })),
+                        name: String::new(),
                     }],
                     ..v1::Flag::default()
                 }),
@@ -496,6 +499,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 etag: text("d3"),
                 environment_etag: text("n1"),
                 failure: text("no such variant"),
+                together: Vec::new(),
             }),
         ),
         (

@@ -86,7 +86,7 @@ fn stage(driver: &mut Driver, percent: u32, minutes: i64) {
     });
     let serve = Some(Serve::Split(v1::Split { variants: variants.into(), ..Default::default() }));
     let flag = Some(v1::Flag {
-        rules: vec![v1::Rule { id: "all".into(), conditions: Vec::new(), serve }],
+        rules: vec![v1::Rule { id: "all".into(), conditions: Vec::new(), serve, name: String::new() }],
         ..Default::default()
     });
     let update_mask = Some(prost_types::FieldMask { paths: vec!["rules".into()] });
@@ -116,8 +116,14 @@ fn run_schedules(driver: &mut Driver, minutes: i64) -> Vec<(i64, u32)> {
                 .unwrap_or_default();
             let (etag, environment_etag) = (held.etag.clone(), driver.state.environment("production").etag);
             let flag = Some(v1::Flag { rules: change.flag.unwrap().rules, ..held });
-            let execution =
-                log::ExecuteSchedule { name: schedule.name, etag, environment_etag, flag, failure };
+            let execution = log::ExecuteSchedule {
+                name: schedule.name,
+                etag,
+                environment_etag,
+                flag,
+                failure,
+                together: Vec::new(),
+            };
             if done(driver.command_as(system(), Command::ExecuteSchedule(execution))).took_effect {
                 changes.push((minute, shares(driver).get(1).copied().unwrap_or(0)));
             }

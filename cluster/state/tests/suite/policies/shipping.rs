@@ -31,7 +31,12 @@ fn staff_rule(id: &str) -> v1::Rule {
         operator: Operator::Equals.into(),
         values: vec![true.into()],
     };
-    v1::Rule { id: id.to_owned(), conditions: vec![staff], serve: Some(Serve::Variant("a".to_owned())) }
+    v1::Rule {
+        id: id.to_owned(),
+        conditions: vec![staff],
+        serve: Some(Serve::Variant("a".to_owned())),
+        name: String::new(),
+    }
 }
 
 fn served(site: &Site, attributes: &Struct) -> String {

@@ -1,5 +1,6 @@
 //! The list of change requests, and one with its review.
 
+mod evidence;
 pub mod submit;
 
 use v1::change_request::State;
@@ -94,7 +95,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if is_overdue { p.banner.warning { "Its time has passed, so approving it applies it at once." } }
         @if change.state() == State::Failed { (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment))) }
         div.columns.with-aside {
-            (card("What changes", submit::review(&change)))
+            (card("What changes", submit::review(cx, &change)))
             (card("About", html! { dl.facts {
                 (fact("Reason", &change.reason))
                 (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))

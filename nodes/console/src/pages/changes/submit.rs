@@ -79,34 +79,34 @@ pub async fn one(cx: &Context, operation: Operation, notice: &str) -> Result<Out
     Change::new(cx, [operation])?.submit(cx, &cx.path, notice).await
 }
 
-/// Below feature level 5, which has no change requests.
+/// For an operation that needs approval only sometimes: writes it directly unless this time it does.
+pub async fn direct_or_request(
+    cx: &Context,
+    operation: Operation,
+    reason: &str,
+    notice: &str,
+) -> Result<Outcome> {
+    let mut change = Change::new(cx, [operation.clone()])?;
+    if !cx.requires_approval || !change.preview(cx).await?.needs_approval {
+        return write_directly(cx, operation).await.and(cx.done(notice));
+    }
+    if change.0.reason.is_empty() {
+        reason.clone_into(&mut change.0.reason);
+    }
+    change.submit(cx, &cx.path, notice).await
+}
+
+/// Without a change request, as below feature level 5.
 async fn write_directly(cx: &Context, operation: Operation) -> Result<()> {
     macro_rules! write {
-        ($($variant:ident),*) => {
+        ($($variant:ident $kind:ident, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
             match operation {
                 $(Operation::$variant(request) => Box::pin(cx.write(request)).await.map(drop),)*
-                _ => unknown_action(),
+                Operation::EditFlag(_) | Operation::Announce(_) => unknown_action(),
             }
         };
     }
-    write!(
-        SetFlag,
-        ArchiveFlag,
-        RevertFlag,
-        ResumeFlag,
-        SetSegment,
-        DeleteSegment,
-        UpdateSegmentUnits,
-        StartExperiment,
-        StopExperiment,
-        SetAllocation,
-        SetLayerShare,
-        SetHoldout,
-        SetEnvironment,
-        ImportFlags,
-        PromoteFlags,
-        CreateCampaign
-    )
+    featureops_proto::for_each_operation!(write)
 }
 
 /// Covers what the reader saw. Users' ids and a running experiment's weights are not part of it.
@@ -123,7 +123,7 @@ pub fn reason(cx: &Context) -> Markup {
     } @else if cx.has_changes() { (field.example("Optional")) } }
 }
 
-pub fn review(change: &v1::ChangeRequest) -> Markup {
+pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
     let review = change.review.clone().unwrap_or_default();
     let rows = review.audiences.iter().take(200).map(|own| {
         let audience = html! { @if change.flags.len() > 1 { (ui::chip(&own.flag)) " " } (own.audience) };
@@ -135,6 +135,7 @@ pub fn review(change: &v1::ChangeRequest) -> Markup {
         (table(&["Audience", "Before", "After"], rows, ""))
         @if review.audiences.len() > 200 { p.muted { (text::plural(review.audiences.len() as u64 - 200, "more audience")) " are not shown." } }
         @if review.diff.is_empty() { p { (review.summary) } } @else { (ui::diff(&review.diff)) }
+        (super::evidence::show(cx, &review))
     }
 }
 
@@ -143,7 +144,7 @@ pub fn panel(cx: &Context, preview: &v1::ChangeRequest, can_schedule: bool, more
     let reason = cx.field("reason", "Reason");
     html! { section #review .card tabindex="-1" {
         h2 { "Review changes to " (cx.environment) }
-        (review(preview))
+        (review(cx, preview))
         (more)
         (hidden("reviewed", &reviewed(preview)))
         @if cx.has_changes() {

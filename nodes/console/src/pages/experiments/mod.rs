@@ -108,6 +108,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
         "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (experiment.flag) }
         @if has_started { " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time)) }
     };
+    let requests = super::changes::pending(cx, &experiment.flag).await?;
+    let content = html! {
+        @for change in &requests { p.banner.info { "Awaiting approval: " (super::changes::link(cx, change)) } }
+        (content)
+    };
     let page = Page::new(cx.key(), content)
         .status(status(&experiment))
         .summary(summary)

@@ -1,6 +1,7 @@
 //! A flag's versions, with what each changed.
 
 use super::review::diff;
+use crate::pages::changes;
 use crate::pages::prelude::*;
 
 /// The API keeps no more.
@@ -16,7 +17,20 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         .await?
         .versions;
     let before = |index: usize| versions.iter().skip(index + 1).find_map(|older| older.definition.as_ref());
-    Ok(card(
+    let request = v1::ListChangesRequest {
+        parent: cx.parent(),
+        flag: cx.key().to_owned(),
+        page_size: VERSIONS_MAX,
+        ..Default::default()
+    };
+    let requests = cx.optional(request).await?.unwrap_or_default().changes;
+    let rows = requests.iter().filter(|own| own.needs_approval || own.apply_time.is_some() || !own.reason.is_empty()).map(|own| {
+        let reviewer = html! { @if own.reviewer.is_some() { (ui::titled(text::author(own.reviewer.as_ref()), &own.comment)) } };
+        let author = ui::titled(text::author(own.author.as_ref()), cx.time(own.create_time));
+        row![ui::titled(changes::link(cx, own), &own.reason), changes::badge(own), author, reviewer]
+    });
+    let rows: Vec<_> = rows.collect();
+    let timeline = card(
         "",
         html! { ol.timeline { @for (index, version) in versions.iter().enumerate() { li {
             div.heading {
@@ -31,7 +45,11 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             }
             @if let Some(definition) = &version.definition { (ui::diff(&diff(before(index), definition))) }
         } } } },
-    ))
+    );
+    Ok(html! {
+        (timeline)
+        @if !rows.is_empty() { (card("Change requests", table(&["Change", "Status", "Requested by", "Reviewed by"], rows, ""))) }
+    })
 }
 
 fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Markup {

@@ -25,7 +25,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let status = |flag: &v1::Flag| {
         let key = key_of(&flag.name);
         html! {
-            (super::status(flag))
+            (super::status(cx, flag))
             @if let Some(next) = schedules.iter().find(|schedule| schedule.flag == key) { small { "Changes " (cx.time(next.time)) } }
             @if requests.iter().any(|change| change.flags.iter().any(|own| own == key)) { small { "Awaiting approval" } }
         }

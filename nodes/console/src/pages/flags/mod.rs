@@ -43,7 +43,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     ];
     let page =
         Page::new(cx.key(), html! { (warnings(cx, &flag)) (pending::show(cx, &flag).await?) (content) })
-            .status(status(&flag))
+            .status(status(cx, &flag))
             .summary(&flag.description)
             .actions(actions(cx, &flag))
             .tabs(cx.tabs(&tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label))))
@@ -82,18 +82,26 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         }
         (_, "unschedule") => {
             let name = cx.name("schedules", &cx.form.text("schedule"));
-            cx.write(v1::CancelScheduleRequest { name, ..Default::default() })
-                .await
-                .and(cx.done("Scheduled change cancelled"))
+            let cancel = Operation::CancelSchedule(v1::CancelScheduleRequest { name, ..Default::default() });
+            change::direct_or_request(
+                cx,
+                cancel,
+                "Keep a change beyond its end",
+                "Scheduled change cancelled",
+            )
+            .await
         }
         (_, "autonomy") => {
             let autonomy = Some(v1::AutonomyLevels {
                 growth: cx.form.choice("growth"),
                 protection: cx.form.choice("protection"),
             });
-            cx.write(v1::SetFlagAutonomyRequest { name, autonomy, ..Default::default() })
-                .await
-                .and(cx.done("Autonomy saved"))
+            let set = Operation::SetFlagAutonomy(v1::SetFlagAutonomyRequest {
+                name,
+                autonomy,
+                ..Default::default()
+            });
+            change::direct_or_request(cx, set, "Raise a flag's autonomy", "Autonomy saved").await
         }
         ("explain", _) => explain::act(cx).await,
         ("guardrails", _) => guardrails::act(cx).await,
@@ -103,15 +111,16 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }
 }
 
-fn status(flag: &v1::Flag) -> Markup {
-    match flag {
-        v1::Flag { archived: true, .. } => ui::state("archived"),
-        v1::Flag { trip: Some(_), .. } => ui::state("tripped"),
-        v1::Flag { disabled: true, disabled_serves_safe: true, .. } => ui::state("off"),
-        v1::Flag { disabled: true, .. } => ui::state("disabled"),
-        v1::Flag { allocation: Some(_), .. } => ui::badge(Tone::Info, "Experiment"),
-        _ => ui::badge(Tone::Good, "Enabled"),
-    }
+pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
+    use v1::flag_status::Kind;
+    let status = featureops_evaluation::lint::status(flag, cx.now_ms);
+    let tone = match status.kind() {
+        Kind::Off | Kind::Archived | Kind::Unspecified => Tone::Neutral,
+        Kind::On => Tone::Good,
+        Kind::RolledBack => Tone::Bad,
+        Kind::Share | Kind::Targeted | Kind::RollingOut | Kind::InExperiment => Tone::Info,
+    };
+    ui::badge(tone, &featureops_text::internal::review::status(&status))
 }
 
 fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
@@ -126,6 +135,8 @@ fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
             (cx.confirm("trip", "Kill switch", "danger", html! {
                 @if let Some(safe) = &flag.safe_variant {
                     p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " until a person resumes the flag." }
+                } @else if cx.requires_approval && cx.caller.feature_level >= 6 {
+                    p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the default in their code." }
                 } @else {
                     p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
                 }

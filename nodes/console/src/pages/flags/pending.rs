@@ -38,7 +38,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let scheduled = schedules.iter().map(|schedule| {
         let is_pending = schedule.state() == State::Pending;
         let cancel = html! { @if is_pending && cx.may(Role::Edit) { (cx.confirm("unschedule", "Cancel change", "quiet", html! {
-            (hidden("schedule", key_of(&schedule.name))) p { "The change on " (text::utc(schedule.time)) " will not happen. Other scheduled changes stay." }
+            (hidden("schedule", key_of(&schedule.name))) p { "The change on " (text::utc(schedule.time)) " will not happen. Neither will the other parts of its change request." }
         })) } };
         let state = ui::titled(ui::state(if is_pending { "scheduled" } else { "failed" }), ui::prose(&schedule.reason));
         row![describe(flag, schedule), text::utc(schedule.time), state, text::author(schedule.author.as_ref()), cancel]

@@ -12,27 +12,7 @@ pub type Edit = fn(&Context, v1::Flag) -> Result<v1::Flag>;
 
 /// Writes only the fields that differ, so that a scheduled change leaves the others as they are by then.
 fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
-    let fields = [
-        ("variants", current.variants == draft.variants),
-        ("default_variant", current.default_variant == draft.default_variant),
-        ("safe_variant", current.safe_variant == draft.safe_variant),
-        (
-            "rules",
-            current.rules.iter().map(words::rule).eq(draft.rules.iter().map(words::rule))
-                && same_conditions(current, &draft),
-        ),
-        ("targeting", current.targeting == draft.targeting),
-        ("disabled", current.disabled == draft.disabled),
-        ("disabled_serves_safe", current.disabled_serves_safe == draft.disabled_serves_safe),
-        ("prerequisites", current.prerequisites == draft.prerequisites),
-        ("forced", current.forced == draft.forced),
-        ("description", current.description == draft.description),
-        ("owner", current.owner == draft.owner),
-        ("tags", current.tags == draft.tags),
-        ("purpose", current.purpose == draft.purpose),
-    ];
-    let paths: Vec<String> =
-        fields.iter().filter(|(_, is_same)| !is_same).map(|(path, _)| (*path).to_owned()).collect();
+    let paths = featureops_proto::internal::flag::differing(current, &draft);
     let (etag, update_mask) =
         (current.etag.clone(), Some(FieldMask { paths }).filter(|mask| !mask.paths.is_empty())?);
     let flag = v1::Flag { flag_version: 0, update_time: None, allocation: None, ..draft };
@@ -42,13 +22,6 @@ fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
         etag,
         ..Default::default()
     }))
-}
-
-fn same_conditions(one: &v1::Flag, other: &v1::Flag) -> bool {
-    one.rules
-        .iter()
-        .zip(&other.rules)
-        .all(|(one, other)| one.id == other.id && one.conditions == other.conditions)
 }
 
 /// A form without changes, given a later time, takes back what pending schedules write: on on Friday, and off again on Monday.
@@ -118,7 +91,7 @@ pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Markup {
 
 async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Markup> {
     let draft = edit(cx, current.clone())?;
-    let Some(operation) = operation(current, draft.clone()) else {
+    let Some(operation) = operation(current, draft) else {
         if let Some(operation) = restoring(cx, current).await? {
             let more = html! {
                 (hidden("reviewed_etag", &current.etag))
@@ -129,69 +102,13 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
         return Ok(html! { p #review .banner.neutral tabindex="-1" { "There are no changes to save." } });
     };
     let preview = Change::new(cx, [operation])?.preview(cx).await?;
-    let assessed = v1::FlagDraft { flag: Some(draft), update_mask: None };
-    let assessment = cx
-        .read(v1::AssessImpactRequest { name: cx.resource(), draft: Some(assessed), ..Default::default() })
-        .await;
     let more = html! {
         (hidden("reviewed_etag", &current.etag))
         @if cx.form.raw("base") != current.etag {
             (ui::banner(Tone::Warning, "Someone else changed this flag while you were editing", "Your input is kept above and has not been saved. The lines marked - are in their version: add the ones you want to keep and review again, or save to overwrite them. Their version stays in the history."))
         }
-        h3 { "Predicted impact" }
-        @match &assessment {
-            Ok(assessment) => (impact(assessment)),
-            Err(error) => p.muted { "No prediction: " (ui::prose(error.message())) },
-        }
     };
     Ok(change::panel(cx, &preview, true, more))
-}
-
-fn impact(assessment: &v1::ImpactAssessment) -> Markup {
-    if assessment.stages.is_empty() {
-        return html! { div.muted { (ui::bullets(&assessment.notes)) } };
-    }
-    let stage =
-        assessment.stages.last().copied().filter(|_| assessment.sampled_users > 0).unwrap_or_default();
-    let estimate = |interval: Option<v1::impact_assessment::Interval>| {
-        interval.map_or(f64::NAN, |interval| interval.estimate)
-    };
-    let Some(share) = stage.affected_share else {
-        let reason = Some(assessment.unknown_reason.as_str()).filter(|reason| !reason.is_empty());
-        return html! { p.muted { (ui::prose(reason.unwrap_or("Too few users were sampled to predict it."))) } };
-    };
-    let affected = format!(
-        "{} ({} to {})",
-        text::percent(share.estimate),
-        text::percent(share.low),
-        text::percent(share.high)
-    );
-    let plan: Vec<String> =
-        assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
-    let segments = assessment.segments.iter().take(5).map(|segment| {
-        let share = estimate(segment.affected_share);
-        row![format!("{} = {}", segment.attribute, segment.value), chart::meter(share, &text::percent(share))]
-    });
-    let risk = match assessment.lowest_risk {
-        Some(_) => "Unknown".to_owned(),
-        None => format!("{}, {}", text::probability(assessment.risk), assessment.risk_level),
-    };
-    let mut figures = vec![
-        ("Users affected", affected),
-        ("Per day", text::number(estimate(stage.affected_users).round())),
-        ("Rollback risk", risk),
-        ("Expected daily loss", text::number(stage.expected_loss.unwrap_or(f64::NAN))),
-        ("Daily revenue at risk", text::number(estimate(stage.revenue_at_risk))),
-        ("Worst case per day", text::number(estimate(stage.exposed_revenue))),
-    ];
-    figures.retain(|(_, value)| value != text::MISSING);
-    html! {
-        (ui::stats(&figures))
-        p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
-        (table(&["Segment", "Affected"], segments, ""))
-        @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) } }
-        div.muted { (ui::bullets(&assessment.notes)) }
-    }
 }
 
 /// The changed lines with some context; empty if the definitions are equal.

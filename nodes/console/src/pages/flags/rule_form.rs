@@ -16,6 +16,9 @@ pub const RAMP_FIELDS: [&str; 6] =
 #[derive(Default)]
 pub struct RuleForm {
     pub id: String,
+    pub name: String,
+    /// What a split is by.
+    pub attribute: String,
     pub conditions: Vec<ConditionForm>,
     pub serve: String,
     /// Variants and percentages. Their order decides which user gets which variant.
@@ -31,14 +34,26 @@ pub fn prefix(index: usize) -> String {
 impl RuleForm {
     pub fn of(rule: &v1::Rule) -> Self {
         let conditions = rule.conditions.iter().map(ConditionForm::of).collect();
-        let form = Self { id: rule.id.clone(), conditions, sticky: true, ..Self::default() };
+        let form = Self {
+            id: rule.id.clone(),
+            name: rule.name.clone(),
+            conditions,
+            sticky: true,
+            ..Self::default()
+        };
         match &rule.serve {
             Some(Serve::Split(split)) => {
                 let shares = split
                     .variants
                     .iter()
                     .map(|part| (part.variant.clone(), text::percent_field(part.weight_basis_points)));
-                Self { serve: "split".to_owned(), shares: shares.collect(), sticky: split.sticky, ..form }
+                Self {
+                    serve: "split".to_owned(),
+                    shares: shares.collect(),
+                    sticky: split.sticky,
+                    attribute: split.attribute.clone(),
+                    ..form
+                }
             }
             Some(Serve::Ramp(ramp)) => {
                 let [start, end] =
@@ -74,6 +89,8 @@ impl RuleForm {
         let all = |name: &str| form.all(&format!("{prefix}.{name}")).iter().take(ITEMS_MAX).cloned();
         Some(Self {
             id: get("id")?,
+            name: get("name").unwrap_or_default(),
+            attribute: get("by").unwrap_or_default(),
             conditions: conditions::read(form, prefix),
             serve: get("serve").unwrap_or_default(),
             shares: all("variant").zip(all("share")).collect(),
@@ -90,7 +107,9 @@ impl RuleForm {
             None if self.serve == "split" => Serve::Split(self.split(&field)?),
             None => Serve::Ramp(self.timed_ramp(&field)?),
         };
-        Ok(v1::Rule { id: self.id.trim().to_owned(), conditions, serve: Some(serve) })
+        // The field shows the id of a rule that has no name.
+        let name = if self.name == self.id { String::new() } else { self.name.clone() };
+        Ok(v1::Rule { id: self.id.clone(), name, conditions, serve: Some(serve) })
     }
 
     fn split(&self, field: &str) -> Result<v1::Split> {
@@ -101,7 +120,12 @@ impl RuleForm {
             variants.extend(percentage(field, share)?.map(part));
         }
         match variants.iter().map(|part| part.weight_basis_points).fold(0, u32::saturating_add) {
-            10_000 => Ok(v1::Split { variants, sticky: self.sticky, ..Default::default() }),
+            10_000 => Ok(v1::Split {
+                variants,
+                sticky: self.sticky,
+                attribute: self.attribute.clone(),
+                runs: Vec::new(),
+            }),
             total => Err(invalid(field, format!("The shares add up to {}, not 100%.", text::share(total)))),
         }
     }
@@ -144,7 +168,7 @@ mod tests {
             r#"zip in ["10115", 10115, "007", "a, b", " x", "", "true", true, "\"q\"", "Köln"] -> on"#,
             r#"name = "a, b" and version starts_with "1.10" and age >= 18.5 and plan exists -> "split""#,
             "not in-segment(beta, staff) -> split on=12.34%,off=87.66%,on=0",
-            "always -> sticky on=29%,off=71%",
+            "always -> sticky on=29%,off=71% by account.id",
             r#"always -> ramp on from 5% at "2030-01-01T00:00:00Z" to "2030-01-02T00:00:07Z" else off"#,
         ] {
             let rule = parse_rule(text, "rule").unwrap();

@@ -84,7 +84,7 @@ fn lints(flag: &v1::Flag, rules: &[RuleForm], known: &Known) -> Vec<lint::Findin
         v1::Rule {
             id: rule.id.clone(),
             conditions: conditions::parse(&rule.conditions, "").unwrap_or_else(|_| unfinished()),
-            serve: None,
+            ..Default::default()
         }
     };
     let draft = v1::Flag {
@@ -158,7 +158,12 @@ fn rule_fields(
     html! { fieldset.card.rule aria-label={ "Rule " (index + 1) } {
         div.rule-head {
             span.order { (index + 1) }
-            input name=(name("id")) value=(rule.id) aria-label="Rule name";
+            @if cx.caller.feature_level >= 6 {
+                (hidden(&name("id"), &rule.id))
+                input name=(name("name")) value=(if rule.name.is_empty() { &rule.id } else { &rule.name }) aria-label="Rule name";
+            } @else {
+                input name=(name("id")) value=(rule.id) aria-label="Rule name";
+            }
             button.quiet name="action" value={ "raise:" (index) } disabled[index == 0] aria-label="Move up" { "↑" }
             button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
             (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
@@ -173,6 +178,9 @@ fn rule_fields(
                     label { span { (variant) " (%)" } input name=(name("share")) value=(share) inputmode="decimal" placeholder="0"; }
                     input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
                 }
+            }
+            @if cx.caller.feature_level >= 6 {
+                label.field { span { "Split by" } input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId"; }
             }
             label.check { input type="checkbox" name=(name("sticky")) checked[rule.sticky]; "Move as few users as possible when the shares change" }
         }

@@ -141,7 +141,7 @@ fn sticky_split(names: Vec<String>) -> impl Strategy<Value = v1::Split> {
                 variants[arm].weight_basis_points += length;
                 runs.push(v1::Run { arm: arm as u32, length });
             }
-            v1::Split { variants, sticky: true, runs }
+            v1::Split { variants, sticky: true, runs, attribute: String::new() }
         })
 }
 
@@ -245,6 +245,7 @@ fn rule(names: Vec<String>) -> impl Strategy<Value = v1::Rule> {
         id: String::new(),
         conditions,
         serve: Some(serve),
+        name: String::new(),
     })
 }
 

@@ -126,7 +126,12 @@ impl Planner<'_> {
             .map(|number| format!("rule-{number}"))
             .find(|id| flag.rules.iter().all(|rule| rule.id != *id));
         let serve = Some(v1::rule::Serve::Split(v1::Split { variants, ..Default::default() }));
-        flag.rules.push(v1::Rule { id: id.unwrap_or_default(), conditions: Vec::new(), serve });
+        flag.rules.push(v1::Rule {
+            id: id.unwrap_or_default(),
+            conditions: Vec::new(),
+            serve,
+            name: String::new(),
+        });
         self.cancel_schedules(false);
         self.write_if_changed(format!("Serve {} of users", parts.join(" and ")), flag);
         Ok(())

@@ -30,8 +30,14 @@ pub fn flag_definition() -> v1::Flag {
                     condition(v1::condition::Operator::Exists, Vec::new()),
                 ],
                 serve: Some(v1::rule::Serve::Variant(text("blue"))),
+                name: String::new(),
             },
-            v1::Rule { id: text("rest"), conditions: Vec::new(), serve: Some(v1::rule::Serve::Split(split)) },
+            v1::Rule {
+                id: text("rest"),
+                conditions: Vec::new(),
+                serve: Some(v1::rule::Serve::Split(split)),
+                name: String::new(),
+            },
         ],
         disabled: true,
         description: text("the button"),
@@ -138,9 +144,14 @@ pub fn flag_sticky() -> FlagRecord {
         variants: vec![entry("blue", 3_000), entry("red", 7_000)],
         sticky: true,
         runs: runs.into(),
+        attribute: String::new(),
     };
-    let rule =
-        v1::Rule { id: text("all"), conditions: Vec::new(), serve: Some(v1::rule::Serve::Split(split)) };
+    let rule = v1::Rule {
+        id: text("all"),
+        conditions: Vec::new(),
+        serve: Some(v1::rule::Serve::Split(split)),
+        name: String::new(),
+    };
     FlagRecord { definition: Some(v1::Flag { rules: vec![rule], ..flag_definition() }), ..flag() }
 }
 

@@ -22,7 +22,7 @@ fn who_asks_about_a_segment_changes_with_it_however_far_and_nobody_else() {
     step(&held, &publisher, segment("inner", vec![]));
     step(&held, &publisher, segment("outer", vec![asks("inner")]));
     let serve = Some(rule::Serve::Variant("on".into()));
-    let rule = Rule { id: "r".into(), conditions: vec![asks("outer")], serve };
+    let rule = Rule { id: "r".into(), conditions: vec![asks("outer")], serve, name: String::new() };
     step(&held, &publisher, set(Flag { rules: vec![rule], ..flag("a") }));
     let prerequisite =
         featureops_proto::v1::Prerequisite { flag: "a".to_owned(), variants: vec!["on".to_owned()] };

@@ -50,7 +50,8 @@ fn it_advances_with_a_flags_dependencies_and_never_goes_back() {
     };
     let ruled = || {
         let serve = Some(rule::Serve::Variant("on".into()));
-        let rules = vec![Rule { id: "r".into(), conditions: vec![asks("outer")], serve }];
+        let rules =
+            vec![Rule { id: "r".into(), conditions: vec![asks("outer")], serve, name: String::new() }];
         set(Flag { rules, ..flag("a") })
     };
     let resting = || {

@@ -1,0 +1,99 @@
+//! `status`: what runs, and what waits for a person.
+
+use std::collections::BTreeMap;
+
+use featureops_api::internal::unary;
+use featureops_proto::v1::flag_status::Kind;
+use featureops_proto::v1::inbox::{Item, item};
+use featureops_proto::v1::{self, FlagStatus};
+use featureops_text::format::plural;
+use featureops_text::internal::review;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Tone};
+use crate::render::{self, key_of};
+use crate::session::Session;
+
+/// By flag and environment.
+pub type Statuses = BTreeMap<String, BTreeMap<String, FlagStatus>>;
+
+pub async fn statuses(session: &Session) -> Result<Statuses, Failure> {
+    let (mut all, mut page_token) = (Statuses::new(), String::new());
+    loop {
+        let page =
+            session.client.read(v1::ListFlagStatusesRequest { page_size: 1_000, page_token }, unary).await?;
+        all.extend(page.flags.into_iter().map(|row| (row.flag, row.statuses)));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(all);
+        }
+    }
+}
+
+pub fn cell(status: &FlagStatus) -> Cell {
+    let tone = match status.kind() {
+        Kind::Off | Kind::Archived | Kind::Unspecified => Tone::Faint,
+        Kind::RolledBack => Tone::Bad,
+        _ => Tone::Good,
+    };
+    Cell::new(review::status(status)).tone(tone)
+}
+
+fn waiting(item: &Item) -> Vec<Cell> {
+    let (what, command) = match item.kind() {
+        item::Kind::Incident => ("open", "incident show"),
+        item::Kind::RolledBack | item::Kind::Unspecified => ("rolled back", "flag get"),
+        item::Kind::Change => ("needs approval", "change show"),
+        item::Kind::Proposal => ("needs approval", "decision show"),
+        item::Kind::Campaign => ("needs approval", "campaign show"),
+        item::Kind::RejectedChange => ("rejected", "change show"),
+        item::Kind::FailedChange => ("failed", "change show"),
+    };
+    let environment = item.name.split('/').nth(1).unwrap_or_default();
+    [
+        environment,
+        what,
+        &item.summary,
+        &format!("featureops {command} {} --environment {environment}", key_of(&item.name)),
+    ]
+    .map(Cell::new)
+    .into()
+}
+
+pub async fn run(session: &Session) -> Result<(), Failure> {
+    let (flags, inbox) =
+        (statuses(session).await?, session.client.read(v1::GetInboxRequest {}, unary).await?);
+    let each = flags
+        .iter()
+        .flat_map(|(flag, own)| own.iter().map(move |(environment, status)| (flag, environment, status)));
+    let running: Vec<_> = each
+        .filter(|(.., status)| matches!(status.kind(), Kind::Share | Kind::RollingOut | Kind::InExperiment))
+        .collect();
+    let described = running.iter().map(|(flag, environment, status)| {
+        serde_json::json!({ "flag": flag, "environment": environment, "kind": status.kind().as_str_name(), "basisPoints": status.basis_points })
+    });
+    let waits: serde_json::Value =
+        serde_json::from_str(&render::json(&inbox)?).map_err(|error| Failure::internal(error.to_string()))?;
+    let json =
+        serde_json::json!({ "flags": flags.len(), "running": described.collect::<Vec<_>>(), "inbox": waits });
+    session.show_value(&json, |page| {
+        if flags.is_empty() {
+            return page.line(Tone::Plain, "no flags yet; create one with: featureops flag create KEY");
+        }
+        page.line(Tone::Plain, plural(flags.len() as u64, "flag"));
+        page.heading("Running");
+        let rows = running
+            .iter()
+            .map(|(flag, environment, status)| vec![Cell::new(environment), Cell::new(flag), cell(status)]);
+        page.table(&["ENVIRONMENT", "FLAG", "STATUS"], rows.collect(), "no rollout and no experiment");
+        page.heading("Inbox");
+        page.table(
+            &["ENVIRONMENT", "STATE", "WHAT", "SEE"],
+            inbox.items.iter().map(waiting).collect(),
+            "nothing waits for you",
+        );
+        if let more @ 1.. = inbox.total.saturating_sub(inbox.items.len() as u64) {
+            page.line(Tone::Plain, format!("and {more} more"));
+        }
+    })
+}

@@ -1,0 +1,92 @@
+//! The caller of a request that calls other methods' handlers in their name.
+
+use std::sync::Arc;
+
+use featureops_proto::v1::{Flag, Principal, Schedule};
+use featureops_proto::{environment_of, unix_ms};
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Status};
+
+use crate::access::grant::{Grant, granted};
+use crate::access::rules;
+use crate::host::Host;
+use crate::refusal;
+
+/// Who calls, and in which environment.
+#[derive(Clone)]
+pub struct Caller {
+    pub(crate) host: Arc<Host>,
+    pub(crate) environment: String,
+    pub(crate) principal: Principal,
+    metadata: MetadataMap,
+    extensions: Extensions,
+}
+
+impl Caller {
+    pub fn new(
+        host: &Arc<Host>,
+        parent: &str,
+        metadata: MetadataMap,
+        extensions: Extensions,
+    ) -> Result<Self, Status> {
+        let environment = environment_of(parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let principal = host.principal_of(granted(&extensions), &metadata)?;
+        Ok(Self { host: Arc::clone(host), environment, principal, metadata, extensions })
+    }
+
+    pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {
+        granted(&self.extensions)
+    }
+
+    /// Applies the access rule of a method that is about to be called without the middleware.
+    pub(crate) fn may_call(&self, method: &str) -> Result<(), Status> {
+        let rule = rules::of(&format!("/featureops.v1.{method}"))
+            .ok_or_else(|| Status::internal(format!("{method} has no access rule")))?;
+        let Some(grant) = self.grant() else { return Ok(()) };
+        crate::access::check_roles_in(rule, grant, &self.environment)?;
+        if rule.flags == rules::Flags::All { grant.check_all_flags() } else { Ok(()) }
+    }
+
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+        Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
+    }
+
+    pub(crate) fn parent(&self) -> String {
+        format!("environments/{}", self.environment)
+    }
+
+    pub(crate) fn name(&self, collection: &str, id: &str) -> String {
+        format!("{}/{collection}/{id}", self.parent())
+    }
+
+    pub(crate) fn now(&self) -> i64 {
+        self.host.log_time_ms() / 1_000
+    }
+
+    pub fn flag(&self, key: &str) -> Option<Flag> {
+        self.host.replica.read(|state| state.flag(&self.environment, key))
+    }
+
+    /// The flags in the caller's scope, read in pages so that writes are not held up.
+    pub(crate) fn flags(&self, with_archived: bool) -> Vec<Flag> {
+        let mut flags: Vec<Flag> = Vec::new();
+        loop {
+            let after = flags.last().map_or("", crate::learning::key_of);
+            let page =
+                self.host.replica.read(|state| state.flags(&self.environment, after, 500, with_archived));
+            if page.is_empty() {
+                flags.retain(|flag| self.grant().is_none_or(|grant| grant.covers_flag(&flag.name)));
+                return flags;
+            }
+            flags.extend(page);
+        }
+    }
+
+    /// Pending schedules of one flag, or of all if the key is empty, earliest first.
+    pub(crate) fn schedules(&self, key: &str) -> Vec<Schedule> {
+        let mut schedules =
+            self.host.replica.read(|state| state.schedules(&self.environment, "", usize::MAX, key, false));
+        schedules.sort_by_key(|schedule| schedule.time.as_ref().map(unix_ms));
+        schedules
+    }
+}

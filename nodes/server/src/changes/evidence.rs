@@ -1,0 +1,151 @@
+//! The part of a review that looks beyond the changed definitions: how far experiments can go, their results, dependent flags
+//! and the predicted impact.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use featureops_api::rpc::experiment_service_server::ExperimentService as _;
+use featureops_api::rpc::impact_service_server::ImpactService as _;
+use featureops_core::definition;
+use featureops_proto::internal::flag::serving;
+use featureops_proto::log::entry::Command;
+use featureops_proto::v1::experiment::{Policy, State as Phase};
+use featureops_proto::v1::{self, AutonomyLevel, ChangeReview, Experiment, ExperimentReview, Flag};
+use featureops_state::State;
+use featureops_text::format::key_of;
+
+use super::share::ALL;
+use crate::caller::Caller;
+use crate::services::experiment::Experiments;
+use crate::services::impact::Impacts;
+
+const MAX_IMPACTS: usize = 3;
+const MAX_EXPERIMENTS: usize = 8;
+const MAX_FLAGS: usize = 200;
+const DEFAULT_CAP: u32 = 2_000;
+
+/// An upper bound for each variant, from the plan alone.
+fn highest(experiment: &Experiment, autonomy: AutonomyLevel) -> BTreeMap<String, u32> {
+    let now = experiment.allocation.as_ref().map_or(&[][..], |own| &own.weights_basis_points);
+    let bound = |(at, arm): (usize, &v1::Arm)| {
+        let cap =
+            if arm.established { ALL } else { experiment.new_arm_cap_basis_points.unwrap_or(DEFAULT_CAP) };
+        let steps = experiment.ramp_steps.iter().map(|step| step.basis_points);
+        let reach = match experiment.policy() {
+            _ if autonomy >= AutonomyLevel::A5Autopilot => ALL,
+            _ if autonomy < AutonomyLevel::A4Bounded => 0,
+            Policy::Fixed => 0,
+            Policy::Ramp => steps.max().unwrap_or(0),
+            Policy::Thompson | Policy::Unspecified => {
+                cap.min(ALL.saturating_sub(experiment.control_floor_basis_points))
+            }
+        };
+        (arm.variant.clone(), reach.max(now.get(at).copied().unwrap_or(0)))
+    };
+    experiment.arms.iter().enumerate().skip(1).map(bound).collect()
+}
+
+fn experiment_of(environment: &str, state: &State, command: &Command) -> Option<String> {
+    let of_flag = |name: &str| {
+        let flag = state.environment_flags(environment).find(|own| own.flag == key_of(name))?;
+        state.experiment_by_number(flag.experiment).map(|own| own.name)
+    };
+    match command {
+        Command::StartExperiment(own) => Some(own.name.clone()),
+        Command::StopExperiment(own) => Some(own.name.clone()),
+        Command::SetAllocation(own) => Some(own.name.clone()),
+        Command::SetLayerShare(own) => Some(own.name.clone()),
+        Command::SetFlagAutonomy(own) => of_flag(&own.name),
+        Command::ResumeFlag(own) => of_flag(&own.name),
+        _ => None,
+    }
+}
+
+/// Adds what the state tells. Returns the definitions whose impact is to be predicted.
+pub fn add(
+    review: &mut ChangeReview,
+    environment: &str,
+    (before, after): (&State, &State),
+    commands: &[Command],
+    flags: &[String],
+) -> Vec<Flag> {
+    let names: BTreeSet<String> =
+        commands.iter().filter_map(|command| experiment_of(environment, after, command)).collect();
+    for experiment in
+        names.iter().filter_map(|name| after.experiment(environment, key_of(name))).take(MAX_EXPERIMENTS)
+    {
+        let levels = after.flag(environment, &experiment.flag).and_then(|flag| flag.autonomy);
+        let autonomy = levels.map_or(AutonomyLevel::A2Recommend, |levels| levels.growth());
+        review.experiments.push(ExperimentReview {
+            highest_basis_points: if experiment.state() == Phase::Stopped {
+                BTreeMap::new()
+            } else {
+                highest(&experiment, autonomy)
+            },
+            autonomy: autonomy.into(),
+            experiment: Some(Experiment { allocation: None, ..experiment }),
+            result: None,
+        });
+    }
+    let (mut drafts, mut dependents) = (Vec::new(), BTreeSet::new());
+    for new in flags.iter().take(MAX_FLAGS).filter_map(|key| after.flag(environment, key)) {
+        let key = key_of(&new.name);
+        review
+            .statuses
+            .insert(key.to_owned(), featureops_evaluation::lint::status(&new, after.log_time_ms()));
+        let Some(old) = before.flag(environment, key) else { continue };
+        let is_edited = serving(&old) != serving(&new);
+        if is_edited || (&old.trip, &old.allocation) != (&new.trip, &new.allocation) {
+            dependents.extend(before.resting_on(environment, key));
+        }
+        if is_edited && !old.archived && !new.archived && drafts.len() < MAX_IMPACTS {
+            drafts.push(definition::without_log(new));
+        }
+    }
+    review.dependent_flags = dependents.into_iter().take(MAX_FLAGS).collect();
+    if !review.dependent_flags.is_empty() {
+        let names = review.dependent_flags.join(", ");
+        review
+            .warnings
+            .push(format!("Check the flags that require it, because their users change too: {names}."));
+    }
+    drafts
+}
+
+/// Adds results and predictions. What cannot be had is named in a warning.
+pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Vec<Flag>) {
+    for own in &mut review.experiments {
+        let name = own.experiment.as_ref().map(|experiment| experiment.name.clone()).unwrap_or_default();
+        let is_started = |state: &State| {
+            state.experiment(&caller.environment, key_of(&name)).is_some_and(|own| own.start_time.is_some())
+        };
+        if !caller.host.replica.read(is_started) {
+            continue;
+        }
+        let request = caller.request(v1::GetExperimentStatusRequest { name: name.clone() });
+        match Experiments(Arc::clone(&caller.host)).get_experiment_status(request).await {
+            Ok(status) => {
+                own.result =
+                    Some(featureops_text::internal::fallback::of_status(status.get_ref()).into_owned())
+            }
+            Err(error) => review.warnings.push(format!(
+                "The result of {} cannot be read: {}.",
+                key_of(&name),
+                error.message()
+            )),
+        }
+    }
+    for flag in drafts.into_iter().filter(|_| caller.may_call("ImpactService/AssessImpact").is_ok()) {
+        let (name, draft) = (flag.name.clone(), Some(v1::FlagDraft { flag: Some(flag), update_mask: None }));
+        let request =
+            caller.request(v1::AssessImpactRequest { name: name.clone(), draft, ..Default::default() });
+        let assessed = Impacts(Arc::clone(&caller.host)).assess_impact(request).await;
+        let unknown = |error: tonic::Status| v1::ImpactAssessment {
+            notes: vec![format!("No prediction: {}", error.message())],
+            ..Default::default()
+        };
+        review
+            .impacts
+            .insert(key_of(&name).to_owned(), assessed.map_or_else(unknown, tonic::Response::into_inner));
+    }
+}

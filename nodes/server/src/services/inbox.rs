@@ -1,0 +1,127 @@
+//! What waits for a person, and each flag's status, over all environments that the caller may see.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use featureops_evaluation::lint;
+use featureops_proto::internal::PRODUCTION;
+use featureops_proto::log::ChangeRecord;
+use featureops_proto::v1::change_request::State as Phase;
+use featureops_proto::v1::inbox::Item;
+use featureops_proto::v1::inbox::item::Kind;
+use featureops_proto::v1::list_flag_statuses_response::Row;
+use featureops_proto::v1::{self, Principal, decision, incident};
+use featureops_proto::{Collection, Name, unix_ms};
+use featureops_state::State;
+use featureops_text::format::{key_of, word_of};
+
+use crate::access::grant::Grant;
+use crate::campaigns::awaits_approval;
+
+const MAX_ITEMS: usize = 200;
+/// How long its author is told of a change that was not applied.
+const OUTCOME_MS: i64 = 3 * 86_400_000;
+
+/// The ids above `after`, in order. Production exists even while it is empty.
+pub fn environments(state: &State, after: &str, limit: usize) -> Vec<String> {
+    let production = (PRODUCTION > after).then(|| PRODUCTION.to_owned());
+    let all: BTreeSet<String> =
+        state.environments_after(after, limit).into_iter().chain(production).collect();
+    all.into_iter().take(limit).collect()
+}
+
+fn visible(state: &State, grant: Option<&Grant>) -> Vec<String> {
+    grant.and_then(Grant::environments).map_or_else(|| environments(state, "", usize::MAX), <[_]>::to_vec)
+}
+
+/// The flags whose key is above `after`, by key.
+pub fn statuses(state: &State, grant: Option<&Grant>, after: &str) -> impl Iterator<Item = Row> {
+    let (environments, prefix) = (visible(state, grant), grant.map_or("", Grant::flag_prefix));
+    let live = environments.iter().flat_map(|id| state.environment_flags(id)).filter(|own| !own.archived);
+    let keys: BTreeSet<String> = live
+        .filter(|own| own.flag.starts_with(prefix) && *own.flag > *after)
+        .map(|own| own.flag.clone())
+        .collect();
+    keys.into_iter().map(move |flag| {
+        let status = |id: &String| {
+            let found = state.flag(id, &flag).filter(|own| !own.archived)?;
+            Some((id.clone(), lint::status(&found, state.log_time_ms())))
+        };
+        Row { statuses: environments.iter().filter_map(status).collect(), flag }
+    })
+}
+
+pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
+    let (prefix, mut items) = (grant.map_or("", Grant::flag_prefix), Vec::new());
+    let mut add = |kind: Kind, name, summary, detail, time| {
+        items.push(Item { kind: kind.into(), name, summary, detail, time })
+    };
+    for environment in &visible(state, grant) {
+        let incidents = state.stored_in::<v1::Incident>(environment, "").filter(|_| prefix.is_empty());
+        for stored in incidents.filter(|own| own.value.state() == incident::State::Open) {
+            let name = format!("environments/{environment}/incidents/{}", stored.id);
+            add(
+                Kind::Incident,
+                name,
+                format!("Incident {}", stored.id),
+                stored.value.summary,
+                stored.value.create_time,
+            );
+        }
+        for record in state.environment_flags(environment).filter(|own| own.flag.starts_with(prefix)) {
+            let Some(trip) = &record.trip else { continue };
+            let name = Name::format(environment, Collection::Flags, &record.flag);
+            add(
+                Kind::RolledBack,
+                name,
+                format!("{} serves its safe variant", record.flag),
+                trip.reason.clone(),
+                trip.time,
+            );
+        }
+        for change in state.stored_in::<ChangeRecord>(environment, "").map(|stored| state.change_view(stored))
+        {
+            let ended = if change.state() == Phase::Failed { change.apply_time } else { change.review_time };
+            let is_news =
+                change.author.as_ref().is_some_and(|author| (author.kind, &author.id) == (me.kind, &me.id))
+                    && ended.as_ref().is_some_and(|time| state.log_time_ms() - unix_ms(time) < OUTCOME_MS);
+            let (kind, detail, time) = match change.state() {
+                _ if !prefix.is_empty()
+                    && (change.flags.is_empty()
+                        || change.flags.iter().any(|own| !own.starts_with(prefix))) =>
+                {
+                    continue;
+                }
+                Phase::Pending => (Kind::Change, change.reason, change.create_time),
+                Phase::Rejected if is_news => (Kind::RejectedChange, change.comment, ended),
+                Phase::Failed if is_news => (Kind::FailedChange, change.comment, ended),
+                _ => continue,
+            };
+            let summary = change.review.as_ref().map_or("", |review| review.summary.trim_end_matches('.'));
+            add(kind, change.name, summary.to_owned(), detail, time);
+        }
+        let decisions =
+            state.environment_decisions(environment).filter(|own| own.status() == decision::Status::Proposed);
+        for own in decisions.filter(|own| key_of(&own.flag).starts_with(prefix)) {
+            let summary =
+                format!("Proposal to {} {}", word_of(own.action().as_str_name(), ""), key_of(&own.flag));
+            add(Kind::Proposal, own.name.clone(), summary, own.reason.clone(), own.time);
+        }
+        for stored in state.stored_in::<v1::Campaign>(environment, "") {
+            if stored.value.flag.starts_with(prefix) && awaits_approval(state, environment, &stored.value) {
+                let name = format!("environments/{environment}/campaigns/{}", stored.id);
+                add(
+                    Kind::Campaign,
+                    name,
+                    format!("Review new variants for {}", stored.value.flag),
+                    String::new(),
+                    None,
+                );
+            }
+        }
+    }
+    items.sort_by_key(|item| (item.kind, Reverse(item.time.as_ref().map(unix_ms))));
+    let total = items.len() as u64;
+    items.truncate(MAX_ITEMS);
+    v1::Inbox { items, total }
+}

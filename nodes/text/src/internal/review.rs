@@ -1,0 +1,73 @@
+//! A flag's status, and the evidence of a change's review, in words.
+
+use featureops_proto::v1::experiment::{Policy, State};
+use featureops_proto::v1::flag_status::Kind;
+use featureops_proto::v1::{ExperimentReview, FlagStatus, ImpactAssessment};
+
+use crate::format::{key_of, plural, word_of};
+use crate::span::span_text;
+use crate::words::{basis_points, percent};
+
+#[must_use]
+pub fn status(status: &FlagStatus) -> String {
+    let text = match status.kind() {
+        Kind::Share => return basis_points(status.basis_points),
+        Kind::Unspecified => "Unknown",
+        Kind::Off => "Off",
+        Kind::Targeted => "Targeted",
+        Kind::On => "On",
+        Kind::RollingOut => "Rolling out",
+        Kind::InExperiment => "In an experiment",
+        Kind::RolledBack => "Rolled back",
+        Kind::Archived => "Archived",
+    };
+    text.to_owned()
+}
+
+/// What an experiment can do by itself and what it is judged by, as labelled facts.
+#[must_use]
+pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
+    let Some(own) = &review.experiment else { return Vec::new() };
+    let list = |parts: Vec<String>| parts.join(", ");
+    let highest =
+        review.highest_basis_points.iter().map(|(name, share)| format!("{} {name}", basis_points(*share)));
+    let steps = own.ramp_steps.iter().map(|step| {
+        let approval = if step.approval { " after approval" } else { "" };
+        format!("{}{approval} for {}", basis_points(step.basis_points), span_text(step.hold_seconds))
+    });
+    let policy = match own.policy() {
+        Policy::Fixed => "a fixed split",
+        Policy::Ramp => "a ramp",
+        Policy::Thompson | Policy::Unspecified => "a bandit",
+    };
+    let autonomy = word_of(review.autonomy().as_str_name(), "").replace(['_', '-'], " ");
+    let mut facts = vec![("Experiment", key_of(&own.name).to_owned())];
+    if own.state() != State::Stopped {
+        facts.extend([
+            ("Can reach by itself", list(highest.collect())),
+            ("Traffic", format!("{policy}, at autonomy {autonomy}")),
+            ("Steps", list(steps.collect())),
+            ("Cap on new variants", own.new_arm_cap_basis_points.map(basis_points).unwrap_or_default()),
+        ]);
+    }
+    facts.extend([
+        ("Primary metric", own.primary_metric.clone()),
+        ("Guardrails", list(own.guardrails.iter().map(|guardrail| guardrail.metric.clone()).collect())),
+        ("Other metrics", own.secondary_metrics.join(", ")),
+    ]);
+    facts.retain(|(_, value)| !value.is_empty());
+    facts
+}
+
+/// `None` if nothing could be predicted.
+#[must_use]
+pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
+    let share = assessment.stages.last().filter(|_| assessment.sampled_users > 0)?.affected_share?;
+    Some(format!(
+        "{flag} changes for about {} of users ({} to {}), by {}.",
+        percent(share.estimate),
+        percent(share.low),
+        percent(share.high),
+        plural(assessment.sampled_users, "sampled user")
+    ))
+}

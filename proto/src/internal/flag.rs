@@ -1,0 +1,175 @@
+//! The one list of a flag's writable fields. Masks, differences, promotion, rebasing and approval derive from it.
+
+use crate::v1::rule::Serve;
+use crate::v1::{Flag, Rule, ValueType};
+
+macro_rules! fields {
+    ($($field:ident $name:literal $kind:ident,)*) => {
+        /// Each as a path of an update mask.
+        pub const FIELDS: &[(&str, Kind)] = &[$(($name, Kind::$kind)),*];
+
+        /// Copies one field. Returns whether it is a writable one.
+        pub fn copy(into: &mut Flag, from: &Flag, path: &str) -> bool {
+            match path {
+                $($name => into.$field.clone_from(&from.$field),)*
+                _ => return false,
+            }
+            true
+        }
+
+        fn differing_exactly(one: &Flag, other: &Flag) -> Vec<String> {
+            let compared = [$(($name, one.$field != other.$field)),*];
+            compared.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()).collect()
+        }
+    };
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// It can change what a client gets.
+    Serving,
+    /// It is for people. Changing it needs no approval, and voids none.
+    Label,
+}
+
+fields! {
+    r#type "type" Serving,
+    variants "variants" Serving,
+    default_variant "default_variant" Serving,
+    safe_variant "safe_variant" Serving,
+    rules "rules" Serving,
+    disabled "disabled" Serving,
+    disabled_serves_safe "disabled_serves_safe" Serving,
+    description "description" Label,
+    owner "owner" Label,
+    tags "tags" Label,
+    stale_after_seconds "stale_after_seconds" Serving,
+    targeting "targeting" Serving,
+    metadata "metadata" Serving,
+    purpose "purpose" Label,
+    prerequisites "prerequisites" Serving,
+    forced "forced" Serving,
+}
+
+fn only(flag: &Flag, is_wanted: impl Fn(Kind) -> bool) -> Flag {
+    let mut part = Flag::default();
+    for (path, _) in FIELDS.iter().filter(|(_, kind)| is_wanted(*kind)) {
+        copy(&mut part, flag, path);
+    }
+    part
+}
+
+/// The flag without what the log adds to it.
+#[must_use]
+pub fn definition(flag: &Flag) -> Flag {
+    Flag { name: flag.name.clone(), imported: flag.imported, ..only(flag, |_| true) }
+}
+
+/// The part of a definition that decides what clients get.
+#[must_use]
+pub fn serving(flag: &Flag) -> Flag {
+    let mut part = only(flag, |kind| kind == Kind::Serving);
+    part.disabled_serves_safe &= part.disabled;
+    part.rules.iter_mut().for_each(|rule| rule.name.clear());
+    part
+}
+
+/// Removes the bucket maps of sticky splits, which each environment keeps for itself.
+pub fn clear_maps(rules: &mut [Rule]) {
+    for rule in rules {
+        if let Some(Serve::Split(split)) = &mut rule.serve {
+            split.runs.clear();
+        }
+    }
+}
+
+/// The paths of the fields in which two definitions differ, apart from bucket maps.
+#[must_use]
+pub fn differing(one: &Flag, other: &Flag) -> Vec<String> {
+    let [one, other] = [one, other].map(|flag| {
+        let mut part = definition(flag);
+        clear_maps(&mut part.rules);
+        part
+    });
+    differing_exactly(&one, &other)
+}
+
+/// Gives an edit of `base` the labels that others have changed since, unless the edit changes them too.
+pub fn keep_labels(edited: &mut Flag, base: &Flag, current: &Flag) {
+    let own = differing_exactly(edited, base);
+    for (path, _) in
+        FIELDS.iter().filter(|(path, kind)| *kind == Kind::Label && own.iter().all(|own| own != path))
+    {
+        copy(edited, current, path);
+    }
+    for rule in &mut edited.rules {
+        let [before, now] = [base, current].map(|flag| flag.rules.iter().find(|own| own.id == rule.id));
+        if let Some((_, now)) = before.zip(now).filter(|(before, _)| before.name == rule.name) {
+            rule.name.clone_from(&now.name);
+        }
+    }
+}
+
+/// Whether everyone gets the safe variant, because the flag is tripped or off.
+#[must_use]
+pub const fn serves_safe(flag: &Flag) -> bool {
+    flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe && flag.safe_variant.is_some()
+}
+
+/// Whether anybody can get the flag's safe variant as such.
+#[must_use]
+pub const fn uses_safe(flag: &Flag) -> bool {
+    serves_safe(flag) || flag.stale_after_seconds > 0
+}
+
+/// The variant that has this value.
+#[must_use]
+pub fn boolean_variant(flag: &Flag, truth: bool) -> Option<&String> {
+    flag.variants.iter().find(|(_, value)| **value == truth.into()).map(|(name, _)| name)
+}
+
+/// The variant that "off" means.
+#[must_use]
+pub fn off_variant(flag: &Flag) -> Option<&String> {
+    let named = |name: &str| flag.variants.get_key_value(name).map(|(name, _)| name);
+    match flag.r#type() {
+        ValueType::Boolean => boolean_variant(flag, false),
+        _ => named("off").or(flag.safe_variant.as_ref()).or(named("control")),
+    }
+}
+
+/// The variant that "on" means.
+#[must_use]
+pub fn on_variant(flag: &Flag) -> Option<&String> {
+    let off = off_variant(flag).filter(|_| flag.variants.len() == 2);
+    boolean_variant(flag, true)
+        .or_else(|| flag.variants.keys().find(|name| off.is_some_and(|off| off != *name)))
+}
+
+/// What people call a rule.
+#[must_use]
+pub fn rule_name(rule: &Rule) -> &str {
+    if rule.name.is_empty() { &rule.id } else { &rule.name }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn the_list_has_every_writable_field_of_the_descriptor() {
+        let files = prost_types::FileDescriptorSet::decode(crate::COMPACT_DESCRIPTORS).unwrap().file;
+        let flag = files.iter().flat_map(|file| &file.message_type).find(|own| own.name() == "Flag").unwrap();
+        let output = "name imported flag_version etag archived create_time update_time trip allocation autonomy warnings \
+                      origin held_variants";
+        let names = flag.field.iter().map(|field| field.name());
+        let mut writable: Vec<&str> =
+            names.filter(|name| !output.split(' ').any(|own| own == *name)).collect();
+        let mut listed: Vec<&str> = FIELDS.iter().map(|(name, _)| *name).collect();
+        writable.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, writable);
+    }
+}

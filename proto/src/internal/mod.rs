@@ -1,0 +1,22 @@
+//! What the crates of featureops share about the messages. Not a stable interface.
+
+pub mod flag;
+pub mod operation;
+pub mod token;
+
+use crate::v1;
+
+/// The environment that always exists.
+pub const PRODUCTION: &str = "production";
+
+/// A request message, with its method and response.
+pub trait Rpc: prost::Message + Clone + 'static {
+    /// As `FlagService/GetFlag`.
+    const METHOD: &'static str;
+    type Response: prost::Name + Default + 'static;
+
+    /// Makes a write safe to repeat.
+    fn set_request_id(&mut self, _id: String) {}
+}
+
+include!(concat!(env!("OUT_DIR"), "/methods.rs"));

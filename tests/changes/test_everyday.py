@@ -1,0 +1,195 @@
+"""The everyday commands, reviews, roles and promotion, one case each."""
+
+import json
+import urllib.request
+
+from local_cluster import wait_for
+
+from session import HERE, NodeTest, soon
+
+USERS = [{"targetingKey": f"user-{n}", "account": n // 4, "country": ("DE", "US")[n % 2]} for n in range(200)]
+
+
+class Everyday(NodeTest):
+    def having(self, key):
+        return {at for at, variant in enumerate(self.node.variants(USERS)[key]) if variant == "on"}
+
+    def statuses(self, key):
+        rows = self.node.call("OverviewService/ListFlagStatuses", {})["flags"]
+        return {place: own["kind"] for row in rows if row["flag"] == key for place, own in row["statuses"].items()}
+
+    def inbox(self, who="root"):
+        return [(own["kind"], own["name"].split("/")[1]) for own in self.node.json("status", who)["inbox"]["items"]]
+
+    def test_a_first_flag(self):
+        node = self.node
+        node.ok("environment set dev")
+        self.assertEqual(node.json("flag create cart")["created"], ["production", "dev"])
+        self.assertIn("exists already", node.refused("flag create cart"))
+        self.assertIn("Targeted", node.ok("""flag on cart --for 'country = "DE"'"""))
+        self.assertEqual(self.statuses("cart"), {"production": "TARGETED", "dev": "OFF"})
+        self.assertRegex(node.ok("flag list"), r"PRODUCTION +DEV.*\n.*cart +Targeted +Off")
+        node.ok("flag off cart")
+        self.assertIn("--restore", node.refused("flag on cart"))
+        self.assertEqual(self.having("cart"), set())
+        node.ok("flag on cart --restore")
+        self.assertEqual(self.having("cart"), set(range(0, 200, 2)))
+        node.ok("flag on cart")
+        self.assertEqual((len(self.having("cart")), self.statuses("cart")["production"]), (200, "ON"))
+
+    def test_a_rule_keeps_its_users_under_another_name_or_id(self):
+        node = self.node
+        node.ok("flag create cart")
+        for weights in ("off=80%,on=20%", "on=50%,off=50%"):
+            node.ok(f"flag set cart --update --rule 'first: always -> sticky {weights}'")
+        before = self.having("cart")
+        node.ok("flag set cart --update --rule 'second: always -> sticky on=50%,off=50%'")
+        node.page("flags/cart", node.review_form("flags/cart", **{"rule.0.name": "Half"}), "save")
+        self.assertEqual((node.flag("cart")["rules"][0]["name"], self.having("cart")), ("Half", before))
+
+    def test_a_share_of_accounts(self):
+        self.node.ok("flag create cart")
+        self.node.ok("flag on cart --share 40% --by account")
+        having = self.having("cart")
+        self.assertEqual(len(having), 4 * len({at // 4 for at in having}))
+        self.assertTrue(40 < len(having) < 120, len(having))
+        # The same rule in flagd's dialect, which in-process clients evaluate.
+        exported = json.loads(self.node.ok("flag export"))["flags"]["cart"]["targeting"]
+        boolean = "--type boolean --variant on=true --variant off=false --default off"
+        self.node.ok(f"flag set cart {boolean} --targeting '{json.dumps(exported)}'")
+        self.assertEqual(self.having("cart"), having)
+
+    def test_the_sync_feed_follows_the_safe_variant_of_a_flag_that_is_off(self):
+        def synced():
+            request = urllib.request.Request(
+                f"http://{self.node.address}/ofrep/v1/evaluate/flags", b"{}", {"content-type": "application/json"}
+            )
+            with urllib.request.urlopen(request) as response:
+                return response.headers["etag"]
+
+        self.node.ok("flag create color --variant red --variant blue")
+        self.node.ok("flag off color")
+        before = synced()
+        self.node.ok("flag set color --update --safe blue")
+        self.assertNotEqual(synced(), before)
+
+    def test_an_edit_ends_and_leaves_later_edits(self):
+        node = self.node
+        node.ok("flag create sale")
+        node.ok(f"""flag on sale --for 'country = "DE"' --until {soon(5)}""")
+        node.ok("""flag on sale --for 'country = "US"'""")
+        self.assertEqual(len(self.having("sale")), 200)
+        wait_for("the end", lambda: self.having("sale") == set(range(1, 200, 2)))
+
+    def test_a_timed_change_applies_whole_or_not_at_all(self):
+        node = self.node
+        for key in "abcd":
+            node.ok(f"flag create {key}")
+        for first, second in ("ab", "cd"):
+            node.ok(f"change submit --id {first} --reason test --at +5s -- flag on {first} + flag on {second}")
+        node.ok("flag archive b")
+        (part,) = (own["name"] for own in node.json("schedule list")["schedules"] if own["flag"] == "d")
+        node.ok(f"schedule cancel {part}")
+        wait_for("the time", lambda: node.json("change show a")["state"] == "FAILED")
+        self.assertEqual((self.having("a"), self.having("c")), (set(), set()))
+        self.assertEqual(
+            (node.json("change show c")["state"], node.json("schedule list")["schedules"]), ("CANCELLED", [])
+        )
+
+    def test_labels_void_nothing_and_outcomes_show(self):
+        node = self.node
+        node.add_people(anna="edit", ben="approve")
+        node.ok("flag create cart")
+        node.ok("flag create banner")
+        node.ok("flag set banner --update --prerequisite cart=on")
+        node.ok("change policy --require-approval")
+        first, second = (node.json(f"flag on cart --share {share} --reason test", "anna") for share in ("5%", "90%"))
+        self.assertEqual(first["review"]["dependentFlags"], ["banner"])
+        self.assertEqual(self.inbox("ben"), [("CHANGE", "production")] * 2)
+        node.ok("flag set cart --update --description 'The new cart'", "anna")
+        node.ok(f"change approve {first['name']}", "ben")
+        self.assertEqual(
+            (node.flag("cart")["description"], self.statuses("cart")), ("The new cart", {"production": "SHARE"})
+        )
+        self.assertIn("has changed", node.refused(f"change approve {second['name']}", "ben"))
+        node.ok(f"change reject {second['name']} --comment 'Too fast'", "ben")
+        self.assertEqual((self.inbox("anna"), self.inbox("ben")), ([("REJECTED_CHANGE", "production")], []))
+        self.assertRegex(node.ok("flag history cart"), r"rejected.*ben +Too fast")
+
+    def test_a_review_shows_how_far_an_experiment_can_go(self):
+        node = self.node
+        node.ok("flag create cart")
+        node.ok("metric set order --kind count")
+        node.ok(
+            "experiment create e --flag cart --arm off --arm on --primary-metric order "
+            "--policy ramp --step 1%:1m --step 90%:1h"
+        )
+        shown = node.ok("change submit --reason test -- experiment start e --autonomy A4")
+        self.assertRegex(shown, r"(?s)Can reach by itself:? +90% on.*Primary metric:? +order")
+        (review,) = node.json("change submit --dry-run --reason test -- experiment stop e --ship on")["review"][
+            "experiments"
+        ]
+        self.assertEqual(review["result"]["metrics"][0]["metric"]["metric"], "order")
+
+    def test_a_protected_flag_always_has_a_kill_switch(self):
+        node = self.node
+        node.ok("flag set cart --type boolean --variant on=true --variant off=false --default on")
+        node.ok("flag set color --type string --variant on=red --variant b=blue --default on")
+        node.ok("change policy --require-approval")
+        for key in ("cart", "color"):
+            node.ok(f"trip {key} --reason errors")
+            self.assertEqual(self.having(key), set())
+
+    def test_roles_per_environment_change_without_a_new_secret(self):
+        node = self.node
+        node.add_people(anna="view edit@staging")
+        node.ok("--environment staging flag create cart")
+        self.assertEqual(node.json("flag create other", "anna")["created"], ["staging"])
+        node.ok("--environment staging flag on cart", "anna")
+        promote = "environment promote --from staging --to production"
+        for line in ("flag on cart", "flag set cart --update --default on", promote):
+            self.assertIn("lacks the required role", node.refused(line, "anna"))
+        node.ok("token update anna --role view --role edit@production")
+        node.ok(promote, "anna")
+        self.assertIn("lacks the required role", node.refused("--environment staging flag off cart", "anna"))
+
+    def test_a_change_must_not_outlast_its_token(self):
+        node = self.node
+        node.add_people()
+        node.tokens["brief"] = node.json("token create brief --role edit --expires +1d")["secret"]
+        node.ok("flag create cart")
+        for line in ("flag on cart --at +2d", "flag on cart --until +2d", "schedule create cart --at +2d --default on"):
+            self.assertIn("token", node.refused(line, "brief"))
+        node.ok("flag on cart --at +2h", "brief")
+
+    def test_pending_changes_are_limited_per_author(self):
+        node = self.node
+        node.add_people(anna="edit", ben="edit")
+        node.ok("flag create cart")
+
+        def request(who):
+            edit = {"editFlag": {"name": f"{HERE}/flags/cart", "restore": True}}
+            return node.attempt("ChangeService/SubmitChange", node.change(edit, reason="x", requestApproval=True), who)
+
+        statuses = [request("anna")[0] for _ in range(100)]
+        self.assertIn("100 of your changes", str(request("anna")[1]))
+        self.assertEqual({*statuses, request("ben")[0]}, {200})
+
+    def test_a_promotion_brings_and_compares_segments(self):
+        node, promote = self.node, "environment promote --from staging --to production"
+        for line in (
+            "segment set staff",
+            "segment add staff --unit user-1",
+            "segment set beta --clause 'in-segment(staff)'",
+            "flag create cart --here",
+            "flag on cart --for 'in-segment(beta)'",
+        ):
+            node.ok(f"--environment staging {line}")
+        self.assertEqual((node.json(promote)["copiedSegments"], self.having("cart")), (["staff", "beta"], {1}))
+        node.ok("change submit --reason test -- segment remove staff --unit user-1 + segment add staff --unit user-2")
+        self.assertEqual((node.json(promote)["differingSegments"], self.having("cart")), (["staff"], {2}))
+        node.ok(f"change submit --id copy --reason test --request-approval -- {promote} --replace-segments")
+        node.ok("--environment staging segment add staff --unit user-3")
+        self.assertIn("has changed", node.refused("--principal human:ben change approve copy"))
+        node.ok(f"{promote} --replace-segments")
+        self.assertEqual(self.having("cart"), {1, 3})
