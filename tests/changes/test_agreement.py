@@ -30,7 +30,7 @@ def rules(rng, variants):
         order, cuts = rng.sample(variants, len(variants)), sorted(rng.choices(range(0, 101, 10), k=len(variants) - 1))
         weights = ",".join(f"{name}={b - a}%" for name, a, b in zip(order, [0, *cuts], [*cuts, 100], strict=True))
         serve = rng.choice([order[0], f"split {weights}", f"sticky {weights}", f"sticky {weights} by account"])
-        options.append(f"--rule {shlex.quote(f'{clause(audience)} -> {serve}')}")
+        options.append(f"--rule {shlex.quote(f'r{len(options)}: {clause(audience)} -> {serve}')}")
     return " ".join(options)
 
 

@@ -9,7 +9,7 @@ from session import HERE, SEEDS, NodeTest, soon
 USERS = [{"targetingKey": f"user-{n}", "country": ("DE", "US")[n % 2]} for n in range(40)]
 FLAGS = ["share", "bare", "alarmed", "tested", "inverted", "listed", "ending", "needing", "new"]
 EXPERIMENTS = ["tested", "inverted", "draft"]
-BOOLEAN = {"type": "BOOLEAN", "variants": {"on": True, "off": False}}
+BOOLEAN = {"type": "VALUE_TYPE_BOOLEAN", "variants": {"on": True, "off": False}}
 STEPS = 260
 # These write nothing that evaluation reads, or are an admin's.
 OTHER_SERVICES = (

@@ -19,7 +19,7 @@ class Everyday(NodeTest):
         return {place: own["kind"] for row in rows if row["flag"] == key for place, own in row["statuses"].items()}
 
     def inbox(self, who="root"):
-        return [(own["kind"], own["name"].split("/")[1]) for own in self.node.json("status", who)["inbox"]["items"]]
+        return [(own["kind"], own["name"].split("/")[1]) for own in self.node.json("status", who)["inbox"].get("items", [])]
 
     def test_a_first_flag(self):
         node = self.node
@@ -93,7 +93,7 @@ class Everyday(NodeTest):
         wait_for("the time", lambda: node.json("change show a")["state"] == "FAILED")
         self.assertEqual((self.having("a"), self.having("c")), (set(), set()))
         self.assertEqual(
-            (node.json("change show c")["state"], node.json("schedule list")["schedules"]), ("CANCELLED", [])
+            (node.json("change show c")["state"], node.json("schedule list").get("schedules", [])), ("CANCELLED", [])
         )
 
     def test_labels_void_nothing_and_outcomes_show(self):
@@ -188,7 +188,8 @@ class Everyday(NodeTest):
         self.assertEqual((node.json(promote)["copiedSegments"], self.having("cart")), (["staff", "beta"], {1}))
         node.ok("change submit --reason test -- segment remove staff --unit user-1 + segment add staff --unit user-2")
         self.assertEqual((node.json(promote)["differingSegments"], self.having("cart")), (["staff"], {2}))
-        node.ok(f"change submit --id copy --reason test --request-approval -- {promote} --replace-segments")
+        shown = node.ok(f"change submit --id copy --reason test --request-approval -- {promote} --replace-segments")
+        self.assertRegex(shown, r"(?s)1 user removed.*1 user added")
         node.ok("--environment staging segment add staff --unit user-3")
         self.assertIn("has changed", node.refused("--principal human:ben change approve copy"))
         node.ok(f"{promote} --replace-segments")

@@ -7,7 +7,7 @@ from local_cluster import wait_for
 
 from session import HERE, NodeTest, soon
 
-BASE = {"type": "STRING", "variants": {"a": "1", "b": "2"}, "defaultVariant": "a", "safeVariant": "a"}
+BASE = {"type": "VALUE_TYPE_STRING", "variants": {"a": "1", "b": "2"}, "defaultVariant": "a", "safeVariant": "a"}
 SPLIT = {
     "variants": [{"variant": "b", "weightBasisPoints": 10_000}],
     "sticky": False,
@@ -16,7 +16,7 @@ SPLIT = {
 }
 # Each field with another value, and what must change with it.
 EDITS = {
-    "type": {"type": "NUMBER", "variants": {"a": 1, "b": 2}},
+    "type": {"type": "VALUE_TYPE_NUMBER", "variants": {"a": 1, "b": 2}},
     "variants": {"variants": {"a": "1", "b": " two\n"}},
     "default_variant": {"defaultVariant": "b"},
     "safe_variant": {"safeVariant": "b"},

@@ -249,6 +249,14 @@ impl State {
         }
     }
 
+    /// What identifies a segment together with its list, for a promotion that copies both.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn promotion_pin(&self, environment: &str, segment: &str) -> String {
+        let list = self.segments.get(&key(environment, segment)).map_or(0, |record| record.units_version);
+        format!("{} {list}", self.pin(&format!("environments/{environment}/segments/{segment}")))
+    }
+
     /// Whether a segment has the same conditions and the same list in two environments.
     #[doc(hidden)]
     #[must_use]
@@ -256,7 +264,7 @@ impl State {
         let [one, other] = environments.map(|own| {
             (
                 self.segment(own, segment).map(|found| found.clauses),
-                self.segment_units(own, segment).map(|(list, _)| list),
+                self.segment_units(own, segment).map(|(list, _)| list.concat()).unwrap_or_default(),
             )
         });
         one == other

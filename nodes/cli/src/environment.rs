@@ -26,7 +26,7 @@ pub enum EnvironmentCommand {
     },
     /// List environments.
     List,
-    /// Change an environment's settings. Omitted ones are unchanged.
+    /// Create an environment, or change its settings. Omitted ones are unchanged.
     Set(Box<SetArgs>),
     /// Copy flags from one environment to another atomically.
     Promote(promote::PromoteArgs),
@@ -261,7 +261,8 @@ fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Envir
         environment.evaluators.insert(name.to_owned(), rule.to_string());
         named = true;
     }
-    if !named && before == environment {
+    // Without options, the command creates the environment.
+    if !named && before == environment && environment.environment_version > 0 {
         return Err(Failure::usage("nothing to change; see environment set --help"));
     }
     Ok(environment)

@@ -97,7 +97,8 @@ impl State {
             let [source, name] =
                 [&c.promoted_from, &c.parent].map(|parent| format!("{parent}/segments/{}", own.segment));
             let (from, to) = (parse(&source, Collection::Segments)?, parse(&name, Collection::Segments)?);
-            let Some(segment) = self.segment(&from.0, &from.1).filter(|_| self.pin(&source) == own.pin)
+            let Some(segment) =
+                self.segment(&from.0, &from.1).filter(|_| self.promotion_pin(&from.0, &from.1) == own.pin)
             else {
                 let message = format!(
                     "the segment {} has changed in {} since it was read; promote again",

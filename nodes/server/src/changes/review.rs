@@ -7,7 +7,7 @@ use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AudienceShare, ChangeRequest, ChangeReview, Flag, schedule};
-use featureops_state::State;
+use featureops_state::{Shards, State};
 use featureops_text::format::{count_text, key_of, plural};
 use featureops_text::words;
 
@@ -65,6 +65,7 @@ pub fn of(
             &format!("Segment {key}"),
             [&old, &new].map(|own| own.as_ref().map(words::segment)),
         );
+        add_list_change(&mut review, key, [before, after].map(|state| state.segment_units(environment, key)));
         let users = old.map(|old| [old.used_by_flags, old.used_by_segments].concat()).unwrap_or_default();
         if !users.is_empty() {
             review.warnings.push(format!("The segment {key} is used by {}.", users.join(", ")));
@@ -146,6 +147,22 @@ fn add_diff(review: &mut ChangeReview, title: &str, [before, after]: [Option<Str
         featureops_diff::lines(&before.unwrap_or_default(), &after.unwrap_or_default(), Some(CONTEXT_LINES));
     if !lines.is_empty() {
         review.diff += &format!(" {title}\n{}\n", lines.trim_end_matches('\n'));
+    }
+}
+
+/// Two lists of one length can hold different users.
+fn add_list_change(review: &mut ChangeReview, key: &str, lists: [Option<(Shards, u64)>; 2]) {
+    let [old, new] = lists.map(|list| list.map(|(shards, _)| shards.concat()).unwrap_or_default());
+    let only = |own: &[u64], other: &[u64]| {
+        own.iter().filter(|user| other.binary_search(user).is_err()).count() as u64
+    };
+    let lines: Vec<String> = [('-', only(&old, &new), "removed"), ('+', only(&new, &old), "added")]
+        .into_iter()
+        .filter(|(_, users, _)| *users > 0)
+        .map(|(sign, users, verb)| format!("{sign}{} {verb}\n", plural(users, "user")))
+        .collect();
+    if !lines.is_empty() {
+        review.diff += &format!(" List of the segment {key}\n{}", lines.concat());
     }
 }
 
