@@ -26,7 +26,9 @@ const CHEAP_FILES: usize = 1_000;
 /// Files from this long before the start hold users' past and late events.
 const LOOK_BACK_MS: i64 = 17 * 86_400_000;
 /// How long a status waits for other queries.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+const TURN_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a status waits for fresh sums in all. It then shows the stored ones, before its caller gives up.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why sums are refreshed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,7 +114,7 @@ async fn refresh_experiment(automation: &Arc<Automation>, environment: &str, id:
 pub async fn freshen(automation: &Arc<Automation>, environment: &str, id: &str) {
     // A node without a majority cannot store sums, and still answers.
     let refreshed = refresh_experiment(automation, environment, id, Need::Status);
-    let _ = tokio::time::timeout(2 * TURN_TIMEOUT, refreshed).await;
+    let _ = tokio::time::timeout(STATUS_TIMEOUT, refreshed).await;
 }
 
 /// Makes an experiment's result include every event that this node has applied. Returns whether it does.
