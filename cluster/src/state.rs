@@ -6,7 +6,7 @@
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ClusterMember, Entry, NoteMembers, Refusal, Reply, reply};
 use featureops_proto::v1::{Principal, principal::Kind};
-use featureops_state::{Effect, JoinRefused, SKIPPED_ENTRY_FIELD, Section, State};
+use featureops_state::{Effect, JoinRefused, SKIPPED_ENTRY_FIELD, Section, SectionStream, State};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -93,15 +93,19 @@ impl Fold for State {
     }
 
     fn encode(&self) -> Vec<u8> {
-        // Unused capacity costs no physical memory, whereas growing by doubling would.
-        let mut bytes = Vec::with_capacity(self.size_hint().saturating_add(LAYOUT.len()));
+        // Unused capacity costs no physical memory, whereas growing would.
+        let mut sections = SectionStream::of(self);
+        let mut bytes = Vec::with_capacity(sections.size_hint() + sections.size_hint() / 8);
         bytes.extend_from_slice(LAYOUT);
-        self.each_section(|section| {
+        while let Some(section) = sections.next(self) {
             for part in [section.name.as_bytes(), &section.bytes] {
+                if bytes.capacity() - bytes.len() < 8 + part.len() {
+                    bytes.reserve_exact(8 + part.len() + bytes.len() / 4);
+                }
                 bytes.extend_from_slice(&(part.len() as u64).to_be_bytes());
                 bytes.extend_from_slice(part);
             }
-        });
+        }
         bytes
     }
 

@@ -168,7 +168,7 @@ pub fn load(values: &dyn Values) -> io::Result<Option<Snapshot>> {
     if manifest.length > SNAPSHOT_BYTES_MAX {
         return Err(invalid(format!("snapshot length {} exceeds the limit", manifest.length)));
     }
-    let mut state = BytesMut::new();
+    let mut state = BytesMut::with_capacity(usize::try_from(manifest.length).map_err(invalid)?);
     let mut number = 0;
     while (state.len() as u64) < manifest.length {
         let name = chunk_name(manifest.generation, number);

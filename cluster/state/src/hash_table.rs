@@ -1,8 +1,11 @@
-//! Tables keyed by uniform hashes. A clone shares everything, and a write copies one of 256 sorted shards.
+//! Tables keyed by uniform hashes. A clone shares everything, and a write copies one sorted shard.
 
 use std::sync::Arc;
 
-const SHARDS: usize = 256;
+const FIRST_SHARDS: usize = 256;
+const MAX_SHARDS: usize = 1 << 16;
+/// An insertion moves half of a shard, so all shards split once one has this many rows.
+const SHARD_ROWS: usize = 4_096;
 
 /// A value with a fixed size in snapshots.
 pub trait Packed: Copy {
@@ -49,7 +52,7 @@ type Shard<V> = Arc<Vec<(u64, V)>>;
 
 #[derive(Debug, Clone)]
 pub struct HashTable<V> {
-    /// Empty until the first insertion.
+    /// A power of two of them, indexed by the leading bits of the key. Empty until the first insertion.
     shards: Arc<Vec<Shard<V>>>,
     len: usize,
 }
@@ -60,8 +63,28 @@ impl<V> Default for HashTable<V> {
     }
 }
 
-const fn shard_of(key: u64) -> usize {
-    (key >> 56) as usize
+const fn shard_of(key: u64, shards: usize) -> usize {
+    ((key as u128 * shards as u128) >> 64) as usize
+}
+
+/// Copies a shard that is shared or full. Doubling it, as a vector does, would double the whole table.
+fn with_room<V: Copy>(shard: &mut Shard<V>) -> &mut Vec<(u64, V)> {
+    if Arc::get_mut(shard).is_none_or(|rows| rows.len() == rows.capacity()) {
+        let mut rows = Vec::with_capacity(shard.len() + shard.len() / 8 + 4);
+        rows.extend_from_slice(shard);
+        *shard = Arc::new(rows);
+    }
+    Arc::make_mut(shard)
+}
+
+fn split<V: Copy>(shards: Vec<Shard<V>>) -> Vec<Shard<V>> {
+    let count = 2 * shards.len();
+    let halves = |shard: Shard<V>| {
+        let (low, high) =
+            shard.split_at(shard.partition_point(|row| shard_of(row.0, count).is_multiple_of(2)));
+        [Arc::new(low.to_vec()), Arc::new(high.to_vec())]
+    };
+    shards.into_iter().flat_map(halves).collect()
 }
 
 impl<V: Packed> HashTable<V> {
@@ -74,16 +97,21 @@ impl<V: Packed> HashTable<V> {
     }
 
     pub fn get(&self, key: u64) -> Option<V> {
-        let shard = self.shards.get(shard_of(key))?;
+        let shard = self.shards.get(shard_of(key, self.shards.len()))?;
         shard.get(shard.binary_search_by_key(&key, |row| row.0).ok()?).map(|row| row.1)
     }
 
     pub fn insert(&mut self, key: u64, value: V) {
         let shards = Arc::make_mut(&mut self.shards);
         if shards.is_empty() {
-            shards.resize(SHARDS, Arc::default());
+            shards.resize(FIRST_SHARDS, Arc::default());
         }
-        let Some(shard) = shards.get_mut(shard_of(key)).map(Arc::make_mut) else { return };
+        let is_full = shards.get(shard_of(key, shards.len())).is_some_and(|shard| shard.len() >= SHARD_ROWS);
+        if is_full && shards.len() < MAX_SHARDS {
+            *shards = split(std::mem::take(shards));
+        }
+        let number = shard_of(key, shards.len());
+        let Some(shard) = shards.get_mut(number).map(with_room) else { return };
         let at = shard.partition_point(|row| row.0 < key);
         match shard.get_mut(at).filter(|row| row.0 == key) {
             Some(row) => row.1 = value,
@@ -101,7 +129,9 @@ impl<V: Packed> HashTable<V> {
         }
         for shard in Arc::make_mut(&mut self.shards) {
             if !shard.iter().all(|row| keep(row.0, row.1)) {
-                Arc::make_mut(shard).retain(|row| keep(row.0, row.1));
+                let rows = Arc::make_mut(shard);
+                rows.retain(|row| keep(row.0, row.1));
+                rows.shrink_to_fit();
             }
         }
         self.len = self.shards.iter().map(|shard| shard.len()).sum();
@@ -197,6 +227,22 @@ mod tests {
         assert_eq!((table.len(), table.get(key(1)), table.get(key(2))), (500, Some(7), None));
         assert!(HashTable::<u64>::unpack(&table.pack()).unwrap().iter().eq(table.iter()));
         assert!(HashTable::<u64>::unpack(&[0; 15]).is_none());
+    }
+
+    #[test]
+    fn crowded_keys_split_the_shards_and_leave_little_unused_room() {
+        let (mut table, mut before) = (HashTable::default(), HashTable::default());
+        for n in 0..40_000 {
+            table.insert(key(n) >> 8, n);
+            if n == 3_000 {
+                before = table.clone();
+            }
+        }
+        assert!((0..40_000).all(|n| table.get(key(n) >> 8) == Some(n)));
+        assert!(table.iter().map(|row| row.0).is_sorted());
+        assert_eq!((table.iter().count(), before.iter().count()), (40_000, 3_001));
+        assert!(table.shards.iter().all(|shard| shard.len() <= SHARD_ROWS));
+        assert!(table.shards.iter().map(|shard| shard.capacity()).sum::<usize>() < 46_000);
     }
 
     #[test]

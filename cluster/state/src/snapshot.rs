@@ -341,7 +341,10 @@ fn error(section: &str, detail: &str) -> SnapshotError {
 }
 
 fn section<'a, M: Message + 'a>(name: &str, records: impl IntoIterator<Item = &'a M>) -> Section {
-    let mut bytes = Vec::new();
+    let records: Vec<&M> = records.into_iter().collect();
+    // A section can take hundreds of MB, so it must not grow by doubling.
+    let lengths = records.iter().map(|record| record.encoded_len());
+    let mut bytes = Vec::with_capacity(lengths.map(|own| own + prost::length_delimiter_len(own)).sum());
     for record in records {
         // Writing to a Vec has no other failure than running out of memory.
         let _ = record.encode_length_delimited(&mut bytes);

@@ -37,18 +37,27 @@ pub struct SectionStream {
     periods: Peekable<std::vec::IntoIter<(String, &'static str, i64)>>,
     /// Experiment and number of the next shard that holds anything.
     shard: Option<(u32, usize)>,
+    size_hint: usize,
 }
 
 impl SectionStream {
     /// Starts at the state's first section.
     #[must_use]
     pub fn of(state: &State) -> Self {
-        let others = state.sections_beside_shards().into_iter().peekable();
+        let others = state.sections_beside_shards();
         Self {
-            others,
+            size_hint: state.size_hint() + others.iter().map(|own| own.bytes.len()).sum::<usize>(),
+            others: others.into_iter().peekable(),
             periods: state.store.period_sections().into_iter().peekable(),
             shard: shard_from(state, 0, 0),
         }
+    }
+
+    /// The approximate total size of all sections, for preallocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn size_hint(&self) -> usize {
+        self.size_hint
     }
 
     /// The next section; `None` after the last. `state` is the one that the stream was made of, unchanged.
