@@ -124,7 +124,9 @@ class Agreement(NodeTest):
         review = stored()["review"]
         self.assertEqual(stored()["state"], "APPLIED", stored())
         if previewed:
-            self.assertEqual((previewed.get("diff", ""), previewed.get("audiences", [])), (review["diff"], review["audiences"]))
+            self.assertEqual(
+                (previewed.get("diff", ""), previewed.get("audiences", [])), (review["diff"], review["audiences"])
+            )
         after = node.variants(USERS)[key]
         with self.subTest(diff=review["diff"]):
             self.assert_as_reviewed(review, before, after, is_small)

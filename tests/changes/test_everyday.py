@@ -19,7 +19,9 @@ class Everyday(NodeTest):
         return {place: own["kind"] for row in rows if row["flag"] == key for place, own in row["statuses"].items()}
 
     def inbox(self, who="root"):
-        return [(own["kind"], own["name"].split("/")[1]) for own in self.node.json("status", who)["inbox"].get("items", [])]
+        return [
+            (own["kind"], own["name"].split("/")[1]) for own in self.node.json("status", who)["inbox"].get("items", [])
+        ]
 
     def test_a_first_flag(self):
         node = self.node
