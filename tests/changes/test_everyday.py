@@ -61,6 +61,43 @@ class Everyday(NodeTest):
         self.node.ok(f"flag set cart {boolean} --targeting '{json.dumps(exported)}'")
         self.assertEqual(self.having("cart"), having)
 
+    def test_a_wider_share_of_a_part_of_an_audience_loses_nobody(self):
+        node = self.node
+        for key, audience in (("all", ""), ("some", """--for 'country in ["DE","US"]'""")):
+            node.ok(f"flag create {key}")
+            node.ok(f"flag on {key} {audience} --share 30% --by account")
+            before = self.having(key)
+            node.ok(f"""flag on {key} --for 'country = "DE"' --share 90%""")
+            gained = self.having(key) - before
+            self.assertLessEqual(before, self.having(key))
+            self.assertTrue(len(gained) > 30 and all(at % 2 == 0 for at in gained), gained)
+
+    def test_overrides_survive_a_switch_off(self):
+        for line in ("create cart", "force cart --unit user-1 --variant on", "off cart", "on cart --share 0%"):
+            self.node.ok(f"flag {line}")
+        self.assertEqual(self.having("cart"), {1})
+
+    def test_prerequisites_that_surprise_are_named(self):
+        node = self.node
+        for line in ("create new", "on new", "create old", "create banner", "on banner"):
+            node.ok(f"flag {line}")
+        self.assertIn("get its default", node.command("flag set banner --update --prerequisite new=on").stderr)
+        node.ok("flag set old --update --prerequisite new=off")
+        self.assertIn("If new is rolled back", node.ok("flag on old"))
+        self.assertIn("Required by", node.page("flags/new"))
+        self.assertIn("require it: banner, old", node.ok("trip new --reason errors"))
+
+    def test_a_changed_segment_voids_the_review_of_a_flag_that_uses_it(self):
+        node = self.node
+        node.add_people(ben="approve")
+        node.ok("""segment set beta --clause 'country = "DE"'""")
+        node.ok("flag create cart")
+        node.ok("change submit --id c --reason test --request-approval -- flag on cart --for 'in-segment(beta)'")
+        node.ok("segment set beta --clause 'country exists'")
+        self.assertIn("beta has changed", node.refused("change approve c", "ben"))
+        node.ok("change refresh c")
+        node.ok("change approve c", "ben")
+
     def test_the_sync_feed_follows_the_safe_variant_of_a_flag_that_is_off(self):
         def synced():
             request = urllib.request.Request(

@@ -6,11 +6,12 @@ use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{ChangePolicy, ChangeRequest, Condition, Flag, Schedule, schedule};
+use featureops_proto::v1::{ChangePolicy, ChangeRequest, Condition, Flag, Schedule, Segment, schedule};
 use prost::Message as _;
 use prost_types::value::Kind;
 
 use crate::State;
+use crate::state::key;
 use crate::store::{Resource, Stored};
 
 pub const LEVEL: u32 = 5;
@@ -52,7 +53,9 @@ pub(crate) fn change_of(schedule: &str) -> Option<&str> {
 }
 
 /// Whether a schedule, given by its name, ends a change.
-pub(crate) fn is_end(name: &str) -> bool {
+#[doc(hidden)]
+#[must_use]
+pub fn is_end(name: &str) -> bool {
     change_of(part(name, 3)).is_some() && name.ends_with("-end")
 }
 
@@ -76,12 +79,29 @@ impl State {
             "segments" => self.segment(environment, id).map(|own| {
                 format!("{:?} {}", own.create_time.as_ref().map(featureops_proto::unix_ms), own.etag)
             }),
+            // Whom a segment holds, whatever it is called.
+            "members" => self.segment(environment, id).map(|own| {
+                let clauses = Segment { clauses: own.clauses, ..Segment::default() }.encode_to_vec();
+                let list = self.segments.get(&key(environment, id)).map_or(0, |own| own.units_version);
+                let created = own.create_time.as_ref().map(featureops_proto::unix_ms);
+                format!("{:032x} {list} {created:?}", xxhash_rust::xxh3::xxh3_128(&clauses))
+            }),
             // Only a draft can be edited, and a running experiment's etag changes with its traffic.
             _ => self.experiment(environment, id).map(|own| {
                 format!("{} {}", own.number, if own.start_time.is_none() { &own.etag } else { "" })
             }),
         };
         found.unwrap_or_default()
+    }
+
+    /// Of a change's schedules, one that failed to take it back after it had applied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failed_end(&self, schedules: &[String]) -> Option<Schedule> {
+        let all = schedules.iter().filter_map(|name| self.schedule(part(name, 1), part(name, 3)));
+        let (ends, starts): (Vec<_>, Vec<_>) = all.partition(|own| is_end(&own.name));
+        let has_applied = starts.iter().all(|own| own.state() == schedule::State::Done);
+        ends.into_iter().find(|own| has_applied && own.state() == schedule::State::Failed)
     }
 
     /// A stored change, in the state that its schedules have reached.
@@ -92,6 +112,12 @@ impl State {
             version: stored.version,
             ..stored.value.request.unwrap_or_default()
         };
+        let failure = self.failed_end(&stored.value.schedules);
+        if let Some((end, review)) = failure.zip(change.review.as_mut()) {
+            review
+                .warnings
+                .insert(0, format!("Its end failed, so change {} yourself: {}.", end.flag, end.reason));
+        }
         if change.state() != Phase::Scheduled {
             return change;
         }

@@ -178,7 +178,7 @@ impl State {
     #[must_use]
     pub fn due_schedules(&self, limit: usize) -> Vec<Schedule> {
         let (due, mut flags) = (self.schedules.due(self.clock.now_ms()), BTreeSet::new());
-        due.filter(|record| self.frozen_until(&record.environment).is_none())
+        due.filter(|record| self.frozen_until(&record.environment).is_none() || self.is_withdrawal(record))
             .filter(|record| {
                 let is_next = flags.insert(flag_of(record));
                 self.may_run(record, is_next)

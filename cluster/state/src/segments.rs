@@ -249,12 +249,11 @@ impl State {
         }
     }
 
-    /// What identifies a segment together with its list, for a promotion that copies both.
+    /// What identifies a segment's conditions and list.
     #[doc(hidden)]
     #[must_use]
-    pub fn promotion_pin(&self, environment: &str, segment: &str) -> String {
-        let list = self.segments.get(&key(environment, segment)).map_or(0, |record| record.units_version);
-        format!("{} {list}", self.pin(&format!("environments/{environment}/segments/{segment}")))
+    pub fn members_pin(&self, environment: &str, segment: &str) -> String {
+        self.pin(&format!("environments/{environment}/members/{segment}"))
     }
 
     /// Whether a segment has the same conditions and the same list in two environments.

@@ -1,12 +1,15 @@
 //! The pace of scheduled changes that widen a rollout. They keep their order and their spacing when they are late.
 
+use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::{Action, State as Phase};
 use featureops_proto::v1::{Flag, Rule, ScheduledChange};
+use featureops_proto::{Collection, Name};
 
 use crate::State;
 use crate::allocation::BUCKETS;
+use crate::changes::{STRICT_LEVEL, is_end};
 use crate::guards::shares;
 use crate::schedules::{flag_of, time_ms};
 use crate::state::key;
@@ -86,7 +89,40 @@ pub(crate) fn widens(old: &Flag, change: &ScheduledChange, safe: &str, now_ms: i
     !is_narrower
 }
 
+/// Whether taking an edit back gives users a variant again that the edit took from them.
+fn gives_back(now: &Flag, end: &ScheduledChange, now_ms: i64) -> bool {
+    let (Some(earlier), Some(safe)) = (&end.flag, off_variant(now)) else { return true };
+    if writes(end, "disabled") {
+        return !earlier.disabled;
+    }
+    let reach = |rule: &Rule| reach(now, rule, safe, [now_ms; 2]);
+    let has_safe_default = earlier.default_variant.as_ref().is_none_or(|default| default == safe);
+    let of_everyone = earlier.rules.iter().find(|rule| rule.conditions.is_empty()).map(reach);
+    let of_everyone = of_everyone.unwrap_or(if has_safe_default { 0 } else { BUCKETS });
+    let has_narrowed = |rule: &Rule| match earlier.rules.iter().find(|own| own.id == rule.id) {
+        Some(before) => reach(rule) < reach(before),
+        None => reach(rule) < of_everyone.max(1),
+    };
+    let lifts_exception =
+        |(user, variant): (&String, &String)| variant == safe && earlier.forced.get(user) != Some(safe);
+    writes(end, "default_variant") && !has_safe_default
+        || writes(end, "forced") && now.forced.iter().any(lifts_exception)
+        || end.base.iter().flat_map(|edited| &edited.rules).any(has_narrowed)
+}
+
 impl State {
+    /// Whether a schedule ends an edit that gave users a variant. The end was approved with the edit, so it waits for no
+    /// freeze or guardrail, and outlasts its author's rights.
+    pub(crate) fn is_withdrawal(&self, record: &ScheduleRecord) -> bool {
+        let name = Name::format(&record.environment, Collection::Schedules, &record.schedule);
+        let definition = self.flags.get(&flag_of(record)).and_then(|flag| flag.definition.as_ref());
+        self.feature_level() >= STRICT_LEVEL
+            && is_end(&name)
+            && definition
+                .zip(change_of(record))
+                .is_some_and(|(now, end)| !gives_back(now, end, self.log_time_ms()))
+    }
+
     fn is_stage(&self, record: &ScheduleRecord) -> bool {
         let flag = flag_of(record);
         let definition = self.flags.get(&flag).and_then(|flag| flag.definition.as_ref());
@@ -113,6 +149,7 @@ impl State {
             lateness_ms() <= ON_TIME_MS || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms())
         };
         !self.is_stage(record)
+            || self.is_withdrawal(record)
             || is_overtaken()
             || (is_next && self.guard_hold_ms(&flag_of(record)) == 0 && is_spaced())
     }

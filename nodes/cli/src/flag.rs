@@ -300,6 +300,10 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
             flag.forced.iter().map(|(unit, variant)| vec![Cell::new(unit), Cell::new(variant)]).collect();
         page.table(&["UNIT", "VARIANT"], rows, "none");
     }
+    if !flag.dependent_flags.is_empty() {
+        page.heading("Required by");
+        page.line(Tone::Plain, flag.dependent_flags.join(", "));
+    }
     if !flag.prerequisites.is_empty() {
         page.heading("Prerequisites (all must be met)");
         let row = |p: &v1::Prerequisite| vec![Cell::new(&p.flag), Cell::new(p.variants.join(", "))];

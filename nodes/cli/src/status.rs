@@ -14,6 +14,8 @@ use crate::page::{Cell, Tone};
 use crate::render::{self, key_of};
 use crate::session::Session;
 
+const MAX_DETAIL: usize = 60;
+
 /// By flag and environment.
 pub type Statuses = BTreeMap<String, BTreeMap<String, FlagStatus>>;
 
@@ -49,11 +51,12 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::RejectedChange => ("rejected", "change show"),
         item::Kind::FailedChange => ("failed", "change show"),
     };
+    let detail: String = item.detail.chars().take(MAX_DETAIL).collect();
     let environment = item.name.split('/').nth(1).unwrap_or_default();
     [
         environment,
         what,
-        &item.summary,
+        &if detail.is_empty() { item.summary.clone() } else { format!("{} ({detail})", item.summary) },
         &format!("featureops {command} {} --environment {environment}", key_of(&item.name)),
     ]
     .map(Cell::new)

@@ -35,6 +35,12 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
         let safe = flag.safe_variant.as_deref().unwrap_or("the caller's code default");
         let verb = verb(args.write.dry_run, "tripped", "would trip");
         page.line(Tone::Bad, format!("{verb} flag {}: all users get {safe}", key_of(&flag.name)));
+        if !flag.dependent_flags.is_empty() {
+            page.line(
+                Tone::Warn,
+                format!("check the flags that require it: {}", flag.dependent_flags.join(", ")),
+            );
+        }
         let command = if flag.trip.is_some() { "resume" } else { "flag on --restore" };
         page.line(
             Tone::Plain,

@@ -1,9 +1,10 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
 use featureops_proto::internal::flag as fields;
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{
-    BackupRecord, ChangeRequest, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric, Rule,
-    ScheduledChange, Segment, Token, ask_step, rule,
+    BackupRecord, ChangeRequest, Condition, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric,
+    Rule, ScheduledChange, Segment, Token, ask_step, rule,
 };
 use tonic::Status;
 
@@ -58,16 +59,29 @@ pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
     Ok(keep_buckets(after, &held))
 }
 
+/// Whether everyone who meets the `narrow` conditions is known to meet the `wide` ones.
+#[doc(hidden)]
+#[must_use]
+pub fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
+    let lists = |own: &Condition| matches!(own.operator(), Operator::Equals | Operator::In);
+    let implies = |one: &Condition, other: &Condition| {
+        one == other
+            || one.attribute == other.attribute
+                && lists(one)
+                && lists(other)
+                && one.values.iter().all(|value| other.values.contains(value))
+    };
+    wide.iter().all(|other| narrow.iter().any(|one| implies(one, other)))
+}
+
 /// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
 /// narrower audience takes a variant from them.
 #[doc(hidden)]
 #[must_use]
 pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
     for own in flag.rules.iter_mut().filter(|own| held.rules.iter().all(|known| known.id != own.id)) {
-        let covers =
-            |known: &&Rule| known.conditions.iter().all(|condition| own.conditions.contains(condition));
-        let same = held.rules.iter().find(|known| known.conditions == own.conditions);
-        let Some(donor) = same.or_else(|| held.rules.iter().find(covers)) else { continue };
+        let covers = |known: &&Rule| covers(&known.conditions, &own.conditions);
+        let Some(donor) = held.rules.iter().find(covers) else { continue };
         let before = Flag { rules: vec![Rule { id: own.id.clone(), ..donor.clone() }], ..Flag::default() };
         let mut after = Flag { rules: vec![own.clone()], ..Flag::default() };
         if matches!(donor.serve, Some(rule::Serve::Split(_)))

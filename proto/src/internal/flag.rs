@@ -146,6 +146,14 @@ pub fn on_variant(flag: &Flag) -> Option<&String> {
         .or_else(|| flag.variants.keys().find(|name| off.is_some_and(|off| off != *name)))
 }
 
+/// The attributes by which its rules split users.
+pub fn split_attributes(flag: &Flag) -> impl Iterator<Item = &String> {
+    flag.rules.iter().filter_map(|rule| match &rule.serve {
+        Some(Serve::Split(split)) if !split.attribute.is_empty() => Some(&split.attribute),
+        _ => None,
+    })
+}
+
 /// What people call a rule.
 #[must_use]
 pub fn rule_name(rule: &Rule) -> &str {
@@ -163,7 +171,7 @@ mod tests {
         let files = prost_types::FileDescriptorSet::decode(crate::COMPACT_DESCRIPTORS).unwrap().file;
         let flag = files.iter().flat_map(|file| &file.message_type).find(|own| own.name() == "Flag").unwrap();
         let output = "name imported flag_version etag archived create_time update_time trip allocation autonomy warnings \
-                      origin held_variants";
+                      origin held_variants dependent_flags";
         let names = flag.field.iter().map(|field| field.name());
         let mut writable: Vec<&str> =
             names.filter(|name| !output.split(' ').any(|own| own == *name)).collect();

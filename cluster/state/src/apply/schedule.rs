@@ -231,7 +231,7 @@ impl State {
             let message = format!("its time comes at {due_ms} ms of log time, it is {}", ctx.now_ms);
             return refuse(ErrorCode::WrongState, "name", &c.name, message);
         }
-        if let Some(until) = self.frozen_until(&id.0) {
+        if let Some(until) = self.frozen_until(&id.0).filter(|_| !self.is_withdrawal(&record)) {
             let message = format!("a freeze window ends at {until} ms of log time");
             return refuse(ErrorCode::Frozen, "name", &c.name, message);
         }
@@ -292,7 +292,7 @@ impl State {
         let (flag, name) = (flag_of(record), flag_name(&flag_of(record)));
         if !self.rechecks() {
             self.check_verified(author)?;
-        } else if !self.may(&author.principal, Role::Edit, &flag) {
+        } else if !self.may(&author.principal, Role::Edit, &flag) && !self.is_withdrawal(record) {
             let message = match author.principal.verified {
                 true => "the author's token was revoked or has expired, or may not edit this flag any more",
                 false => "it was scheduled before this cluster had tokens: schedule it again with one",

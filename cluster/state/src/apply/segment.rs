@@ -98,7 +98,7 @@ impl State {
                 [&c.promoted_from, &c.parent].map(|parent| format!("{parent}/segments/{}", own.segment));
             let (from, to) = (parse(&source, Collection::Segments)?, parse(&name, Collection::Segments)?);
             let Some(segment) =
-                self.segment(&from.0, &from.1).filter(|_| self.promotion_pin(&from.0, &from.1) == own.pin)
+                self.segment(&from.0, &from.1).filter(|_| self.members_pin(&from.0, &from.1) == own.pin)
             else {
                 let message = format!(
                     "the segment {} has changed in {} since it was read; promote again",

@@ -162,6 +162,7 @@ pub(super) fn attributes(core: &Core, environment: &str, flag: &Flag) -> BTreeSe
             names.extend(
                 own.chain(clauses.flat_map(|clause| clause.conditions)).map(|condition| condition.attribute),
             );
+            names.extend(featureops_proto::internal::flag::split_attributes(flag).cloned());
             let referenced =
                 shared.iter().filter(|(name, _)| flag.targeting.contains(&format!("\"{name}\"")));
             for logic in referenced.map(|(_, logic)| logic).chain([&flag.targeting]) {

@@ -27,6 +27,7 @@ pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
             before.flag_version
         ));
     }
+    warnings.extend(featureops_text::internal::review::idle_prerequisites(before, after));
     warnings
 }
 

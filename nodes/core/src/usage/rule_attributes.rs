@@ -45,6 +45,7 @@ impl RuleAttributes {
                         uses_segments |= condition.attribute.is_empty();
                         names.insert(condition.attribute.clone());
                     }
+                    names.extend(featureops_proto::internal::flag::split_attributes(flag).cloned());
                     logic.extend(Some(flag.targeting.clone()).filter(|text| !text.is_empty()));
                 }
                 let segments = state.environment_segments(&environment);

@@ -128,10 +128,9 @@ fn turn_on(mut flag: Flag, share: &Share) -> Result<Flag, Status> {
     };
     let target = Target { attribute: share.attribute.clone(), ..target(&variant, &other, &share.conditions) };
     if was_off {
-        // Nobody had the flag, so its earlier audiences must not come back with this one. Exclusions stay.
+        // Nobody had the flag, so its earlier audiences must not come back with this one. Exclusions and overrides stay.
         let excludes = |rule: &_| serves(rule, &other);
         flag.rules.retain(|rule| target.owns(rule) || excludes(rule) && !rule.conditions.is_empty());
-        flag.forced.retain(|_, forced| *forced == other);
     }
     if was_off || share.conditions.is_empty() && basis_points < ALL {
         flag.default_variant = Some(other);

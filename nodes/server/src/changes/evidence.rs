@@ -98,7 +98,10 @@ pub fn add(
         if is_edited || (&old.trip, &old.allocation) != (&new.trip, &new.allocation) {
             dependents.extend(before.resting_on(environment, key));
         }
-        if is_edited && !old.archived && !new.archived && drafts.len() < MAX_IMPACTS {
+        // A prediction compares two definitions under today's trip and allocation.
+        let is_comparable =
+            old.trip.is_none() && old.allocation == new.allocation && !old.archived && !new.archived;
+        if is_edited && is_comparable && drafts.len() < MAX_IMPACTS {
             drafts.push(definition::without_log(new));
         }
     }

@@ -12,8 +12,11 @@ use featureops_core::capture::capture;
 use featureops_core::{definition, rebase};
 use featureops_proto::log::{ChangeRecord, Entry, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::{
+    CancelScheduleRequest, CreateScheduleRequest, Flag, Principal, SetFlagRequest, principal,
+};
 use featureops_proto::v1::{ChangeRequest, Schedule, ScheduledChange, schedule};
-use featureops_proto::v1::{CreateScheduleRequest, Flag, Principal, SetFlagRequest};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::changes::STRICT_LEVEL;
@@ -179,6 +182,11 @@ fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<
             held.as_ref(),
             required(request.edit.as_ref(), "change.operations.edit")?,
         )?;
+        let is_switch_off =
+            matches!(&request.edit, Some(Edit::TurnOff(audience)) if audience.conditions.is_empty());
+        if is_switch_off && change.apply_time.is_none() {
+            all.extend(overtaken(caller, state, &flag));
+        }
         edited.insert(&request.name, (at, flag, request.end_time));
     }
     for (name, (at, flag, end)) in edited {
@@ -196,6 +204,27 @@ fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<
         all.get_mut(at).into_iter().for_each(|own| own.operation = Operation::SetFlag(set.clone()));
     }
     Ok(all)
+}
+
+/// Cancels the schedules that would turn a flag on again after it is turned off.
+fn overtaken(caller: &Caller, state: &State, flag: &Flag) -> impl Iterator<Item = Expanded> {
+    let enables = |schedule: &Schedule| {
+        let Some(schedule::Action::Change(change)) = &schedule.action else { return false };
+        let unrebased = ScheduledChange { base: None, ..change.clone() };
+        flag.disabled && definition::changed(flag.clone(), &unrebased).is_ok_and(|after| !after.disabled)
+    };
+    // An agent may cancel only its own. The review names the others.
+    let may_cancel = |schedule: &Schedule| {
+        caller.principal.kind() == principal::Kind::Human
+            || schedule.author.as_ref().is_some_and(|author| author.id == caller.principal.id)
+    };
+    let pending = state.schedules(&caller.environment, "", usize::MAX, key_of(&flag.name), false);
+    pending.into_iter().filter(move |own| enables(own) && may_cancel(own)).take(MAX_OPERATIONS / 2).map(
+        |own| {
+            let request = CancelScheduleRequest { name: own.name, ..Default::default() };
+            Expanded { operation: Operation::CancelSchedule(request), end: None }
+        },
+    )
 }
 
 /// The schedule that takes an edit back.
@@ -317,6 +346,9 @@ fn reviewed(
         record.flag_etags = request.flags.iter().map(etag).collect();
     } else {
         let names = request.flags.iter().map(|flag| caller.name("flags", flag));
+        let edited = request.flags.iter().filter_map(|key| after.flag(&caller.environment, key));
+        let segments = after.segments_asked(&caller.environment, &edited.collect::<Vec<_>>());
+        let names = names.chain(segments.iter().map(|segment| caller.name("members", segment)));
         record.pins.extend(names.map(|name| (name.clone(), before.pin(&name))));
     }
     request.needs_approval = request.request_approval

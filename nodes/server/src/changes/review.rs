@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use featureops_evaluation::lint;
+use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
-use featureops_proto::v1::{AudienceShare, ChangeRequest, ChangeReview, Flag, schedule};
+use featureops_proto::v1::{AudienceShare, ChangeRequest, ChangeReview, Flag, Schedule, schedule};
 use featureops_state::{Shards, State};
 use featureops_text::format::{count_text, key_of, plural};
 use featureops_text::words;
@@ -52,6 +53,11 @@ pub fn of(
     if let Some(first) = review.summary.get_mut(..1) {
         first.make_ascii_uppercase();
     }
+    let cancels =
+        commands.iter().filter(|command| matches!(command, Command::CancelSchedule(_)) && commands.len() > 1);
+    review
+        .warnings
+        .extend(cancels.map(|command| format!("This will also {}.", action(environment, before, command))));
     let promoted = commands.iter().flat_map(|command| match command {
         Command::ImportFlags(import) => import.segments.as_slice(),
         _ => &[],
@@ -87,14 +93,21 @@ pub fn of(
             &format!("Flag {key}"),
             [&old, &new].map(|flag| (!flag.archived).then(|| words::flag(flag))),
         );
-        add_audiences(&mut review, key, &old, &new);
+        if old.trip.is_some() && new.trip.is_some() {
+            let [old, new] = [&old, &new].map(|flag| Flag { trip: None, ..flag.clone() });
+            add_audiences(&mut review, key, &old, &new);
+        } else {
+            add_audiences(&mut review, key, &old, &new);
+        }
+        review.warnings.extend(featureops_text::internal::review::idle_prerequisites(&old, &new));
+        review.warnings.extend(inverse_prerequisites(environment, after, &new));
         review
             .warnings
             .extend(lints(environment, (before, &old), (after, &new)).map(|lint| format!("{key}: {lint}.")));
         review.warnings.extend(
             commands.iter().flat_map(|command| differing_segments(environment, before, command, &new)),
         );
-        review.warnings.extend(conflicts(environment, before, (&old, &new), change));
+        review.warnings.extend(conflicts(environment, (before, after), (&old, &new), change));
     }
     if shown < change.flags.len() {
         review.warnings.push(format!(
@@ -103,6 +116,25 @@ pub fn of(
         ));
     }
     review
+}
+
+/// A kill switch needs no approval, so a flag that requires another one's safe variant can reach everyone by itself.
+fn inverse_prerequisites<'a>(
+    environment: &'a str,
+    state: &'a State,
+    flag: &'a Flag,
+) -> impl Iterator<Item = String> {
+    flag.prerequisites.iter().filter_map(move |own| {
+        let other = state.flag(environment, &own.flag)?;
+        let safe =
+            other.safe_variant.as_ref().or(off_variant(&other)).filter(|safe| own.variants.contains(safe))?;
+        Some(format!(
+            "{} requires {}={safe}. If {} is rolled back, which needs no approval, all users meet that.",
+            key_of(&flag.name),
+            own.flag,
+            own.flag
+        ))
+    })
 }
 
 /// A copied rule means other users where the two environments define its segment differently.
@@ -219,7 +251,7 @@ fn lints(environment: &str, before: (&State, &Flag), after: (&State, &Flag)) -> 
 /// What the flag's state, usage and schedules mean for the change.
 fn conflicts(
     environment: &str,
-    state: &State,
+    (state, after): (&State, &State),
     (old, new): (&Flag, &Flag),
     change: &ChangeRequest,
 ) -> Vec<String> {
@@ -247,15 +279,21 @@ fn conflicts(
         && old.disabled == new.disabled
         && old.default_variant == new.default_variant
         && !new.archived
+        && !new.disabled
     {
         return warnings;
     }
     warnings.extend(
         new.trip
             .as_ref()
-            .map(|_| format!("{key} is tripped, so everyone keeps its safe variant until it is resumed.")),
+            .map(|_| format!("{key} is tripped, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")),
     );
-    for pending in state.schedules(environment, "", usize::MAX, key, false) {
+    let stays = |own: &Schedule| {
+        after
+            .schedule(environment, key_of(&own.name))
+            .is_some_and(|own| own.state() == schedule::State::Pending)
+    };
+    for pending in state.schedules(environment, "", usize::MAX, key, false).into_iter().filter(stays) {
         let is_later = pending.time.as_ref().map(unix_ms) > change.apply_time.as_ref().map(unix_ms);
         let effect = match pending.action {
             Some(schedule::Action::Change(_)) if is_later => {
@@ -301,7 +339,14 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
             format!("{} in the segment {}", parts.join(" and "), key(&update.name))
         }
         Command::CreateSchedule(create) => describe_schedule(state, environment, create.schedule.as_ref()),
-        Command::CancelSchedule(cancel) => format!("cancel the scheduled change {}", key(&cancel.name)),
+        Command::CancelSchedule(cancel) => {
+            let time = state.schedule(environment, key_of(&cancel.name)).and_then(|own| own.time);
+            format!(
+                "cancel the scheduled change {}, due on {}",
+                key(&cancel.name),
+                words::time(time.as_ref())
+            )
+        }
         Command::CreateExperiment(create) => {
             format!("draft the experiment {}", create.experiment.as_ref().map_or("", |own| key_of(&own.name)))
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_core::definition::covers;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Split, WeightedVariant};
@@ -130,7 +131,11 @@ impl Target {
                 Rule { id: id.unwrap_or_default(), conditions: conditions.to_vec(), ..Rule::default() }
             }
         };
-        rule.serve = Some(self.serve(rule.serve.as_ref(), basis_points));
+        // The rule that has served these users so far, unless it is their own.
+        let wider = rules.iter().position(|own| self.keeps_users && covers(&own.conditions, conditions));
+        let wider = wider.filter(|at| existing.is_none_or(|own| *at < own));
+        let before = wider.and_then(|at| rules.get(at)).unwrap_or(&rule).serve.clone();
+        rule.serve = Some(self.serve(before.as_ref(), basis_points));
         let catch_all = rules.iter().position(|rule| rule.conditions.is_empty()).unwrap_or(rules.len());
         let at = if self.turns_off
             || conditions.iter().any(|condition| {
@@ -148,7 +153,7 @@ impl Target {
         } else {
             existing.unwrap_or(catch_all)
         };
-        rules.insert(at.min(catch_all), rule);
+        rules.insert(at.min(wider.unwrap_or(catch_all)).min(catch_all), rule);
     }
 
     /// Keeps an existing split's order, so that users who have the variant keep it as its share grows.

@@ -68,7 +68,8 @@ impl AdministrationService for Administration {
             validate_only: request.validate_only,
             command,
         };
-        self.0.write(write, named_flag).await.map(Response::new)
+        let flag = self.0.write(write, named_flag).await?;
+        Ok(Response::new(self.0.replica.read(|state| super::flag::with_dependents(state, &from, flag))))
     }
 
     async fn resume_flag(&self, request: Request<ResumeFlagRequest>) -> Result<Response<Flag>, Status> {

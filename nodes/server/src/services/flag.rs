@@ -21,6 +21,8 @@ use crate::services::sent::{Sent, sent};
 use crate::services::{name, required};
 use featureops_api::rpc::flag_service_server::FlagService;
 
+const MAX_DEPENDENTS: usize = 200;
+
 /// The service.
 pub struct Flags(pub Arc<Host>);
 
@@ -30,13 +32,22 @@ pub fn named_flag(state: &State, done: &Done) -> Option<Flag> {
     state.flag(name.environment, name.id)
 }
 
+/// Adds the dependent flags that the caller may see.
+pub fn with_dependents(state: &State, from: &Sent, flag: Flag) -> Flag {
+    let prefix = from.grant.as_ref().map_or("", |grant| grant.flag_prefix());
+    let all =
+        Name::parse(&flag.name, Collection::Flags).map(|name| state.resting_on(name.environment, name.id));
+    let visible = all.into_iter().flatten().filter(|key| key.starts_with(prefix));
+    Flag { dependent_flags: visible.take(MAX_DEPENDENTS).collect(), ..flag }
+}
+
 #[tonic::async_trait]
 impl FlagService for Flags {
     async fn get_flag(&self, request: Request<GetFlagRequest>) -> Result<Response<Flag>, Status> {
-        let request = request.into_inner();
+        let (from, request) = sent(request);
         let name = name(&request.name, Collection::Flags, "name")?;
         let flag = self.0.replica.read(|state| {
-            let flag = state.flag(name.environment, name.id)?;
+            let flag = with_dependents(state, &from, state.flag(name.environment, name.id)?);
             Some(if flag.imported { warned(flag, &state.environment(name.environment)) } else { flag })
         });
         flag.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))

@@ -14,6 +14,7 @@ use featureops_proto::v1::{self, Principal, decision, incident};
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::State;
 use featureops_text::format::{key_of, word_of};
+use prost_types::Timestamp;
 
 use crate::access::grant::Grant;
 use crate::campaigns::awaits_approval;
@@ -79,12 +80,15 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 trip.time,
             );
         }
-        for change in state.stored_in::<ChangeRecord>(environment, "").map(|stored| state.change_view(stored))
-        {
+        for stored in state.stored_in::<ChangeRecord>(environment, "") {
+            let is_recent = |time: &Timestamp| state.log_time_ms() - unix_ms(time) < OUTCOME_MS;
+            let failed_end =
+                state.failed_end(&stored.value.schedules).filter(|end| end.finish_time.iter().any(is_recent));
+            let change = state.change_view(stored);
             let ended = if change.state() == Phase::Failed { change.apply_time } else { change.review_time };
             let is_news =
                 change.author.as_ref().is_some_and(|author| (author.kind, &author.id) == (me.kind, &me.id))
-                    && ended.as_ref().is_some_and(|time| state.log_time_ms() - unix_ms(time) < OUTCOME_MS);
+                    && ended.iter().any(is_recent);
             let (kind, detail, time) = match change.state() {
                 _ if !prefix.is_empty()
                     && (change.flags.is_empty()
@@ -92,10 +96,23 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 {
                     continue;
                 }
-                Phase::Pending => (Kind::Change, change.reason, change.create_time),
+                Phase::Pending => {
+                    let author = change.author.as_ref().map_or("", |own| &own.id);
+                    (Kind::Change, format!("{author}: {}", change.reason), change.create_time)
+                }
                 Phase::Rejected if is_news => (Kind::RejectedChange, change.comment, ended),
                 Phase::Failed if is_news => (Kind::FailedChange, change.comment, ended),
-                _ => continue,
+                _ => {
+                    let Some(end) = failed_end else { continue };
+                    add(
+                        Kind::FailedChange,
+                        change.name,
+                        format!("{} was not taken back", end.flag),
+                        end.reason,
+                        end.finish_time,
+                    );
+                    continue;
+                }
             };
             let summary = change.review.as_ref().map_or("", |review| review.summary.trim_end_matches('.'));
             add(kind, change.name, summary.to_owned(), detail, time);

@@ -129,7 +129,7 @@ fn plan(state: &State, from: &str, to: &str, named: &[String], replaces: bool) -
             continue;
         }
         if replaces || state.segment(to, &segment).is_none() {
-            let pin = state.promotion_pin(from, &segment);
+            let pin = state.members_pin(from, &segment);
             let can_copy = replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
             promotion.segments.extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
         } else {

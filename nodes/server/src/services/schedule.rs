@@ -40,6 +40,13 @@ impl ScheduleService for Schedules {
         let (from, request) = sent(request);
         let mut schedule = required(request.schedule, "schedule")?;
         name(&schedule.name, Collection::Schedules, "schedule.name")?;
+        if featureops_state::changes::is_end(&schedule.name) {
+            return Err(refusal::invalid(
+                "schedule.name",
+                &schedule.name,
+                "is kept for the end of a change; choose another id",
+            ));
+        }
         let flag = self.writable(&from, &schedule).await?;
         if let Some(who) = from.grant.as_ref().and_then(|grant| grant.principal()) {
             self.0.replica.read(|state| {

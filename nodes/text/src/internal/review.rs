@@ -1,8 +1,9 @@
 //! A flag's status, and the evidence of a change's review, in words.
 
+use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::flag_status::Kind;
-use featureops_proto::v1::{ExperimentReview, FlagStatus, ImpactAssessment};
+use featureops_proto::v1::{ExperimentReview, Flag, FlagStatus, ImpactAssessment};
 
 use crate::format::{key_of, plural, word_of};
 use crate::span::span_text;
@@ -57,6 +58,22 @@ pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
     ]);
     facts.retain(|(_, value)| !value.is_empty());
     facts
+}
+
+/// A warning if an edit leaves a flag with prerequisites that keep nobody out.
+#[must_use]
+pub fn idle_prerequisites(before: &Flag, after: &Flag) -> Option<String> {
+    let is_idle = |flag: &Flag| {
+        !flag.prerequisites.is_empty()
+            && flag.default_variant.is_some()
+            && flag.default_variant.as_ref() == on_variant(flag)
+    };
+    let (on, off) =
+        on_variant(after).zip(off_variant(after)).filter(|_| is_idle(after) && !is_idle(before))?;
+    Some(format!(
+        "Users who fail a prerequisite of {} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule.",
+        key_of(&after.name)
+    ))
 }
 
 /// `None` if nothing could be predicted.

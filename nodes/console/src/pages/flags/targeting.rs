@@ -209,6 +209,9 @@ fn about(cx: &Context, flag: &v1::Flag) -> Markup {
                 p.clipped { (ui::chip(name)) " " (text::value_text(value).chars().take(100).collect::<String>()) }
             } }))
             (fact("Safe variant", ui::chip(flag.safe_variant())))
+            @if !flag.dependent_flags.is_empty() {
+                (fact("Required by", html! { @for key in &flag.dependent_flags { a href=(cx.url(&format!("flags/{key}"))) { (key) } " " } }))
+            }
             (fact("Owner", &flag.owner))
             (fact("Tags", html! { @for tag in &flag.tags { span.tag { (tag) } " " } }))
             (fact("Purpose", text::label(flag.purpose().as_str_name())))
