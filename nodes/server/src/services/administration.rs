@@ -69,7 +69,9 @@ impl AdministrationService for Administration {
             command,
         };
         let flag = self.0.write(write, named_flag).await?;
-        Ok(Response::new(self.0.replica.read(|state| super::flag::with_dependents(state, &from, flag))))
+        Ok(Response::new(
+            self.0.replica.read(|state| super::flag::with_dependents(state, from.grant.as_deref(), flag)),
+        ))
     }
 
     async fn resume_flag(&self, request: Request<ResumeFlagRequest>) -> Result<Response<Flag>, Status> {

@@ -12,7 +12,7 @@ use featureops_proto::{Collection, Name, environment_of, id_of};
 use featureops_state::State;
 use tonic::{Request, Response, Status};
 
-use crate::access::grant::granted;
+use crate::access::grant::{Grant, granted};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::compiled::{compiled_against, settled};
@@ -33,8 +33,8 @@ pub fn named_flag(state: &State, done: &Done) -> Option<Flag> {
 }
 
 /// Adds the dependent flags that the caller may see.
-pub fn with_dependents(state: &State, from: &Sent, flag: Flag) -> Flag {
-    let prefix = from.grant.as_ref().map_or("", |grant| grant.flag_prefix());
+pub fn with_dependents(state: &State, grant: Option<&Grant>, flag: Flag) -> Flag {
+    let prefix = grant.map_or("", Grant::flag_prefix);
     let all =
         Name::parse(&flag.name, Collection::Flags).map(|name| state.resting_on(name.environment, name.id));
     let visible = all.into_iter().flatten().filter(|key| key.starts_with(prefix));
@@ -44,10 +44,14 @@ pub fn with_dependents(state: &State, from: &Sent, flag: Flag) -> Flag {
 #[tonic::async_trait]
 impl FlagService for Flags {
     async fn get_flag(&self, request: Request<GetFlagRequest>) -> Result<Response<Flag>, Status> {
-        let (from, request) = sent(request);
+        let (_, extensions, request) = request.into_parts();
         let name = name(&request.name, Collection::Flags, "name")?;
         let flag = self.0.replica.read(|state| {
-            let flag = with_dependents(state, &from, state.flag(name.environment, name.id)?);
+            let flag = with_dependents(
+                state,
+                granted(&extensions).map(Arc::as_ref),
+                state.flag(name.environment, name.id)?,
+            );
             Some(if flag.imported { warned(flag, &state.environment(name.environment)) } else { flag })
         });
         flag.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
