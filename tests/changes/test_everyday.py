@@ -95,8 +95,7 @@ class Everyday(NodeTest):
         node.ok("change submit --id c --reason test --request-approval -- flag on cart --for 'in-segment(beta)'")
         node.ok("segment set beta --clause 'country exists'")
         self.assertIn("beta has changed", node.refused("change approve c", "ben"))
-        node.ok("change refresh c")
-        node.ok("change approve c", "ben")
+        node.ok(f"change approve c --etag {node.json('change refresh c')['etag']}", "ben")
 
     def test_the_sync_feed_follows_the_safe_variant_of_a_flag_that_is_off(self):
         def synced():
