@@ -191,6 +191,21 @@ class Everyday(NodeTest):
         node.ok(promote, "anna")
         self.assertIn("lacks the required role", node.refused("--environment staging flag off cart", "anna"))
 
+    def test_a_limited_token_sees_only_its_own_statuses_and_inbox(self):
+        node = self.node
+        node.add_people()
+        node.ok("environment set staging")
+        for key in ("team-cart", "other"):
+            node.ok(f"flag create {key}")
+            for place in ("production", "staging"):
+                node.ok(f"--environment {place} trip {key} --reason errors")
+        limits = {"name": "tokens/team", "roles": ["VIEW"], "environments": ["staging"], "flagPrefix": "team-"}
+        node.tokens["team"] = node.call("TokenService/CreateToken", {"token": limits})["secret"]
+        rows = node.call("OverviewService/ListFlagStatuses", {}, "team")["flags"]
+        self.assertEqual([(row["flag"], *row["statuses"]) for row in rows], [("team-cart", "staging")])
+        items = node.call("OverviewService/GetInbox", {}, "team")["items"]
+        self.assertEqual([item["name"] for item in items], ["environments/staging/flags/team-cart"])
+
     def test_a_change_must_not_outlast_its_token(self):
         node = self.node
         node.add_people()

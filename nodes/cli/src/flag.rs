@@ -311,14 +311,17 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
     }
     if flag.targeting.is_empty() || !flag.rules.is_empty() {
         page.heading("Rules (first match wins)");
-        let rows = flag
-            .rules
-            .iter()
-            .map(|rule| {
-                vec![Cell::new(&rule.id), Cell::new(&rule.name), describe_rule_in_percent(rule).into()]
-            })
-            .collect();
-        page.table(&["ID", "NAME", "RULE"], rows, "no rules");
+        let has_names = flag.rules.iter().any(|rule| !rule.name.is_empty());
+        let row = |rule: &v1::Rule| {
+            let name = has_names.then(|| Cell::new(&rule.name));
+            [Cell::new(&rule.id)]
+                .into_iter()
+                .chain(name)
+                .chain([describe_rule_in_percent(rule).into()])
+                .collect()
+        };
+        let headings: &[&str] = if has_names { &["ID", "NAME", "RULE"] } else { &["ID", "RULE"] };
+        page.table(headings, flag.rules.iter().map(row).collect(), "no rules");
     }
     if !flag.held_variants.is_empty() {
         page.heading("Holdouts");

@@ -41,7 +41,7 @@ const FIRST: [(&str, &str); 12] = [
 /// The common options of the commands that have many.
 const COMMON: [(&str, &[&str]); 6] = [
     ("flag set", &["update", "type", "variant", "default", "safe", "rule", "description", "dry-run"]),
-    ("experiment run", &["metric", "guardrail", "autopilot", "reason", "dry-run"]),
+    ("experiment run", &["metric", "guardrail", "autopilot", "dry-run"]),
     ("experiment create", &["flag", "arm", "primary-metric", "guardrail", "policy", "dry-run"]),
     ("experiment query", &["metric", "by", "where"]),
     ("guardrail set", &["metric", "control", "dry-run"]),

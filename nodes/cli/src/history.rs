@@ -31,7 +31,7 @@ pub enum HistoryCommand {
     },
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   featureops history set --on --url s3://analytics/featureops
   featureops history set --retention 180d --max-size 50GiB
@@ -98,7 +98,11 @@ pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failu
     let history = match command {
         HistoryCommand::Check { give_up } => check(session, give_up).await?,
         HistoryCommand::Status => fetch(session).await?,
-        HistoryCommand::Set(args) => set(session, *args).await?,
+        HistoryCommand::Set(args) => match set(session, args.as_ref().clone()).await {
+            // A new cluster writes its first settings by itself, perhaps at this moment.
+            Err(failure) if failure.exit == crate::failure::Exit::Conflict => set(session, *args).await?,
+            other => other?,
+        },
         HistoryCommand::Flush => session.client.stream(v1::FlushHistoryRequest {}, unary).await?,
     };
     session.show(&history, |page| describe(page, &history))?;

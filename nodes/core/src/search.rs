@@ -26,9 +26,8 @@ fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
         Filter::Unspecified | Filter::Archived => true,
         Filter::InExperiment => record.experiment != 0,
         Filter::Tripped => record.trip.is_some(),
-        Filter::Disabled => {
-            flag.disabled || record.experiment == 0 && lint::status(flag, 0).kind() == Kind::Off
-        }
+        Filter::Disabled => flag.disabled,
+        Filter::Off => flag.disabled || record.experiment == 0 && lint::status(flag, 0).kind() == Kind::Off,
     };
     let texts = || [&record.flag, &flag.description, &flag.owner].into_iter().chain(&flag.tags);
     passes

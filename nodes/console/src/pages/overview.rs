@@ -72,7 +72,7 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
                 continue;
             }
             Kind::Incident | Kind::Unspecified => ui::state("open"),
-            Kind::RolledBack => ui::state("tripped"),
+            Kind::RolledBack => ui::state("rolled back"),
             Kind::Change => ui::badge(Tone::Warning, "Awaiting approval"),
             Kind::Proposal | Kind::Campaign => ui::state("proposed"),
             Kind::RejectedChange => ui::state("rejected"),

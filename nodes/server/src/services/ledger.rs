@@ -191,6 +191,7 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
         "log templates from telemetry remain for 3 hours, and in incidents; they keep words such as names, but no numbers, \
          email addresses or values of fields like password= and user="
             .to_owned(),
+        "a key that an override or a rule has named remains in that flag's last 100 versions, and in its change requests".to_owned(),
         "the unit's data remains in the log until it is purged, and in snapshots until the next one; \
          featureops doctor shows each node's progress"
             .to_owned(),

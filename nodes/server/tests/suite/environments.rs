@@ -88,7 +88,10 @@ async fn an_environment_is_read_set_and_listed() {
     request.page_token = first.next_page_token;
     let second = environments(&world).list_environments(request).await.unwrap().into_inner();
     let names: Vec<_> = first.environments.iter().chain(&second.environments).map(|e| &e.name).collect();
-    assert_eq!(names, ["environments/a", "environments/b", "environments/c", NAME]);
+    assert_eq!(
+        names,
+        ["environments/a", "environments/b", "environments/c", "environments/production", NAME]
+    );
     assert!(second.next_page_token.is_empty());
 
     // All of it is there after a start.

@@ -46,6 +46,10 @@ async fn new_flags_are_announced_counted_and_found() {
     let disabled =
         client.list_flag_matches(search(Filter::Disabled, String::new())).await.unwrap().into_inner();
     assert_eq!((disabled.total, disabled.flags), (1, second.flags));
+    assert_eq!(
+        client.list_flag_matches(search(Filter::Off, String::new())).await.unwrap().into_inner().total,
+        2
+    );
 }
 
 #[tokio::test]

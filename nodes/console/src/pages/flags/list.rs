@@ -57,8 +57,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let filters = [
         (Filter::Unspecified, "All"),
         (Filter::InExperiment, "In an experiment"),
-        (Filter::Tripped, "Tripped"),
-        (Filter::Disabled, "Off"),
+        (Filter::Tripped, "Rolled back"),
+        (Filter::Off, "Off"),
         (Filter::Archived, "Archived"),
     ];
     Ok(Page::new("Flags", content)

@@ -67,7 +67,6 @@ pub fn flag() -> FlagRecord {
         autonomy: Some(levels()),
         experiment: 3,
         held_variants: Vec::new(),
-        dependent_flags: Vec::new(),
         origin: None,
         cool_down_until_ms: 1_780_272_120_000,
         guard: None,
