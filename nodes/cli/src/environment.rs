@@ -147,7 +147,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             .collect();
         let headings =
             ["ENVIRONMENT", "SOURCE", "FRACTIONAL", "EVALUATORS", "METADATA", "VERSION", "DESCRIPTION"];
-        page.table(&headings, rows, "no environments; one is created with its first flag");
+        page.table(&headings, rows, "no environments");
     })
 }
 
@@ -261,8 +261,8 @@ fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Envir
         environment.evaluators.insert(name.to_owned(), rule.to_string());
         named = true;
     }
-    // Without options, the command creates the environment.
-    if !named && before == environment && environment.environment_version > 0 {
+    let creates = args.id.is_some() && environment.environment_version == 0;
+    if !named && before == environment && !creates {
         return Err(Failure::usage("nothing to change; see environment set --help"));
     }
     Ok(environment)

@@ -24,7 +24,7 @@ fn an_environment_and_a_document_from_the_command_line() {
         let node = site.start().await.unwrap_or_else(|ended| panic!("start: {ended}"));
         let line = Line(&site);
 
-        line.says(0, "no environments", &["environment", "list"]);
+        line.says(0, "production", &["environment", "list"]);
         line.says(0, "default settings", &["environment", "get"]);
         line.ends(2, &["environment", "set"]);
         let shared = line.file("evaluators.json", r#"{"staff": {"==": [{"var": "role"}, "staff"]}}"#);
