@@ -122,7 +122,7 @@ class Node(LocalCluster):
 
     def page(self, path, form=None, action=""):
         fields = form and [(name, value or "") for name, value in form if name != "action"] + [("action", action)]
-        url = f"http://{self.address}/console/{path}?env=production"
+        url = f"http://{self.address}/console/{path}{'&' if '?' in path else '?'}env=production"
         try:
             with self.browser.open(url, fields and urllib.parse.urlencode(fields).encode()) as response:
                 return response.read().decode()

@@ -29,7 +29,7 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
       sub,
       email: `${sub}@example.com`,
       email_verified: sub !== "unverified",
-      groups: sub === "operator" ? ["sre"] : [],
+      groups: { operator: ["sre"], developer: ["dev"] }[sub] ?? [],
     }),
   }),
 });
@@ -54,7 +54,7 @@ await node.start(
   "oidc.client_id=featureops",
   "oidc.client_secret_file=secret",
   "oidc.token_file=token",
-  "oidc.roles=group:sre=operate,*@example.com=view",
+  "oidc.roles=group:sre=operate,group:dev=edit@staging,*@example.com=view",
 );
 const tab = await Tab.open(browser, node.url);
 beforeEach(() => tab.page.context().clearCookies());
@@ -105,6 +105,23 @@ test("single sign-on grants a group's roles under the user's name, until sign-ou
   await tab.go("flags");
   await tab.see("Sign in to featureops");
   assert.equal((await token()).singleSignOn, true);
+});
+
+test("a group edits staging and only views production, until an admin changes that", async () => {
+  accountId = "developer";
+  await node.setFlag("banner");
+  node.run("--environment staging flag create banner --here");
+  await tab.go("flags/banner");
+  await tab.follow("Continue with single sign-on");
+  const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
+  const archive = async (environment: string) => {
+    const form = { csrf, action: "archive", reason: "test" };
+    await tab.page.request.post(`${node.url}/console/flags/banner?env=${environment}`, { form });
+    return (await node.call("FlagService/GetFlag", { name: `environments/${environment}/flags/banner` })).archived;
+  };
+  assert.deepEqual([await archive("production"), await archive("staging")], [false, true]);
+  node.run("token update sso:developer:example.com --role edit");
+  assert.equal(await archive("production"), true);
 });
 
 test("an unverified address gets no access", async () => {

@@ -1,0 +1,38 @@
+"""What the console shows of requests, reviews, statuses and environments."""
+
+from session import Forms, NodeTest
+
+USERS = [{"targetingKey": f"user-{n}"} for n in range(3)]
+
+
+class Pages(NodeTest):
+    def test_a_request_shows_on_its_experiment_with_its_plan_and_its_outcome_on_the_flag(self):
+        node = self.node
+        node.ok("flag create cart")
+        node.ok("metric set order --kind count")
+        node.ok("experiment create e --flag cart --arm off --arm on --primary-metric order")
+        node.ok("change policy --require-approval")
+        node.ok("change submit --id start --reason Launch -- experiment start e --autonomy A5")
+        self.assertRegex(node.page("experiments/e"), "Awaiting approval: <a [^>]*changes/start")
+        self.assertRegex(node.page("changes/start"), r"(?s)Can reach by itself.*100% on.*Primary metric.*order")
+        node.ok("--principal human:ben change reject start --comment 'Not before Monday'")
+        for path in ("", "flags/cart/history"):
+            self.assertIn("Not before Monday", node.page(path))
+
+    def test_the_tab_off_lists_flags_that_serve_off(self):
+        for line in ("create unreleased", "create released", "on released"):
+            self.node.ok(f"flag {line}")
+        page = self.node.page("flags?filter=5")
+        self.assertEqual(("flags/unreleased" in page, "flags/released" in page), (True, False))
+
+    def test_a_copy_offers_the_segments_that_differ(self):
+        node, path = self.node, "environments/copy?from=staging&flag=cart"
+        for place, user in (("staging", "user-1"), ("production", "user-2")):
+            node.ok(f"--environment {place} segment set staff")
+            node.ok(f"--environment {place} segment add staff --unit {user}")
+        node.ok("--environment staging flag create cart --here")
+        node.ok("--environment staging flag on cart --for 'in-segment(staff)'")
+        self.assertIn("flags/cart", node.page("environments"))
+        self.assertRegex(node.page(path), "(?s)Copy its segments too.*staff has other users")
+        node.page("environments/copy", Forms(node.page(f"{path}&replace_segments=on")).having("from"), "save")
+        self.assertEqual(node.variants(USERS)["cart"], ["off", "on", "off"])
