@@ -72,6 +72,19 @@ class Everyday(NodeTest):
             self.assertLessEqual(before, self.having(key))
             self.assertTrue(len(gained) > 30 and all(at % 2 == 0 for at in gained), gained)
 
+    def test_the_impact_of_ending_a_split_by_account_counts_those_who_move(self):
+        node = self.node
+        node.ok("flag create cart")
+        node.ok("flag on cart --share 60% --by account")
+
+        def predicted():
+            self.having("cart")
+            impact = node.json("flag on cart --dry-run")["review"]["impacts"]["cart"]
+            return int(impact.get("sampledUsers", 0)) > 100 and impact["stages"][-1].get("affectedShare")
+
+        wait_for("a sample", predicted)
+        self.assertAlmostEqual(predicted()["estimate"], 1 - len(self.having("cart")) / 200, delta=0.1)
+
     def test_overrides_survive_a_switch_off(self):
         for line in ("create cart", "force cart --unit user-1 --variant on", "off cart", "on cart --share 0%"):
             self.node.ok(f"flag {line}")
@@ -168,6 +181,10 @@ class Everyday(NodeTest):
             "experiments"
         ]
         self.assertEqual(review["result"]["metrics"][0]["metric"]["metric"], "order")
+        # A prediction would replay users under the experiment's split, and find that nobody moves.
+        self.assertNotIn(
+            "impacts", node.json("change submit --dry-run --reason test -- experiment stop e --ship on")["review"]
+        )
 
     def test_a_protected_flag_always_has_a_kill_switch(self):
         node = self.node
