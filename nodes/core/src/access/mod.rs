@@ -153,7 +153,9 @@ impl Access {
         peer: Option<IpAddr>,
         now: Now,
     ) -> Result<Admitted, Status> {
-        if uri.query().is_some_and(holds_token) {
+        if uri.query().is_some_and(|query| {
+            query.split('&').any(|pair| holds_token(pair) && !self.is_public_key(uri.path(), pair))
+        }) {
             return Err(refusal::token_in_query());
         }
         if rule.is_some_and(|rule| rule.strangers == Strangers::Always) {
@@ -183,6 +185,17 @@ impl Access {
         }
         grant.used(now.log_ms);
         Ok(Admitted::Granted(Arc::clone(grant)))
+    }
+
+    /// Whether a part of a query is the write key that RudderStack's browser library puts there. Every visitor can read a
+    /// browser's token anyway, and an unknown one opens nothing.
+    fn is_public_key(&self, path: &str, pair: &str) -> bool {
+        use crate::paths::internal::{BEACON, SOURCE_CONFIG};
+        let key = pair.strip_prefix("writeKey=").and_then(secret::read);
+        [BEACON, SOURCE_CONFIG].contains(&path.trim_end_matches('/'))
+            && key.is_some_and(|(id, _)| {
+                self.keys.load().get(id).is_none_or(|key| key.grant.roles().contains(&Role::Browser))
+            })
     }
 
     fn stranger(&self, rule: Option<&Rule>) -> Result<Admitted, Status> {

@@ -169,6 +169,12 @@ async fn a_token_in_a_url_and_headers_without_end_are_refused() {
         assert!(text.contains("TOKEN_IN_URL") || text.contains("URL"), "{text}");
         assert!(!text.contains(&root));
     }
+    let browser = create(&world, &root, token("site", &[Role::Browser])).await.unwrap();
+    for (path, key, expected) in
+        [("/sourceConfig/", &browser, 200), ("/sourceConfig/", &root, 400), ("/readyz", &browser, 400)]
+    {
+        assert_eq!(world.get(&format!("{path}?p=npm&writeKey={key}")).await.0, expected, "{path}");
+    }
     let huge = format!(
         "GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {}\r\n\r\n",
         "x".repeat(64 << 10)
