@@ -52,21 +52,23 @@ class Scenarios(unittest.TestCase):
         plan = self.node.ask("Gradually roll out dark mode to enterprise customers")["plan"]
 
         flag = self.node.run("flag get dark-mode")
-        schedules = self.node.run("schedule list")["schedules"]
-        rules = [stage["rules"][0] for stage in [flag, *(schedule["change"]["flag"] for schedule in schedules)]]
-        self.assertEqual([rule["conditions"][0]["values"] for rule in rules], [["enterprise"]] * 4)
-        self.assertEqual([rule["split"]["variants"][0]["weightBasisPoints"] for rule in rules[:3]], [500, 2500, 5000])
-        self.assertEqual(rules[3]["variant"], "on")
-        duration = datetime.fromisoformat(schedules[-1]["time"]) - datetime.now(UTC)
-        self.assertLess(abs(duration - timedelta(weeks=2)), timedelta(minutes=5))
-        guard = self.node.call("GuardrailService/GetGuard", name=f"{PARENT}/guards/dark-mode")
-        self.assertEqual(guard["rules"][0]["metric"], "error_rate")
-        self.assertIn("Stage 4 of 4", plan["runbook"])
+        rollout = self.node.run("rollout status dark-mode")
+        self.assertEqual(flag["rules"][0]["conditions"][0]["values"], ["enterprise"])
+        self.assertEqual(flag["rules"][0]["split"]["variants"][0]["weightBasisPoints"], 500)
+        self.assertEqual([stage["basisPoints"] for stage in rollout["stages"]], [500, 2_500, 5_000, 10_000])
+        self.assertEqual(
+            timedelta(seconds=sum(stage["seconds"] for stage in rollout["stages"][:3])), timedelta(weeks=2)
+        )
+        self.assertEqual(rollout["guardrails"][0]["metric"], "error_rate")
+        self.assertIn("rollout, running: 5% for", plan["runbook"])
+        self.node.ask("pause dark mode")
+        self.assertEqual(self.node.run("rollout status dark-mode")["state"], "PAUSED")
+        self.node.ask("resume dark mode")
         wait_for("the notification", lambda: any("rollout.started" in body for body in received))
 
         self.node.ask("dark mode is broken, kill it")
         self.assertIn("trip", self.node.run("flag get dark-mode"))
-        self.assertFalse(self.node.run("schedule list").get("schedules"))
+        self.assertEqual(self.node.run("rollout status dark-mode")["state"], "ROLLED_BACK")
         self.node.ask("turn dark mode back on")
         resumed = self.node.run("flag get dark-mode")
         self.assertEqual((resumed.get("trip"), resumed["rules"]), (None, flag["rules"]))
@@ -75,7 +77,8 @@ class Scenarios(unittest.TestCase):
         keys = ("banner", "sidebar", "wishlist")
         stages = []
         for key in keys:
-            text = f"gradually roll out {key} to premium users"
+            # A rollout has one audience, so this takes schedules.
+            text = f"gradually roll out {key} to premium users or users in Germany"
             plan = self.node.call("AskService/Ask", parent=PARENT, text=text)["plan"]
             stages += [step["createSchedule"]["schedule"] for step in plan["steps"] if "createSchedule" in step]
             plan["steps"] = [step for step in plan["steps"] if "createSchedule" not in step]

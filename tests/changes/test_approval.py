@@ -7,7 +7,7 @@ from pathlib import Path
 from session import HERE, SEEDS, NodeTest, soon
 
 USERS = [{"targetingKey": f"user-{n}", "country": ("DE", "US")[n % 2]} for n in range(40)]
-FLAGS = ["share", "bare", "alarmed", "tested", "inverted", "listed", "ending", "needing", "new"]
+FLAGS = ["share", "bare", "alarmed", "tested", "inverted", "listed", "ending", "needing", "rolling", "new"]
 EXPERIMENTS = ["tested", "inverted", "draft"]
 BOOLEAN = {"type": "VALUE_TYPE_BOOLEAN", "variants": {"on": True, "off": False}}
 STEPS = 260
@@ -46,6 +46,7 @@ class Approval(NodeTest):
             node.ok(f"flag on {line}")
         node.ok("flag set listed --update --rule 'not in-segment(blocked) -> on'")
         node.ok("flag set needing --update --prerequisite share=on --rule 'always -> on'")
+        node.ok("rollout start rolling --by-time --stages 30,100")
         node.ok("alarm alarmed --source monitor --reason errors")
         for key, flag in zip(EXPERIMENTS, ("tested", "inverted", "needing"), strict=True):
             node.ok(
@@ -116,6 +117,16 @@ class Approval(NodeTest):
             "FlagService/RevertFlag": {**flag, "toVersion": rng.randint(1, 3)},
             "GuardrailService/SetGuard": {"guard": {**guard, "control": variant, "rules": [{"metric": "order"}]}},
             "GuardrailService/DeleteGuard": guard,
+            "GuardrailService/SetGuardSettings": {
+                "parent": HERE,
+                "settings": {"defaults": {"rules": [{"metric": "order"}]}},
+            },
+            "GuardrailService/SetExperimentGuard": {"guard": {**test, "rules": [{"metric": "order"}]}},
+            "RolloutService/StartRollout": {"rollout": {"name": f"{HERE}/rollouts/{key}", "byTime": True}},
+            "RolloutService/ChangeRollout": {
+                "name": f"{HERE}/rollouts/rolling",
+                "action": rng.choice(["PAUSE", "RESUME", "ADVANCE", "ADVANCE", "CANCEL", "KEEP"]),
+            },
             "LayerService/SetLayer": {"layer": layer},
             "LayerService/DeleteLayer": layer,
             "LayerService/SetHoldout": {"holdout": {**holdout, "basisPoints": 100}},
@@ -140,6 +151,8 @@ class Approval(NodeTest):
             "DeleteHoldout",
             "CancelSchedule",
             "SetFlagAutonomy",
+            "StartRollout",
+            "ChangeRollout",
         ):
             (body,) = (body for name, body in direct.items() if name.endswith(f"/{method}"))
             steps.append({method[0].lower() + method[1:]: body})

@@ -1,4 +1,4 @@
-"""A small coffee shop with five feature flags."""
+"""A small coffee shop with feature flags."""
 
 import hashlib
 import os
@@ -7,6 +7,7 @@ import sys
 import uuid
 from dataclasses import dataclass
 
+import requests
 from featureops import FeatureOpsProvider
 from flask import Flask, Response, abort, g, redirect, render_template, request, session
 from flask.typing import ResponseReturnValue
@@ -67,6 +68,15 @@ def total(items: list[str]) -> int:
     return sum(PRODUCTS[item].price for item in items) + shipping(items, visitor())
 
 
+def ask_warehouse(flag: str, path: str, field: str) -> int | None:
+    """The page does without an answer, so only the warehouse's own spans show its failures."""
+    warehouse = os.environ.get("SHOP_WAREHOUSE_URL")
+    if not warehouse or not flags.get_boolean_value(flag, False, visitor()):
+        return None
+    response = requests.get(warehouse + path, timeout=5)
+    return int(response.json()[field]) if response.ok else None
+
+
 def check_postcode(postcode: str) -> None:
     details = flags.get_boolean_details("address-check", False, visitor())
     g.address_check = details.variant
@@ -99,7 +109,13 @@ def product(item: str) -> str:
     if item == "tea" and flags.get_boolean_value("tea-sample", False, visitor()):
         item = "tea-sample"
     return render_template(
-        "product.html", item=item, product=PRODUCTS[item], shipping=shipping([item], visitor()), countdown=countdown
+        "product.html",
+        item=item,
+        product=PRODUCTS[item],
+        shipping=shipping([item], visitor()),
+        countdown=countdown,
+        stock=ask_warehouse("show-stock", f"/stock/{item}", "count"),
+        days=ask_warehouse("delivery-date", f"/delivery/{item}", "days"),
     )
 
 

@@ -128,14 +128,18 @@ class Deployment:
             "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{self.entry}",
             "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
         }
-        instrument = str(Path(sys.executable).with_name("opentelemetry-instrument"))
-        flask = [sys.executable, "-m", "flask", "--app", str(Path(__file__).resolve().with_name("app.py"))]
-        self.spawn("shop", [instrument, *flask, "run", "--port", self.shop.split(":")[1]], settings | more | self.clock)
-        self.wait_until_serving("shop", self.shop, "/")
+        self.start_service("shop", "app.py", self.shop, settings | more)
         yield
         self.processes["shop"].terminate()
         if status := self.reap("shop"):
             raise RuntimeError(f"the shop exited with status {status}")
+
+    def start_service(self, name: str, source: str, address: str, variables: dict[str, str]) -> None:
+        """Runs a Flask application under OpenTelemetry's automatic instrumentation."""
+        instrument = str(Path(sys.executable).with_name("opentelemetry-instrument"))
+        flask = [sys.executable, "-m", "flask", "--app", str(Path(__file__).resolve().with_name(source))]
+        self.spawn(name, [instrument, *flask, "run", "--port", address.split(":")[1]], variables | self.clock)
+        self.wait_until_serving(name, address, "/")
 
     def start_even_split(self, flag: str, options: str) -> None:
         """Creates a boolean flag and starts an experiment of the same name, with fixed and equal weights."""

@@ -89,6 +89,7 @@ pub(crate) fn play(mut situation: Situation, metrics: &[Observed], periods: i64,
         grows: true,
         automatic: true,
         reach_basis_points: 10_000,
+        version: protect::LATEST_VERSION,
         ..GuardInputs::default()
     };
     let mut backtest = Backtest::default();
@@ -105,6 +106,7 @@ pub(crate) fn play(mut situation: Situation, metrics: &[Observed], periods: i64,
             inputs.totals.extend(evidence.totals.filter(|_| situation.randomized.is_empty()));
             inputs.coverage.push(evidence.coverage);
         }
+        crate::gate::apply(&mut inputs, None);
         inputs.log_time_ms = (period + 1) * PERIOD_MS;
         let mut assessment = protect::assess(&inputs);
         backtest.risks.push(assessment.breach_probability().unwrap_or(f64::NAN));

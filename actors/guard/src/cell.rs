@@ -9,7 +9,7 @@ use featureops_detection::Moments;
 pub struct Cell {
     pub events: f64,
     /// Count and sum per group of users, each event weighted by the inverse of its variant's probability.
-    /// Telemetry has one unweighted group.
+    /// Telemetry without users has one group. A sampled event is weighted by the number that it stands for.
     pub clusters: Vec<[f64; 2]>,
     /// Used only with one group.
     pub squares: f64,
@@ -80,7 +80,7 @@ impl Cell {
             return 0.0;
         }
         if self.clusters.len() == 1 {
-            return (self.squares / n - mean * mean).max(0.0) / n;
+            return (self.squares / n - mean * mean).max(0.0) / (n * self.sampled_share());
         }
         let residuals = self.clusters.iter().map(|[count, sum]| sum - mean * count);
         // Dividing by 1 - leverage keeps a group with most of the events from hiding its own residual (the jackknife).
@@ -89,13 +89,28 @@ impl Cell {
             / (n * n)
     }
 
+    /// The part of one group's weighted events that was observed.
+    fn sampled_share(&self) -> f64 {
+        let [n, _] = self.total();
+        if self.events > 0.0 && self.events < n { self.events / n } else { 1.0 }
+    }
+
+    /// The sum of the users' squared numbers of weighted events, as far as the groups show it.
+    pub(crate) fn concentration(&self) -> f64 {
+        let ([n, _], groups) = (self.total(), self.clusters.len() as f64);
+        let independent = n * n / self.events.max(1.0);
+        let spread = self.clusters.iter().map(|[own, _]| (own - n / groups).powi(2)).sum::<f64>();
+        independent.max(spread * groups / (groups - 1.0).max(1.0))
+    }
+
     pub(crate) fn groups(&self) -> usize {
         self.clusters.iter().filter(|[n, _]| *n > 0.0).count()
     }
 
     pub(crate) fn moments(&self) -> Moments {
         if let &[[n, sum]] = self.clusters.as_slice() {
-            return Moments { n, sum, sum_squares: self.squares };
+            let share = self.sampled_share();
+            return Moments { n: n * share, sum: sum * share, sum_squares: self.squares * share };
         }
         Moments::from_estimate(self.events, self.mean(), self.variance())
     }

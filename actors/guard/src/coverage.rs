@@ -5,6 +5,7 @@ use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{GuardCoverage, GuardRule};
 
+use crate::Cell;
 use crate::sources::Situation;
 use crate::traffic::Side;
 
@@ -25,6 +26,12 @@ const MAX_EXTRA_SHARE: f64 = 0.25;
 const MIN_EXPECTED_EVENTS: f64 = 50.0;
 /// A ramp is fast if it gains this many basis points during the grace periods.
 const FAST_GROWTH: u32 = 1_000;
+/// Over the window, these odds are enough to count as missing events: if users are known, and if they are not.
+const DEFICIT_FACTOR: (f64, f64) = (0.7, 0.6);
+/// The standard errors by which events must be missing, and must still be while the guard waits for them.
+const DEFICIT_Z: (f64, f64) = (4.0, 2.5);
+/// Without user ids, a smaller share may simply lack the large users.
+const COMPARABLE_SHARE: f64 = 0.2;
 
 /// Why a guardrail cannot judge.
 pub type Gap = (Problem, String);
@@ -67,6 +74,103 @@ pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation
         })?,
     };
     Some((Problem::NoData, detail))
+}
+
+/// Whether the variant's share explains that it has too few events or users to be judged.
+pub fn is_thin(rule: &GuardRule, sides: [&Side; 2], variant: &str, situation: &Situation) -> bool {
+    let [reference, treated] = sides.map(Side::whole);
+    let (all, share) =
+        (reference.pooled(situation.first..), f64::from(situation.share(variant, situation.last)) / 1e4);
+    let users = all.total()[0].powi(2) / all.concentration().max(f64::MIN_POSITIVE);
+    let is_silent = |side: &Side| silence(side, situation).is_some();
+    let has_events = treated.events(situation.first..) > 0.0;
+    rule.minimum_events == 0
+        && all.events > 0.0
+        && !(is_silent(reference) || is_silent(treated))
+        && (has_events || users * share / (1.0 - share) < SILENT_EVENTS)
+}
+
+/// Whether a variant's recent odds of an event are far below those that it had earlier in the window, for its share.
+pub fn has_dropped(variant: &str, sides: [&Side; 2], situation: &Situation) -> bool {
+    let odds = |periods: std::ops::Range<i64>| {
+        let (mut own, mut expected) = (0.0, 0.0);
+        for period in periods {
+            let [reference, treated] = sides.map(|side| side.whole().events(period..=period));
+            let share = f64::from(situation.share(variant, period)) / 1e4;
+            (own, expected) = (own + treated, expected + reference * share / (1.0 - share).max(1e-4));
+        }
+        own / expected
+    };
+    let recent = situation.last - GRACE_PERIODS + 1;
+    let earlier = situation.steady_from.max(situation.first)..recent;
+    // A larger share has other users.
+    situation.share(variant, earlier.start) == situation.share(variant, situation.last)
+        && MAX_ODDS_FACTOR * odds(recent..situation.last + 1) < odds(earlier)
+}
+
+/// How far a variant's events fall short of its share since the flag's change.
+pub struct Deficit {
+    share: f64,
+    expected: f64,
+    /// In standard errors that allow for users of different sizes, as far as users are known.
+    z: f64,
+    knows_users: bool,
+}
+
+impl Deficit {
+    pub fn of(variant: &str, peers: &[&str], sides: [&Side; 2], situation: &Situation) -> Option<Self> {
+        let ([reference, treated], first) =
+            (sides.map(Side::whole), situation.steady_from.max(situation.first));
+        let (mut own, mut all, mut expected, mut equal, mut count) = (0.0, Cell::default(), 0.0, 0, 0);
+        for period in (first..=situation.last).filter(|_| situation.checks_ratio) {
+            let share = |period: i64| {
+                let weight = |name: &str| f64::from(situation.share(name, period));
+                weight(variant)
+                    / (weight(variant) + peers.iter().map(|peer| weight(peer)).sum::<f64>()).max(1.0)
+            };
+            let cells = [reference, treated].map(|side| side.cells.get(&period));
+            let [others, events] = cells.map(|cell| cell.map_or(0.0, |cell| cell.total()[0]));
+            cells.into_iter().flatten().for_each(|cell| all.add(cell));
+            // Clients learn of a larger share a little later.
+            expected += share(period).min(share(period - 1)) * (others + events);
+            (own, equal, count) =
+                (own + events, equal + u32::from(others == events && events > 0.0), count + 1);
+        }
+        let [total, _] = all.total();
+        let (share, expected) = (own / total, expected / total);
+        let z = total * (expected - share) / (expected * (1.0 - expected) * all.concentration()).sqrt();
+        // A gauge has one sample per variant, whatever the shares.
+        (count >= 3 && 2 * equal <= count && z.is_finite()).then_some(Self {
+            share,
+            expected,
+            z,
+            knows_users: all.clusters.len() > 1,
+        })
+    }
+
+    /// Whether chance in who got the variant could explain missing events.
+    pub fn may_be_chance(&self, situation: &Situation) -> bool {
+        self.knows_users && self.z < if situation.was_blind { DEFICIT_Z.1 } else { DEFICIT_Z.0 }
+    }
+
+    pub fn gap(&self, variant: &str, situation: &Situation) -> Option<Gap> {
+        let factor = self.share / (1.0 - self.share) / (self.expected / (1.0 - self.expected));
+        let is_large = if self.knows_users {
+            factor < DEFICIT_FACTOR.0
+        } else {
+            factor < DEFICIT_FACTOR.1 && self.expected >= COMPARABLE_SHARE && self.z >= DEFICIT_Z.0
+        };
+        (is_large && !self.may_be_chance(situation)).then(|| mismatch(variant, self.share, self.expected))
+    }
+}
+
+fn mismatch(variant: &str, share: f64, expected: f64) -> Gap {
+    let detail = format!(
+        "variant '{variant}' has {:.1}% of the events, but {:.1}% of the split; check that every service reports every variant",
+        100.0 * share,
+        100.0 * expected
+    );
+    (Problem::SampleMismatch, detail)
 }
 
 /// Makes guardrails that still wait for data after two periods hold a fast ramp, which could otherwise end before the
@@ -133,10 +237,5 @@ pub fn sample_ratio(
     let is_extra = factor > MAX_ODDS_FACTOR
         && own - expected >= MAX_EXTRA_SHARE * all
         && all - expected >= MIN_EXPECTED_EVENTS;
-    let detail = format!(
-        "variant '{variant}' has {:.1}% of the events, but {:.1}% of the split; check that every service reports every variant",
-        100.0 * own / all,
-        100.0 * expected / all
-    );
-    (is_missing || is_extra).then_some(((Problem::SampleMismatch, detail), is_missing))
+    (is_missing || is_extra).then(|| (mismatch(variant, own / all, expected / all), is_missing))
 }

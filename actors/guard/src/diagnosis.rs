@@ -162,7 +162,8 @@ pub fn recovery(
 ) -> (Recovery, Option<f64>) {
     let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
     let [during, after] = [during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
-    if after.events < 30.0 || during.events <= 0.0 {
+    // A query gives one value a period.
+    if after.events < if rule.query.is_empty() { 30.0 } else { 3.0 } || during.events <= 0.0 {
         return (Recovery::Unverified, None);
     }
     let (worst, value) = (measured.statistic(&during), measured.statistic(&after));

@@ -103,6 +103,32 @@ pub fn sequential(
     }))
 }
 
+/// The same against an absolute limit on the failure rate, by the binomial likelihood ratio. Control's counts are not read.
+pub fn against_limit(periods: &[Counts], limit: f64, dispersion: f64) -> Option<(f64, usize)> {
+    let odds = limit / (1.0 - limit).max(1e-9);
+    let mut since = [0.0; 4];
+    over_starts(periods.iter().enumerate().rev().map(|(at, counts)| {
+        since = add(since, *counts);
+        let [_, _, events, failures] = since;
+        let ratio = |effect: f64| {
+            failures * libm::log(effect) - events * libm::log((1.0 + effect * odds) / (1.0 + odds))
+        };
+        (at, log_mean_exp(&EFFECTS.map(|effect| ratio(effect) / dispersion)))
+    }))
+}
+
+/// The rate beyond which `failures` of `events` are `z` standard errors unlikely: above it for a positive `z`.
+///
+/// It is the Poisson bound in Wilson and Hilferty's approximation, narrowed for large rates.
+pub fn rate_bound(events: f64, failures: f64, z: f64) -> f64 {
+    let (rate, count) = (failures / events, if z > 0.0 { failures + 1.0 } else { failures });
+    if count <= 0.0 {
+        return 0.0;
+    }
+    let bound = count * (1.0 - 1.0 / (9.0 * count) + z / (3.0 * count.sqrt())).max(0.0).powi(3) / events;
+    (rate + (bound - rate) * (1.0 - rate.min(0.5)).sqrt()).clamp(0.0, 1.0)
+}
+
 /// How many failures come together, from each arm's events and failures by period.
 ///
 /// Pearson's statistic for two consecutive periods estimates that. Only falling rates are used, so that the onset of
@@ -143,6 +169,27 @@ mod tests {
             libm::exp(log_probability(table(failures), 1.0) + log_evidence(table(failures), |rate| rate, 1.0))
         };
         assert!(((0..=7).map(term).sum::<f64>() - 1.0).abs() < 1e-9);
+    }
+
+    #[test]
+    fn bounds_are_close_to_the_exact_binomial_ones() {
+        // scipy.stats.beta.ppf(0.99, k + 1, n - k) and beta.ppf(0.01, k, n - k + 1)
+        for (events, failures, z, exact) in
+            [(460.0, 0.0, 2.326, 0.009961), (300.0, 8.0, 2.326, 0.05711), (300.0, 8.0, -2.326, 0.009754)]
+        {
+            let bound = rate_bound(events, failures, z);
+            assert!((bound / exact - 1.0).abs() < 0.03, "{bound} for {exact}");
+        }
+    }
+
+    #[test]
+    fn evidence_against_a_limit_has_a_mean_of_at_most_one_at_the_limit() {
+        let choices = [1.0, 4.0, 6.0, 4.0, 1.0];
+        let term = |(failures, ways): (usize, &f64)| {
+            let probability = ways * 0.1_f64.powi(failures as i32) * 0.9_f64.powi(4 - failures as i32);
+            probability * libm::exp(against_limit(&[[0.0, 0.0, 4.0, failures as f64]], 0.1, 1.0).unwrap().0)
+        };
+        assert!((choices.iter().enumerate().map(term).sum::<f64>() - FIRST_START).abs() < 1e-9);
     }
 
     #[test]

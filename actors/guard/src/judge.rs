@@ -5,14 +5,14 @@
 
 use featureops_detection::Moments;
 use featureops_detection::canary::{Canary, MetricRule, Settings};
-use featureops_proto::timestamp;
 use featureops_proto::v1::{
     GuardAction, GuardEvidence, GuardInputs, GuardPeriod, GuardReading, GuardRule, GuardSeries,
 };
+use featureops_proto::{timestamp, unix_ms};
 
 use crate::compare::{excess, failure_rate, sign, tested_as, tolerance};
 use crate::crossing::{self, Forecast};
-use crate::{exact, policy};
+use crate::{exact, policy, query};
 
 /// False discovery rates per hour for a rollback and a step down.
 const ALPHAS: [(GuardAction, f64); 2] = [(GuardAction::Rollback, 0.01), (GuardAction::StepDown, 0.05)];
@@ -36,6 +36,8 @@ const GROSS_MARGIN: f64 = 0.5;
 const RISING: (f64, f64, f64) = (0.3, 0.7, 0.95);
 /// The part of the limit that must be used up for a forecast to hold, and to step down.
 const FORECAST_LEVELS: (f64, f64) = (0.3, 0.6);
+/// Large users who keep failing are harm if there are this many, or if chance would hardly put them all in the variant.
+const FAILING_USERS: (u32, f64) = (4, 0.05);
 
 /// One guardrail's evidence against a variant.
 #[derive(Debug, Clone, Default)]
@@ -175,6 +177,56 @@ pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
     Some(GuardReading { evidence: series.evidence, reference: series.reference.clone(), ..reading })
 }
 
+/// A reading from a period on, with the values of all traffic in place of those that were tested.
+pub(crate) fn with_all_traffic(
+    series: &GuardSeries,
+    reading: GuardReading,
+    from: Option<i64>,
+) -> GuardReading {
+    let row = from.and_then(|from| series.periods.iter().find(|row| row.period >= from));
+    let &[expected, value, events] = row.map_or(&series.whole, |row| &row.whole).as_slice() else {
+        return reading;
+    };
+    let (tested_value, tested_expected) =
+        if series.left_out_users > 0 { (reading.value, reading.expected) } else { (0.0, 0.0) };
+    GuardReading {
+        value,
+        expected,
+        events,
+        left_out_users: series.left_out_users,
+        tested_value,
+        tested_expected,
+        ..reading
+    }
+}
+
+/// Harm that needs no test, from a period on.
+fn plain_harm(inputs: &GuardInputs, series: &GuardSeries, onset: i64, caveat: &str) -> Option<Harm> {
+    let reading = GuardReading {
+        onset_time: Some(timestamp(onset.saturating_mul(inputs.period_ms))),
+        log_evidence: CERTAIN,
+        ..reading(series, onset)?
+    };
+    let is_usable = series.unusable.is_empty()
+        && series.periods.first()?.events_since >= series.rule.as_ref()?.minimum_events as f64;
+    is_usable.then(|| {
+        Harm::rollback(
+            reading,
+            if series.caveat.is_empty() { caveat } else { &series.caveat },
+            series.untrusted,
+        )
+    })
+}
+
+/// Several large users who keep failing in the variant.
+fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> {
+    let is_clear = series.failing_users >= FAILING_USERS.0 || series.failing_chance <= FAILING_USERS.1;
+    let caveat =
+        if is_clear { series.caveat_unless_gross.as_str() } else { "only a few very large users fail" };
+    let onset = series.periods.iter().rev().take(policy::HORIZON as usize).next_back()?.period;
+    plain_harm(inputs, series, onset, caveat).filter(|_| series.failing_users > 1)
+}
+
 /// A series' harm since an onset, if it is beyond the limit. The action is what it would allow with enough evidence.
 fn harm_since(
     inputs: &GuardInputs,
@@ -232,6 +284,9 @@ fn strongest(
     comparisons: f64,
 ) -> Option<Harm> {
     let rule = series.rule.as_ref()?;
+    if !rule.query.is_empty() {
+        return plain_harm(inputs, series, query::onset(series)?, "");
+    }
     let period_at = |(log_e, at): (f64, usize)| Some((log_e, series.periods.get(at)?.period));
     // Each doubling of the comparisons halves the tail probability allowed to each.
     let reaches =
@@ -254,7 +309,12 @@ fn strongest(
             return total;
         }
         let tolerated = |failed: f64| failed + tolerance(rule, series.margin, failure_rate(rule, failed));
-        let exact = exact::sequential(&counts, tolerated, series.dispersion.max(1.0));
+        let exact = match rule.bound.filter(|_| inputs.version >= 3) {
+            Some(bound) => {
+                exact::against_limit(&counts, failure_rate(rule, bound), series.dispersion.max(1.0))
+            }
+            None => exact::sequential(&counts, tolerated, series.dispersion.max(1.0)),
+        };
         tests.extend(exact.map(|(log_e, at)| (log_e - SECOND_TEST_COST, at)).and_then(period_at));
     } else if reaches(USER_Z.0) != Some(false) {
         tests.extend(sign_test(series).and_then(period_at));
@@ -313,13 +373,25 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     let own: Vec<&GuardSeries> = inputs.series.iter().filter(|series| series.variant == variant).collect();
     let comparisons =
         (inputs.comparisons.max(1) as usize * inputs.arms.len().saturating_sub(1).max(1)) as f64;
+    // Single routes get no forecast.
+    let forecasts = comparisons * f64::from(inputs.comparisons.saturating_sub(inputs.routes).max(1))
+        / f64::from(inputs.comparisons.max(1));
     let mut verdict = Verdict::default();
     let mut found: Vec<(Harm, bool)> = Vec::new();
     let now = inputs.log_time_ms / inputs.period_ms.max(1);
     for (series, of_means) in own.iter().zip(test_means(&own)) {
-        found.extend(
-            strongest(inputs, series, of_means, comparisons).map(|harm| (harm, series.shared_breach)),
-        );
+        let harms = [strongest(inputs, series, of_means, comparisons), of_failing_users(inputs, series)];
+        let harm = harms
+            .into_iter()
+            .flatten()
+            .min_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
+        found.extend(harm.map(|harm| {
+            let from = harm.reading.onset_time.as_ref().map(|time| unix_ms(time) / inputs.period_ms.max(1));
+            (Harm { reading: with_all_traffic(series, harm.reading, from), ..harm }, series.shared_breach)
+        }));
+        if series.rule.as_ref().is_some_and(|rule| !(rule.route.is_empty() && rule.query.is_empty())) {
+            continue;
+        }
         let is_current = series.periods.last().is_some_and(|last| now - last.period <= 3);
         let Some(forecast) = crossing::forecast(&series.periods).filter(|_| is_current && !series.gross_only)
         else {
@@ -330,7 +402,7 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
             Some(forecast.probability.max(verdict.breach_probability.unwrap_or(0.0)));
         verdict.is_rising |=
             forecast.rising >= RISING.0 && !series.untrusted && series.recent_user_z.is_none_or(|z| z >= 2.0);
-        verdict.harms.extend(predicted(inputs, series, forecast, comparisons));
+        verdict.harms.extend(predicted(inputs, series, forecast, forecasts));
     }
     found.sort_by(|(a, _), (b, _)| b.reading.log_evidence.total_cmp(&a.reading.log_evidence));
     // e-BH rejects the k largest e-values, for the largest k whose e-value reaches m / (α k).

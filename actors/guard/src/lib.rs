@@ -10,10 +10,18 @@ pub mod crossing;
 pub mod diagnosis;
 pub mod evidence;
 mod exact;
+#[doc(hidden)]
+pub mod gate;
+#[doc(hidden)]
+pub mod gather;
+mod heavy;
 pub mod judge;
 mod measure;
 pub mod policy;
 pub mod protect;
+#[doc(hidden)]
+pub mod query;
+mod routes;
 mod shift;
 pub mod sources;
 pub mod suggest;
@@ -23,6 +31,8 @@ mod tests;
 pub mod text;
 mod traffic;
 pub mod trend;
+#[doc(hidden)]
+pub mod wording;
 
 pub use cell::{Bucket, Cell};
 pub use coverage::hold_fast_ramp;

@@ -11,7 +11,7 @@ use featureops_proto::v1::{
 use featureops_proto::{timestamp, unix_ms};
 
 use crate::measure::{is_breach, tested_as};
-use crate::{protect, text};
+use crate::{protect, text, wording};
 
 /// Name and version in the records.
 pub const POLICY: &str = "guard/1";
@@ -314,7 +314,11 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
         number("ln_evidence", finding.log_evidence),
         number("users_protected", guard.users_protected as f64),
     ];
-    let (observed, step) = (text::finding(&finding), text::step(action, &finding.variant, shares));
+    let observed = match wording::leading(&guard.findings).filter(|_| policy == protect::LATEST_POLICY) {
+        Some(leading) => wording::finding(leading),
+        None => text::finding(&finding),
+    };
+    let step = text::step(action, &finding.variant, shares);
     let mut narrative = vec![sentence(format!("{observed}."), &["value", "expected", "limit"])];
     if let Some(probability) = guard.breach_probability.filter(|_| action < GuardAction::RemoveArm) {
         statistics.push(number("breach_probability", probability));
@@ -372,7 +376,7 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
         }
         _ => false,
     };
-    stands && !guard.release && old.action >= guard.action && earlier.variant == new.variant
+    stands && !guard.release && !guard.advance && old.action >= guard.action && earlier.variant == new.variant
 }
 
 /// Recomputes a decision. What the state machine added is taken from the record.
@@ -380,7 +384,9 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
 /// # Errors
 /// This build lacks the policy, or the record no longer holds its evidence.
 pub fn replay(recorded: &Decision) -> Result<Decision, String> {
-    if ![POLICY, protect::POLICY].contains(&recorded.policy.as_str()) || recorded.engine != ENGINE {
+    if ![POLICY, protect::POLICY, protect::LATEST_POLICY].contains(&recorded.policy.as_str())
+        || recorded.engine != ENGINE
+    {
         return Err(format!("this build has no policy {} on engine {}", recorded.policy, recorded.engine));
     }
     let mut guard = recorded.guard.clone().unwrap_or_default();

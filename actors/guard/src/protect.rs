@@ -1,4 +1,6 @@
-//! `guard/2`: turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
+//! Turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
+//!
+//! This is `guard/2`. `guard/3` also reads the gate and advances rollouts; inputs without its fields give the same decisions.
 
 use featureops_detection::canary::next_stage;
 use featureops_proto::unix_ms;
@@ -11,12 +13,17 @@ use featureops_proto::v1::{
 use prost::Message as _;
 
 use crate::coverage::GRACE_PERIODS;
-use crate::judge::{Harm, Verdict, judge};
+use crate::judge::{Harm, Verdict, judge, with_all_traffic};
 use crate::policy::{self, ENGINE, HORIZON, MAX_FINDINGS};
-use crate::{ALL_TRAFFIC, shift, text};
+use crate::{ALL_TRAFFIC, shift, text, wording};
 
 /// Name and version in the records.
 pub const POLICY: &str = "guard/2";
+#[doc(hidden)]
+pub const LATEST_POLICY: &str = "guard/3";
+/// Its inputs' version.
+#[doc(hidden)]
+pub const LATEST_VERSION: u32 = 3;
 /// A record keeps at most this many series, of at most this size together.
 const MAX_SERIES: (usize, usize) = (24, 600 << 10);
 
@@ -82,10 +89,14 @@ impl Assessment {
         self.verdicts.iter().flat_map(|(_, verdict)| verdict.shared.clone()).take(MAX_FINDINGS).collect()
     }
 
-    /// One reading per comparison: since the onset of harm if there is any, otherwise over the window.
+    /// One reading per comparison: since the onset of harm if there is any, otherwise over the window. Single routes
+    /// have one only if they show harm.
     #[must_use]
     pub fn readings(&self, inputs: &GuardInputs) -> Vec<GuardReading> {
-        let compared = inputs.series.iter().filter_map(|series| crate::judge::reading(series, 0));
+        let compared = inputs
+            .series
+            .iter()
+            .filter_map(|series| Some(with_all_traffic(series, crate::judge::reading(series, 0)?, None)));
         let calm = compared.chain(inputs.totals.iter().filter_map(|totals| shift::reading(inputs, totals)));
         let shared = self.verdicts.iter().flat_map(|(_, verdict)| &verdict.shared);
         let worse: Vec<_> =
@@ -96,19 +107,24 @@ impl Assessment {
             };
             worse.iter().find(is_same).map(|found| (*found).clone()).unwrap_or(calm)
         };
-        calm.map(own).collect()
+        let is_shown = |reading: &GuardReading| {
+            reading.onset_time.is_some() || reading.rule.as_ref().is_some_and(|rule| rule.route.is_empty())
+        };
+        calm.map(own).filter(is_shown).collect()
     }
 }
 
 /// Whether a guardrail's lack of data matters.
 #[must_use]
 pub fn is_blind(coverage: &GuardCoverage) -> bool {
-    matches!(coverage.problem(), Problem::NoData | Problem::SampleMismatch)
-        && on_missing(coverage) != OnMissing::Ignore
+    matches!(
+        coverage.problem(),
+        Problem::NoData | Problem::SampleMismatch | Problem::DominantUser | Problem::Undecided
+    ) && on_missing(coverage) != OnMissing::Ignore
 }
 
 fn holds_growth(coverage: &GuardCoverage) -> bool {
-    is_blind(coverage) || coverage.problem() == Problem::WarmingUp
+    is_blind(coverage) || matches!(coverage.problem(), Problem::WarmingUp | Problem::Unproven)
 }
 
 fn on_missing(coverage: &GuardCoverage) -> OnMissing {
@@ -199,7 +215,9 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
         .verdicts
         .iter()
         .find_map(|(_, verdict)| Some((verdict, verdict.harms.iter().find(|harm| !harm.untrusted)?)));
-    let blind = inputs.coverage.iter().find(|coverage| holds_growth(coverage));
+    // A rollout waits at its stage without a hold.
+    let is_hold = |own: &&GuardCoverage| holds_growth(own) && (inputs.stage.is_none() || is_blind(own));
+    let blind = inputs.coverage.iter().find(is_hold);
     if !is_held(&progress) {
         let can_grow = inputs.grows || !progress.paused_ramps.is_empty();
         if let Some((verdict, harm)) = harmed.filter(|_| can_grow) {
@@ -208,9 +226,7 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
             return Some(without_findings(GuardAction::Hold, coverage));
         }
     }
-    let is_waiting = |coverage: &GuardCoverage| {
-        coverage.problem() == Problem::Waiting && on_missing(coverage) != OnMissing::Ignore
-    };
+
     let is_clear = harmed.is_none()
         && blind.is_none()
         && !inputs.proposal_pending
@@ -224,6 +240,33 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
         .then(|| (GuardDecision { release: true, ..GuardDecision::default() }, reason.to_owned()))
 }
 
+fn is_waiting(coverage: &GuardCoverage) -> bool {
+    coverage.problem() == Problem::Waiting && on_missing(coverage) != OnMissing::Ignore
+}
+
+/// Why a rollout's guardrails keep it at its stage, apart from harm.
+#[doc(hidden)]
+#[must_use]
+pub fn obstacle(inputs: &GuardInputs) -> Option<&GuardCoverage> {
+    inputs.coverage.iter().filter(|own| holds_growth(own) || is_waiting(own)).min_by_key(|own| !is_blind(own))
+}
+
+/// The first harm that keeps a rollout at its stage.
+#[doc(hidden)]
+#[must_use]
+pub fn harm(assessment: &Assessment) -> Option<&GuardReading> {
+    let shared = assessment.verdicts.iter().flat_map(|(_, verdict)| &verdict.shared);
+    assessment.harms().filter(|harm| !harm.untrusted).map(|harm| &harm.reading).chain(shared).next()
+}
+
+fn advance(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step> {
+    let stage = inputs.stage.as_ref().filter(|own| !own.waits && own.due_ms <= inputs.log_time_ms)?;
+    let is_held = inputs.progress.as_ref().is_some_and(is_held) || inputs.proposal_pending;
+    (!is_held && obstacle(inputs).is_none() && harm(assessment).is_none()).then(|| {
+        (GuardDecision { advance: true, ..GuardDecision::default() }, wording::advance(stage, inputs))
+    })
+}
+
 /// What to do, most important first. A hold follows a reduction that may have to wait for a person.
 fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     let opted_in = |coverage: &&GuardCoverage| {
@@ -235,24 +278,38 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     let is_proposed = reduction.is_some();
     let next = hold_or_release(inputs, assessment)
         .filter(|(guard, _)| if guard.release { !is_proposed } else { !is_final });
-    reduction.into_iter().chain(next).collect()
+    let mut steps: Vec<Step> = reduction.into_iter().chain(next).collect();
+    if steps.is_empty() {
+        steps.extend(advance(inputs, assessment));
+    }
+    steps
 }
 
 fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
+    let name = if inputs.version >= LATEST_VERSION { LATEST_POLICY } else { POLICY };
     if !guard.findings.is_empty() {
-        return policy::render(inputs, guard, POLICY);
+        return policy::render(inputs, guard, name);
     }
     let is_rollback = guard.action() == GuardAction::Rollback;
-    let before: Vec<u32> = inputs.arms.iter().map(|arm| arm.basis_points).collect();
+    let mut before: Vec<u32> = inputs.arms.iter().map(|arm| arm.basis_points).collect();
+    let stage = inputs.stage.as_ref().filter(|own| guard.advance && own.next_basis_points > 0);
+    let grown = stage.map_or(0, |own| own.next_basis_points.saturating_sub(own.basis_points));
+    for (at, (weight, arm)) in before.iter_mut().zip(&inputs.arms).enumerate() {
+        match stage {
+            Some(stage) if arm.variant == stage.variant => *weight = stage.next_basis_points,
+            Some(stage) if at == 0 => *weight = 10_000_u32.saturating_sub(stage.next_basis_points),
+            _ => {}
+        }
+    }
     let after = (0..before.len()).map(|at| if at == 0 { 10_000 } else { 0 });
     Some(Decision {
         action: if is_rollback { decision::Action::Trip } else { decision::Action::Reallocate }.into(),
-        policy: POLICY.to_owned(),
+        policy: name.to_owned(),
         engine: ENGINE.to_owned(),
         traffic_moved_basis_points: if is_rollback {
             before.iter().skip(1).sum::<u32>().min(10_000)
         } else {
-            0
+            grown
         },
         weights_after: if is_rollback { after.collect() } else { before },
         narrative: vec![Sentence { text: format!("{reason}."), numbers: Vec::new() }],
@@ -262,8 +319,8 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
     })
 }
 
-fn kind(guard: &GuardDecision) -> (i32, bool) {
-    (guard.action, guard.release)
+fn kind(guard: &GuardDecision) -> (i32, bool, bool) {
+    (guard.action, guard.release, guard.advance)
 }
 
 /// The decision of one kind that the inputs call for.
@@ -311,6 +368,8 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         progress: inputs.progress.clone(),
         calibration: inputs.calibration.clone(),
         rejected: inputs.rejected.clone(),
+        gate: inputs.gate.iter().take(MAX_FINDINGS).cloned().collect(),
+        stage: inputs.stage.clone(),
         ..*inputs
     }
 }

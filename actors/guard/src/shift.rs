@@ -7,7 +7,7 @@ use crate::compare::{Distinct, excess, failure_rate, sign, tested_as, tolerance}
 use crate::judge::{Harm, has_lasted, is_gross};
 use crate::measure::{limit, z_score};
 use crate::policy::HORIZON;
-use crate::sources::PAST_PERIODS;
+use crate::sources::{NO_CONTROL, PAST_PERIODS};
 use crate::traffic::Side;
 use crate::{Cell, exact, quantile_of};
 
@@ -168,7 +168,7 @@ fn caveat(inputs: &GuardInputs, totals: &GuardTotals, reading: &GuardReading, on
     }
 }
 
-/// The clearest shift that began with the flag's change or growth.
+/// The clearest shift that began with the flag's change or growth. Later, gross failures are only proposed.
 pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
     let (rule, points, period_ms) = (totals.rule.as_ref()?, points(totals), inputs.period_ms.max(1));
     if *totals.periods.last()? < inputs.log_time_ms / period_ms - HORIZON {
@@ -193,7 +193,9 @@ pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
     let onset_ms = reading.onset_time.as_ref().map_or(0, featureops_proto::unix_ms);
     let latest_ms = change_ms(inputs).max(inputs.grown_ms);
     if onset_ms > latest_ms && !follows(inputs, totals, latest_ms, onset_ms) {
-        return None;
+        let is_outage = totals.is_rate && is_gross(rule, true, limit(rule), reading.value, reading.expected);
+        return (is_outage && inputs.version >= 3)
+            .then(|| Harm::rollback(reading, NO_CONTROL, totals.untrusted));
     }
     let own = caveat(inputs, totals, &reading, onset_ms);
     let caveat = if totals.caveat.is_empty() { own } else { &totals.caveat };

@@ -8,11 +8,11 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardArm, GuardCoverage, GuardEvidence, GuardRule, GuardSeries, GuardTotals};
 
 use crate::compare::{at_limit, compare, excess, sign};
-use crate::coverage::{self, GRACE_PERIODS, Gap};
+use crate::coverage::{self, Deficit, GRACE_PERIODS, Gap};
 use crate::measure::limit;
 use crate::policy::HORIZON;
 use crate::traffic::Side;
-use crate::{ALL_TRAFFIC, Cell, Series, Traffic, quantile_of, shift};
+use crate::{ALL_TRAFFIC, Cell, Series, Traffic, heavy, quantile_of, query, routes, shift};
 
 /// Periods before the window that show how things were.
 pub const PAST_PERIODS: i64 = 30;
@@ -25,6 +25,8 @@ const FAILING_RATE: f64 = 0.25;
 /// Where control is beyond an absolute limit too, a variant may be this much worse than control: higher, or lower.
 const SHARED_BREACH_BASIS_POINTS: (u32, u32) = (10_000, 5_000);
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
+pub(crate) const NO_CONTROL: &str =
+    "no control shows that the flag is the cause, and it has not changed recently";
 
 /// What a flag serves, and which periods count.
 #[derive(Debug, Clone, Default)]
@@ -56,6 +58,10 @@ pub struct Situation {
     pub explained: Vec<RangeInclusive<i64>>,
     /// A guardrail lacked data at the last check.
     pub was_blind: bool,
+    /// The period in which a ramp or a rollout last grew.
+    pub grown: i64,
+    /// The evidence is for `guard/2`, which nodes below feature level 6 can read.
+    pub is_legacy: bool,
 }
 
 impl Situation {
@@ -66,12 +72,22 @@ impl Situation {
         self.shares.get(&period).and_then(|shares| shares.get(at)).copied().unwrap_or(arm.basis_points)
     }
 
-    fn control(&self) -> &str {
+    /// The served variants that are compared with control.
+    pub(crate) fn judged(&self) -> impl Iterator<Item = &str> {
+        self.served.iter().map(String::as_str).filter(|name| *name != self.control() && *name != self.holdout)
+    }
+
+    /// Whether harm that is found now may have begun with the flag's change or growth.
+    pub(crate) fn is_recent(&self) -> bool {
+        self.last <= self.change.max(self.grown) + HORIZON + GRACE_PERIODS
+    }
+
+    pub(crate) fn control(&self) -> &str {
         self.arms.first().map_or("", |arm| &arm.variant)
     }
 
     /// Control if it is among the variants, otherwise all but `variant`.
-    fn peers<'a>(&self, among: &'a [String], variant: &str) -> Vec<&'a str> {
+    pub(crate) fn peers<'a>(&self, among: &'a [String], variant: &str) -> Vec<&'a str> {
         let has_control = among.iter().any(|name| name == self.control());
         let is_peer = |name: &&str| if has_control { *name == self.control() } else { *name != variant };
         among.iter().map(String::as_str).filter(is_peer).collect()
@@ -143,6 +159,8 @@ struct Assembler<'a> {
     is_count: bool,
     /// The first period after the latest warm-up of any side so far.
     warm_from: &'a std::cell::Cell<i64>,
+    /// The variant and group of a user who decides a reading.
+    dominant: &'a std::cell::Cell<Option<(String, usize)>>,
 }
 
 impl Assembler<'_> {
@@ -222,13 +240,35 @@ impl Assembler<'_> {
     ) -> Option<GuardSeries> {
         let [_, treated] = sides;
         let is_rate = !self.is_count && sides.iter().all(|side| side.is_rate(self.rule));
-        let mut series =
-            compare(self.rule, sides, self.first_of(treated, variant == ALL_TRAFFIC), margin, is_rate)?;
+        let first = self.first_of(treated, variant == ALL_TRAFFIC);
+        let mut series = compare(self.rule, sides, first, margin, is_rate)?;
         if self.is_count {
             self.count_occurrences(&mut series, variant);
+        } else if !self.situation.is_legacy {
+            heavy::add_whole(&mut series, self.rule, sides, first);
         }
         let reference = if peers == [self.situation.control()] { String::new() } else { peers.join(", ") };
         Some(GuardSeries { variant: variant.to_owned(), reference, evidence: evidence.into(), ..series })
+    }
+
+    fn check_heavy_users(&self, series: &mut GuardSeries, sides: [&Side; 2]) {
+        let is_checked = !(self.is_count || self.situation.is_legacy);
+        if let Some(group) = is_checked.then(|| heavy::check(series, self.rule, sides, self.first)).flatten()
+        {
+            self.dominant.set(Some((series.variant.clone(), group)));
+        }
+    }
+
+    /// Marks a lack of data that the variant's small share explains.
+    fn or_thin(&self, gap: Option<Gap>, variant: &str, sides: [&Side; 2]) -> Option<Gap> {
+        let is_thin = || {
+            !self.situation.is_legacy
+                && self.situation.randomized.iter().any(|own| own == variant)
+                && coverage::is_thin(self.rule, sides, variant, self.situation)
+        };
+        gap.map(|(problem, detail)| {
+            (if problem == Problem::NoData && is_thin() { Problem::Thin } else { problem }, detail)
+        })
     }
 
     /// The cells of a count stand for shares of traffic, so its events are counted apart.
@@ -299,11 +339,28 @@ impl Assembler<'_> {
             prior.map_or(limit(self.rule), |prior| prior + (1.0 + prior) * limit(self.rule).max(PAST_MARGIN));
         let mut series = self.series(variant, peers, sides, margin, GuardEvidence::Tagged)?;
         NOT_RANDOMIZED.clone_into(&mut series.caveat_unless_gross);
+        self.check_heavy_users(&mut series, sides);
         // Some regions are simply slower, but no group of users simply fails.
         if !is_new && series.periods.iter().all(|row| row.counts.is_empty()) {
             NOT_RANDOMIZED.clone_into(&mut series.caveat);
         }
         Some(series)
+    }
+
+    /// Whether a variant's share of events is far from its share of the split, and whether some are missing.
+    fn mismatch(&self, variant: &str, peers: &[&str], sides: [&Side; 2]) -> Option<(Gap, bool)> {
+        let situation = Some(self.situation).filter(|_| !self.is_count)?;
+        let recent = coverage::sample_ratio(variant, peers, sides, situation);
+        // The weights of outcomes undo their shares.
+        let is_weighted = self.rule.source() == Source::Outcomes;
+        let Some(deficit) = Deficit::of(variant, peers, sides, situation).filter(|_| !is_weighted) else {
+            return recent;
+        };
+        // Events may also have stopped only now, which the whole window hides.
+        let has_stopped = || coverage::has_dropped(variant, sides, situation);
+        let recent = recent
+            .filter(|(_, is_missing)| !is_missing || !deficit.may_be_chance(situation) || has_stopped());
+        recent.or_else(|| Some((deficit.gap(variant, situation)?, true)))
     }
 
     /// Adds a variant's comparisons, and returns what is missing.
@@ -314,12 +371,16 @@ impl Assembler<'_> {
             let [reference, treated] = sides;
             let peers = format!("variant '{}'", peers.join("' or '"));
             let own = coverage::presence(self.rule, &name, treated, situation);
-            own.filter(|_| !coverage::is_starting(self.rule, sides, share, situation)).or_else(|| {
+            let is_starting = |sides, share| {
+                situation.is_legacy && coverage::is_starting(self.rule, sides, share, situation)
+            };
+            let gap = own.filter(|_| !is_starting(sides, share)).or_else(|| {
                 let gap = coverage::presence(self.rule, &peers, reference, situation);
                 gap.filter(|_| {
                     !coverage::is_starting(self.rule, [treated, reference], 1.0 - share, situation)
                 })
-            })
+            });
+            self.or_thin(gap, variant, sides)
         };
         let is_randomized = situation.randomized.iter().any(|own| own == variant);
         let share = Some(situation.share(variant, i64::MAX)).filter(|share| is_randomized && *share > 0);
@@ -329,16 +390,19 @@ impl Assembler<'_> {
         if is_split {
             let peers = situation.peers(&situation.randomized, variant);
             let sides = [&self.side(&[split], &peers), &self.side(&[split], &[variant])];
-            let mismatch =
-                coverage::sample_ratio(variant, &peers, sides, situation).filter(|_| !self.is_count);
+            let mismatch = self.mismatch(variant, &peers, sides);
             let mut series = self.series(variant, &peers, sides, limit(self.rule), GuardEvidence::Split);
+            series.iter_mut().for_each(|series| self.check_heavy_users(series, sides));
             if let (Some(series), Some((_, true))) = (&mut series, &mismatch) {
                 "some of the variant's events are missing".clone_into(&mut series.caveat_unless_gross);
             }
             // Outcomes that report only failures are silent while all is well.
             let is_quiet = self.is_count && self.rule.source() == Source::Outcomes && series.is_some();
             found.extend(series);
-            gap = present(&peers, sides, share).filter(|_| !is_quiet).or(mismatch.map(|(gap, _)| gap));
+            gap = match (present(&peers, sides, share).filter(|_| !is_quiet), mismatch) {
+                (None | Some((Problem::Thin, _)), Some((gap, _))) => Some(gap),
+                (gap, _) => gap,
+            };
             if !other.has_events(self.first) {
                 return gap;
             }
@@ -376,13 +440,18 @@ impl Assembler<'_> {
         let sides = [&at_limit(rule, bound, treated, is_rate), treated];
         let mut series = self.series(variant, &[], sides, 0.0, GuardEvidence::Limit)?;
         let breaches = |value: Option<f64>| value.is_some_and(|value| excess(rule, 0.0, value, bound) > 0.0);
-        series.shared_breach = if variant != ALL_TRAFFIC && reference.events(last - GRACE_PERIODS..) > 0.0 {
+        let has_control = variant != ALL_TRAFFIC && reference.events(last - GRACE_PERIODS..) > 0.0;
+        if !has_control && !self.situation.is_recent() {
+            NO_CONTROL.clone_into(&mut series.caveat);
+        }
+        series.shared_breach = if has_control {
             [*last, last - GRACE_PERIODS, self.first]
                 .into_iter()
                 .any(|from| breaches(reference.statistic(rule, from..)))
         } else {
             breaches(reference.statistic(rule, change - GRACE_PERIODS..*change))
         };
+        self.check_heavy_users(&mut series, [reference, treated]);
         Some(series)
     }
 
@@ -439,17 +508,41 @@ fn remark(observed: &Observed, found: &Evidence, situation: &Situation, is_tagge
     }
 }
 
+/// The comparisons of one route, if it looks worse. Its lack of data is no problem, and it needs a control or a limit.
+fn of_route(assembler: &Assembler<'_>) -> Evidence {
+    let (Assembler { observed, situation, .. }, mut found) = (assembler, Evidence::default());
+    for variant in situation.judged().filter(|variant| routes::is_suspect(observed, situation, variant)) {
+        let side = |variant| assembler.side(&[&observed.split, &observed.other], &[variant]);
+        match observed.rule.bound {
+            Some(bound) => found.series.extend(assembler.against_limit(
+                bound,
+                variant,
+                &side(variant),
+                &side(situation.control()),
+            )),
+            None => drop(assembler.judge(variant, &mut found.series)),
+        }
+    }
+    found
+}
+
 /// Builds a guardrail's evidence. `all` gives the totals over all traffic, and is called only if they are needed.
 #[must_use]
 pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situation) -> Evidence {
     let (rule, Observed { split, other, .. }) = (&observed.rule, observed);
+    if !rule.query.is_empty() {
+        return query::assemble(observed, situation);
+    }
     let is_tagged = split.has_events(situation.first) || other.has_events(situation.first);
-    let is_count = is_tagged && split.measured.is_count() && other.measured.is_count();
+    let is_count =
+        is_tagged && rule.route.is_empty() && split.measured.is_count() && other.measured.is_count();
     let first = situation.first.max(observed.comparable_from);
-    let warm_from = &std::cell::Cell::new(i64::MIN);
-    let assembler = Assembler { observed, rule, situation, first, is_count, warm_from };
-    let judged =
-        situation.served.iter().filter(|name| *name != situation.control() && **name != situation.holdout);
+    let (warm_from, dominant) = (&std::cell::Cell::new(i64::MIN), &std::cell::Cell::new(None));
+    let assembler = Assembler { observed, rule, situation, first, is_count, warm_from, dominant };
+    if !rule.route.is_empty() {
+        return of_route(&assembler);
+    }
+    let judged = situation.judged();
     let (mut found, mut gaps) = (Evidence::default(), Vec::new());
     let mut evidence = GuardEvidence::Limit;
     match rule.bound {
@@ -465,11 +558,15 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
                     Assembler { rule, ..assembler }.judge(variant, &mut found.series);
                 }
                 let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
-                let is_starting = share > 0.0
+                let is_starting = situation.is_legacy
+                    && share > 0.0
                     && control.events(first..) > 0.0
                     && coverage::is_starting(rule, [&control, &side], share, situation);
                 let gap = coverage::presence(rule, &format!("variant '{variant}'"), &side, situation);
-                gaps.push((variant.as_str(), gap.filter(|_| !is_starting)));
+                gaps.push((
+                    variant,
+                    assembler.or_thin(gap.filter(|_| !is_starting), variant, [&control, &side]),
+                ));
             }
         }
         Some(bound) => {
@@ -487,9 +584,7 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
         }
         None => {
             if is_tagged && situation.served.len() > 1 {
-                gaps.extend(
-                    judged.map(|variant| (variant.as_str(), assembler.judge(variant, &mut found.series))),
-                );
+                gaps.extend(judged.map(|variant| (variant, assembler.judge(variant, &mut found.series))));
             }
             let best = found.series.iter().map(GuardSeries::evidence).min();
             evidence = best.unwrap_or(if split.has_events(first) && !gaps.is_empty() {
@@ -504,7 +599,9 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
             let is_stale = situation.randomized.is_empty() && !found.series.iter().any(is_current);
             if is_stale
                 || gaps.iter().all(|(_, gap)| {
-                    gap.as_ref().is_some_and(|(problem, _)| *problem != Problem::SampleMismatch)
+                    gap.as_ref().is_some_and(|(problem, _)| {
+                        !matches!(problem, Problem::SampleMismatch | Problem::Thin)
+                    })
                 })
             {
                 let (totals, gap) = assembler.totals(all);
@@ -539,6 +636,17 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
     {
         "its events have no histogram buckets; guard the mean instead".clone_into(&mut detail);
     }
+    let dominant = dominant.take().filter(|_| matches!(problem, Problem::Unspecified | Problem::Thin));
+    if let Some((variant, _)) = &dominant {
+        let whose = if variant.is_empty() { String::new() } else { format!(" of variant '{variant}'") };
+        (problem, detail) = (
+            Problem::DominantUser,
+            format!(
+                "a very large user{whose} puts it beyond its limit, which the others do not; check that user's requests"
+            ),
+        );
+    }
+    let (variant, user_group) = dominant.unwrap_or_default();
     if detail.is_empty() {
         detail = remark(observed, &found, situation, is_tagged);
     }
@@ -553,6 +661,9 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
         evidence: evidence.into(),
         problem: problem.into(),
         detail,
+        variant,
+        user_group: user_group as u32,
+        user: String::new(),
     };
     found
 }

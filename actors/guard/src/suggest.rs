@@ -4,7 +4,7 @@ use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 
 /// The series over all server spans, whatever their names.
-const SERVER_SPANS: &str = "server_spans.";
+pub(crate) const SERVER_SPANS: &str = "server_spans.";
 /// Guardrails of each kind that are proposed.
 const MAX_OF_KIND: usize = 3;
 const LATENCY_LIMIT_BASIS_POINTS: u32 = 2_000;
@@ -49,14 +49,57 @@ pub fn has_direction(metric: &str) -> bool {
     metric.ends_with(".error") || !metric.split(['.', '_']).any(is_volume)
 }
 
+/// The default guardrails: errors and mean latency, over all requests and by route, and the p99 over all requests.
+#[doc(hidden)]
+#[must_use]
+pub fn requests() -> Vec<GuardRule> {
+    let rule = |(name, statistic, limit_basis_points, minimum_change): (&str, &str, u32, f64)| GuardRule {
+        metric: format!("{SERVER_SPANS}{name}"),
+        source: Source::Telemetry.into(),
+        statistic: statistic.to_owned(),
+        limit_basis_points,
+        minimum_change,
+        by_route: statistic.is_empty(),
+        ..GuardRule::default()
+    };
+    [
+        ("error", "", 2_000, 0.005),
+        ("duration", "", LATENCY_LIMIT_BASIS_POINTS, 20.0),
+        ("duration", "p99", 5_000, 50.0),
+    ]
+    .map(rule)
+    .into()
+}
+
+/// The chosen guardrails, then the defaults that they do not replace. A relative limit replaces one on the same statistic.
+#[doc(hidden)]
+#[must_use]
+pub fn with_defaults(mut chosen: Vec<GuardRule>, defaults: Vec<GuardRule>) -> Vec<GuardRule> {
+    let subject = |rule: &GuardRule| {
+        let statistic = rule.statistic.starts_with('p').then(|| rule.statistic.clone());
+        let is_absolute = rule.bound.is_some() && rule.limit_basis_points == 0;
+        (
+            crate::text::rule(&GuardRule { statistic: statistic.unwrap_or_default(), ..rule.clone() }),
+            is_absolute,
+        )
+    };
+    for default in defaults {
+        match chosen.iter_mut().find(|own| subject(own) == subject(&default)) {
+            Some(own) => own.by_route |= default.by_route,
+            None => chosen.push(default),
+        }
+    }
+    chosen
+}
+
 /// Error and latency guardrails for the busiest series. `series` gives names and numbers of events.
 #[must_use]
 pub fn guardrails(series: &[(String, f64)]) -> Vec<GuardRule> {
     let mut series: Vec<&(String, f64)> = series.iter().filter(|(_, events)| *events > 0.0).collect();
     series.sort_by(|a, b| b.1.total_cmp(&a.1));
-    // The series over all server spans covers the single ones, and also routes that have had no traffic yet.
+    // These also cover routes that have had no traffic yet.
     if series.iter().any(|(name, _)| name.starts_with(SERVER_SPANS)) {
-        series.retain(|(name, _)| name.starts_with(SERVER_SPANS));
+        return requests();
     }
     let rule = |name: &str| GuardRule {
         metric: name.to_owned(),
@@ -93,9 +136,7 @@ mod tests {
         let metrics = ["api_seconds", "api_seconds.error", "api_body_bytes", "api_body_bytes.error"];
         assert_eq!(proposed(&metrics), [("api_seconds.error".into(), 0.0), ("api_seconds".into(), 0.02)]);
         let spans = ["GET /a.error", "server_spans.duration", "server_spans.error"];
-        assert_eq!(
-            proposed(&spans),
-            [("server_spans.error".into(), 0.0), ("server_spans.duration".into(), 20.0)]
-        );
+        let requests = [("error", 0.005), ("duration", 20.0), ("duration", 50.0)];
+        assert_eq!(proposed(&spans), requests.map(|(name, change)| (format!("server_spans.{name}"), change)));
     }
 }

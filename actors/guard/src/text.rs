@@ -20,6 +20,12 @@ pub fn rule(rule: &GuardRule) -> String {
         "rate" => format!("{} rate", rule.metric),
         statistic => format!("{statistic} {}", rule.metric),
     };
+    if !rule.query.is_empty() {
+        return rule.metric.clone();
+    }
+    if !rule.route.is_empty() {
+        name = format!("{name} of {}", [rule.service.as_str(), &rule.route].join(" ").trim_start());
+    }
     if !rule.error_statuses.is_empty() {
         name = format!("{name} ({})", rule.error_statuses.join(", "));
     }
@@ -53,7 +59,10 @@ pub const fn evidence(evidence: GuardEvidence) -> &'static str {
 /// Why a guardrail cannot judge, as in `mean latency cannot be judged: variant 'on' has no events`.
 #[must_use]
 pub fn problem(coverage: &GuardCoverage) -> String {
-    format!("{} cannot be judged: {}", coverage.rule.as_ref().map(rule).unwrap_or_default(), coverage.detail)
+    let name = coverage.rule.as_ref().map(rule).unwrap_or_default();
+    let user =
+        if coverage.user.is_empty() { String::new() } else { format!(" (the user is '{}')", coverage.user) };
+    format!("{name} cannot be judged: {}{user}", coverage.detail)
 }
 
 /// The relative difference, as in `+136%`. Empty if nothing was expected.
@@ -124,8 +133,14 @@ fn last_applied(incident: &Incident) -> Option<GuardAction> {
 
 /// Writes an incident's summary and next actions from its other fields.
 pub fn describe(incident: &mut Incident) {
-    let flag = &incident.flag;
-    let mut parts = vec![match incident.findings.first() {
+    let (flag, finding) = (&incident.flag, crate::wording::finding);
+    let mut parts = vec![match crate::wording::leading(&incident.findings) {
+        Some(first) if flag.is_empty() && !incident.actions.is_empty() => {
+            format!(
+                "No flag is singled out, because none has a control or a change of its own to compare with: {}",
+                finding(first)
+            )
+        }
         Some(first) if flag.is_empty() && first.evidence() == GuardEvidence::Limit => {
             format!("The limit is also crossed without flag {}: {}", incident.detected_by, finding(first))
         }
@@ -171,8 +186,12 @@ pub fn describe(incident: &mut Incident) {
             0 => done.to_owned(),
             users => format!("{done}, which protects about {users} users"),
         });
+    } else if incident.actions.iter().any(|action| action.status == "proposed") {
+        parts.push("No traffic was moved; a proposal waits for a person".to_owned());
     }
-    let after = digits(incident.value_after.unwrap_or_default(), 3);
+    let rule =
+        crate::wording::leading(&incident.findings).and_then(|own| own.rule.clone()).unwrap_or_default();
+    let after = crate::wording::amount(&rule, incident.value_after.unwrap_or_default());
     parts.extend(match incident.recovery() {
         Recovery::Recovered => Some(format!("The metric has recovered to {after}")),
         Recovery::NotRecovered => Some(format!("The metric has not recovered and is at {after}")),

@@ -65,6 +65,10 @@ impl Histogram {
         (self.0.last().copied().unwrap_or(Bin::new(0.0, 0.0, 0.0)), 1.0)
     }
 
+    pub fn bins(&self) -> &[Bin] {
+        &self.0
+    }
+
     pub fn quantile(&self, q: f64) -> f64 {
         let (bin, place) = self.locate(q);
         bin.lower + (bin.upper - bin.lower) * place
@@ -161,6 +165,9 @@ pub(crate) struct Side {
     pub cells: Series,
     pub bins: BTreeMap<i64, Vec<Bin>>,
     pub tails: Series,
+    /// The groups that were left out, and the side with them.
+    pub heavy: Vec<usize>,
+    whole: Option<Box<Self>>,
 }
 
 impl Side {
@@ -195,6 +202,11 @@ impl Side {
                 pooled.clusters.iter().enumerate().filter(|(_, [n, _])| n * scale > most).map(|(at, _)| at),
             );
         }
+        heavy.sort_unstable();
+        heavy.dedup();
+        self.whole = (!heavy.is_empty()).then(|| {
+            Box::new(Self { cells: self.cells.clone(), bins: self.bins.clone(), ..Self::default() })
+        });
         for series in [&mut self.cells, &mut self.tails].into_iter().filter(|_| !heavy.is_empty()) {
             series.retain(|_, cell| {
                 let [before, _] = cell.total();
@@ -205,7 +217,12 @@ impl Side {
                 cell.events > 0.0
             });
         }
-        self
+        Self { heavy, ..self }
+    }
+
+    /// All of its traffic.
+    pub fn whole(&self) -> &Self {
+        self.whole.as_deref().unwrap_or(self)
     }
 
     pub fn pooled(&self, periods: impl RangeBounds<i64>) -> Cell {

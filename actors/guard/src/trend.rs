@@ -9,7 +9,8 @@ const MAX_TRENDS: usize = 8;
 #[must_use]
 pub fn trends(inputs: &GuardInputs) -> Vec<GuardTrend> {
     let time = |period: i64| Some(timestamp(period.saturating_mul(inputs.period_ms)));
-    let compared = inputs.series.iter().map(|series| GuardTrend {
+    let is_whole = |series: &&GuardSeries| series.rule.as_ref().is_some_and(|rule| rule.route.is_empty());
+    let compared = inputs.series.iter().filter(is_whole).map(|series| GuardTrend {
         rule: series.rule.clone(),
         variant: series.variant.clone(),
         points: series

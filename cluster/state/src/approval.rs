@@ -7,6 +7,7 @@ use featureops_proto::internal::flag::{boolean_variant, serving};
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{PutRecord, ResolveDecision, change_campaign};
+use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::{ChangePolicy, Flag, Guard};
 use prost::Message as _;
@@ -40,6 +41,7 @@ impl State {
             | C::SetEnvironment(_)
             | C::CreateSchedule(_)
             | C::StartExperiment(_)
+            | C::StartRollout(_)
             | C::SetAllocation(_)
             | C::SetLayerShare(_) => true,
 
@@ -56,6 +58,17 @@ impl State {
                 stop.serve.is_some() || is_strict && self.leaves_unsafe_default(environment, id)
             }
             C::CloseEnrollment(_) => self.leaves_unsafe_default(environment, id),
+            C::ChangeRollout(change) => match change.action() {
+                RolloutAction::Advance => true,
+                RolloutAction::Cancel => self
+                    .rollout(environment, id)
+                    .zip(self.flag(environment, id))
+                    .is_some_and(|(rollout, flag)| flag.safe_variant() != rollout.control),
+                RolloutAction::Pause
+                | RolloutAction::Resume
+                | RolloutAction::Keep
+                | RolloutAction::Unspecified => false,
+            },
             C::ChangeCampaign(change) => matches!(change.change, Some(change_campaign::Change::Create(_))),
             C::ResolveDecision(resolve) => is_strict && self.undoes_protection(resolve, environment, id),
             C::SetFlagAutonomy(set) => {
@@ -133,7 +146,9 @@ impl State {
         };
         match decision.action() {
             Action::Trip => true,
-            Action::Reallocate | Action::Unspecified => decision.guard.is_some(),
+            Action::Reallocate | Action::Unspecified => {
+                decision.guard.as_ref().is_some_and(|guard| !guard.advance)
+            }
             Action::Promote => {
                 let before = decision.inverse.as_ref().and_then(|inverse| inverse.default_variant.clone());
                 before.is_some()

@@ -69,7 +69,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 6] = [
         "the event history judges new experiments, and their intervals are tuned to their traffic; metrics can be added and \
          enrollment closed after the start; caps apply in both directions, or at a percentile; holdouts outlast a ship; \
          layers and holdouts follow a sign-in; links have a budget; rules have names and split by an attribute; \
-         roles per environment; promotions copy segments; every way to raise exposure needs approval",
+         roles per environment; promotions copy segments; every way to raise exposure needs approval; \
+         rollouts; guardrails by route and on Prometheus queries; guarded ramps wait for evidence; traces are joined across nodes",
     ),
 ];
 
@@ -78,6 +79,7 @@ fn needed(kind: &C) -> u32 {
     match kind {
         _ if changes::needs_strict_level(kind) => changes::STRICT_LEVEL,
         C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => crate::results::LEVEL,
+        C::StartRollout(_) | C::ChangeRollout(_) => crate::rollouts::LEVEL,
         C::SetMetric(set) if set.metric.iter().any(|metric| metric.cap_quantile != 0.0) => {
             crate::results::LEVEL
         }

@@ -144,6 +144,7 @@ impl State {
         flag.autonomy = Some(record.autonomy.unwrap_or_else(default_levels));
         flag.allocation = self.allocation_of(record.experiment);
         flag.held_variants = self.held_variants(record);
+        flag.rollout_basis_points = crate::rollouts::active(record).map(|rollout| rollout.basis_points);
         flag
     }
 

@@ -82,6 +82,8 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::ConfirmTime(_)
         | C::SubmitChange(_)
         | C::ReviewChange(_)
+        | C::StartRollout(_)
+        | C::ChangeRollout(_)
         | C::RevokeLastToken(_)
         | C::RevokeToken(_) => true,
         C::Initialize(_)

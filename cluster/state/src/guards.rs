@@ -1,10 +1,13 @@
 //! What guarded flags store: guardrails, owners, incidents, models, and sums of recent outcomes.
 
+mod growth;
 mod logic;
 mod plan;
 pub(crate) mod ramps;
 pub mod rules;
 pub mod series;
+#[doc(hidden)]
+pub mod settings;
 mod shape;
 pub mod shares;
 pub mod watches;
@@ -29,8 +32,9 @@ use crate::store::{AggregateKind, Change, Merge, Resource, Stored, WhenFull};
 pub const LEVEL: u32 = 4;
 /// The feature level of evidence without a split, holds that end by themselves, and reserved series.
 pub const EVIDENCE_LEVEL: u32 = 5;
-/// The policy whose holds last until its owner releases them.
-pub(crate) const RELEASING_POLICY: &str = "guard/2";
+/// The policies whose holds last until their owner releases them, with their feature levels.
+const RELEASING_POLICIES: [(&str, u32); 2] =
+    [("guard/2", EVIDENCE_LEVEL), ("guard/3", crate::rollouts::LEVEL)];
 /// Flags with guardrails of their own. From [`EVIDENCE_LEVEL`] on, archived ones do not count.
 const MAX_GUARDS: usize = 1_000;
 /// Users are hashed into this many groups. The spread between groups gives a variance that allows for repeated events.
@@ -97,8 +101,29 @@ pub(crate) fn check_statistic(
     Ok(())
 }
 
-fn check_rule(state: &State, environment: &str, at: usize, rule: &GuardRule) -> Result<(), Refusal> {
-    let field = |name: &str| format!("guard.rules[{at}].{name}");
+/// `list` is the path of the field that holds them.
+pub(crate) fn check_rules(
+    state: &State,
+    environment: &str,
+    list: &str,
+    rules: &[GuardRule],
+) -> Result<(), Refusal> {
+    if rules.len() > MAX_RULES {
+        return refuse(
+            ErrorCode::InvalidArgument,
+            list,
+            rules.len(),
+            format!("give at most {MAX_RULES} guardrails"),
+        );
+    }
+    rules
+        .iter()
+        .enumerate()
+        .try_for_each(|(at, rule)| check_rule(state, environment, &format!("{list}[{at}]"), rule))
+}
+
+fn check_rule(state: &State, environment: &str, path: &str, rule: &GuardRule) -> Result<(), Refusal> {
+    let field = |name: &str| format!("{path}.{name}");
     let invalid = |name: &str, value: &str, message: &str| {
         refuse(ErrorCode::InvalidArgument, &field(name), value, message)
     };
@@ -134,6 +159,11 @@ fn check_rule(state: &State, environment: &str, at: usize, rule: &GuardRule) -> 
         && let Some((name, value, message)) = rules::fault(&resolved)
     {
         return invalid(name, &value, message);
+    }
+    if state.feature_level() >= crate::rollouts::LEVEL
+        && let Some((name, message)) = settings::fault(state, environment, &resolved)
+    {
+        return invalid(name, &rule.metric, message);
     }
     Ok(())
 }
@@ -186,11 +216,7 @@ impl Resource for Guard {
                 "must be 5 to 360",
             );
         }
-        guard
-            .rules
-            .iter()
-            .enumerate()
-            .try_for_each(|(at, rule)| check_rule(change.state, change.environment, at, rule))?;
+        check_rules(change.state, change.environment, "guard.rules", &guard.rules)?;
         if change.old.is_none() && change.state.counted_guards() >= MAX_GUARDS {
             let name = crate::store::record_name::<Self>(change.environment, change.id);
             return refuse(
@@ -256,6 +282,10 @@ impl Resource for IncidentEvent {
 }
 
 impl State {
+    pub(crate) fn releases_holds(&self, policy: &str) -> bool {
+        RELEASING_POLICIES.iter().any(|(name, level)| *name == policy && self.feature_level() >= *level)
+    }
+
     fn counted_guards(&self) -> usize {
         let records =
             self.store.tables.get(Guard::COLLECTION).into_iter().flat_map(|table| table.oldest_first());

@@ -68,6 +68,8 @@ mod requests;
 mod restored;
 #[doc(hidden)]
 pub mod results;
+#[doc(hidden)]
+pub mod rollouts;
 mod schedules;
 mod segments;
 mod shares;

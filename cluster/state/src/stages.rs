@@ -10,7 +10,7 @@ use featureops_proto::{Collection, Name};
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::changes::{STRICT_LEVEL, is_end};
-use crate::guards::shares;
+use crate::guards::{GuardPlan, shares};
 use crate::schedules::{flag_of, time_ms};
 use crate::state::key;
 
@@ -46,7 +46,7 @@ fn serves(record: &ScheduleRecord) -> bool {
 }
 
 /// The largest share that a rule gives to anything but `safe`, at either time.
-fn reach(flag: &Flag, rule: &Rule, safe: &str, times_ms: [i64; 2]) -> u32 {
+pub(crate) fn reach(flag: &Flag, rule: &Rule, safe: &str, times_ms: [i64; 2]) -> u32 {
     match &rule.serve {
         Some(Serve::Variant(variant)) if variant == safe => 0,
         Some(Serve::Variant(_)) | None => BUCKETS,
@@ -132,6 +132,24 @@ impl State {
             return false;
         };
         serves(record) && widens(definition, change, plan.control(), self.log_time_ms())
+    }
+
+    /// The largest share that the flag's next stage gives to anything but control, or 0 if it is due after `by_ms`.
+    pub(crate) fn next_scheduled_share(&self, plan: &GuardPlan, by_ms: i64) -> Option<u32> {
+        let id = Some(key(&plan.environment, &plan.flag)).filter(|id| self.schedules.pending_of(id) > 0)?;
+        let pending = self.schedules(&id.0, "", usize::MAX, &id.1, false);
+        let records = pending
+            .iter()
+            .filter_map(|own| self.schedules.get(&key(&id.0, crate::changes::part(&own.name, 3))));
+        let next = records
+            .filter(|own| self.is_stage(own) && !self.is_withdrawal(own))
+            .min_by_key(|own| time_ms(own))?;
+        let (change, old) = (change_of(next)?, self.flags.get(&id)?.definition.as_ref()?);
+        let from = |field: &str| change.flag.as_ref().filter(|_| writes(change, field)).unwrap_or(old);
+        let changed = from("rules").rules.iter().filter(|rule| !old.rules.contains(rule));
+        let share = changed.map(|rule| reach(old, rule, plan.control(), [by_ms; 2])).max();
+        let share = share.filter(|_| from("default_variant").default_variant == old.default_variant);
+        Some(if time_ms(next) <= by_ms { share.unwrap_or(BUCKETS) } else { 0 })
     }
 
     /// The changes of the same flag that ran while this one was pending, newest first.

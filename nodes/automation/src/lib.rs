@@ -8,6 +8,7 @@ mod fits;
 pub mod guard;
 mod handle;
 pub mod history;
+mod http;
 pub mod insights;
 pub mod learning;
 pub mod memory;

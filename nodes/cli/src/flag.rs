@@ -4,7 +4,7 @@ mod consequences;
 mod definition;
 mod definitions;
 mod document;
-mod everyday;
+pub mod everyday;
 mod forced;
 mod lint;
 mod ramps;

@@ -1,7 +1,8 @@
-//! `guardrail set|get|list|remove`: protects any flag by its recent events.
+//! `guardrail set|get|list|remove|defaults|prometheus`: protects any flag by its recent events.
 
 mod options;
 mod set;
+mod settings;
 mod show;
 
 use clap::{Args, Subcommand};
@@ -10,8 +11,9 @@ use featureops_guard::text;
 use featureops_proto::{Collection, v1};
 use featureops_text::format::key_of;
 
-use self::options::{RuleArg, parse_rule};
-pub use self::options::{is_statistic, parse_limit};
+pub use self::options::{RuleArg, is_statistic, parse_limit, parse_rule};
+pub use self::set::all_resolved as resolved;
+pub use self::settings::get as settings;
 use self::show::describe;
 pub use self::show::readings;
 use crate::autonomy::level_text;
@@ -33,6 +35,10 @@ pub enum GuardrailCommand {
     /// List the guarded flags.
     #[command(after_help = "Example:\n  featureops guardrail list")]
     List,
+    /// Show or set the guardrails that 'rollout start' and 'experiment run' use in this environment.
+    Defaults(settings::DefaultsArgs),
+    /// Show or name the Prometheus server that guardrails with query= ask.
+    Prometheus(settings::PrometheusArgs),
     /// Run the guardrails over per-minute sums in a file. Needs no server.
     Replay(crate::detection::ReplayArgs),
     /// Remove some or all guardrails of a flag. What it serves does not change.
@@ -68,6 +74,8 @@ Options of a metric, separated by commas:
   missing=hold               without data: hold, ignore or roll-back [default: hold]
   higher, lower              which way is better [default: the metric's direction, or lower]
   outcomes, telemetry        the source [default: outcomes if the metric is defined]
+  by-route                   also judge each service and route of server_spans against itself
+  query=PROMQL               last option: ask Prometheus, with max= or min=; {{flag}} and {{variant}} are filled in
   hold-only                  may hold a rollout, but never reduces traffic
   trust-browsers             outcomes from browser tokens may act, not only propose
 A name that contains a colon needs options or a final colon, as in job:errors:")]
@@ -102,6 +110,8 @@ pub async fn run(session: &Session, command: GuardrailCommand) -> Result<(), Fai
         }
         GuardrailCommand::Replay(args) => crate::detection::replay::run(Some(session.settings.output), &args),
         GuardrailCommand::List => list(session).await,
+        GuardrailCommand::Defaults(args) => Box::pin(settings::defaults(session, args)).await,
+        GuardrailCommand::Prometheus(args) => Box::pin(settings::prometheus(session, args)).await,
         GuardrailCommand::Remove { flag, metric, write } => {
             Box::pin(remove(session, &flag, &metric, &write)).await
         }
@@ -185,7 +195,13 @@ async fn list(session: &Session) -> Result<(), Failure> {
     .await?;
     let row = |guard: &v1::Guard| {
         let status = guard.status.clone().unwrap_or_default();
-        let rules: Vec<_> = guard.rules.iter().chain(&status.experiment_rules).map(text::rule).collect();
+        let rules: Vec<_> = guard
+            .rules
+            .iter()
+            .chain(&status.experiment_rules)
+            .chain(&status.rollout_rules)
+            .map(text::rule)
+            .collect();
         vec![
             Cell::new(key_of(&guard.name)),
             Cell::new(status.state.replace('_', " ")),

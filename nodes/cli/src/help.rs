@@ -5,7 +5,7 @@ use clap::Command;
 /// Headings and their commands. Any command not listed here appears under "Other".
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Get started", &["demo", "serve", "status", "ask", "mcp"]),
-    ("Flags", &["flag", "segment", "environment", "schedule", "impact", "stale", "model"]),
+    ("Flags", &["flag", "rollout", "segment", "environment", "schedule", "impact", "stale", "model"]),
     ("Experiments", &["experiment", "design", "layer", "holdout", "campaign", "variation", "memory"]),
     (
         "Metrics and integrations",
@@ -31,15 +31,16 @@ const FIRST: [(&str, &str); 12] = [
     ("flag off", "Turn it off"),
     ("flag list", "Show each flag's status in each environment"),
     ("flag explain", "Show what one user gets, and why"),
+    ("rollout start", "Release it in stages, and roll it back if it does harm"),
     ("experiment run", "Start an A/B test"),
     ("experiment status", "Read its result"),
-    ("guardrail set", "Roll a flag back when its metrics get worse"),
     ("trip", "Kill switch: give everyone the safe variant"),
     ("change approve", "Approve another person's change"),
 ];
 
 /// The common options of the commands that have many.
-const COMMON: [(&str, &[&str]); 6] = [
+const COMMON: [(&str, &[&str]); 7] = [
+    ("rollout start", &["for", "stages", "guardrail", "by-time", "dry-run"]),
     ("flag set", &["update", "type", "variant", "default", "safe", "rule", "description", "dry-run"]),
     ("experiment run", &["metric", "guardrail", "autopilot", "dry-run"]),
     ("experiment create", &["flag", "arm", "primary-metric", "guardrail", "policy", "dry-run"]),

@@ -47,6 +47,7 @@ mod metric;
 mod model;
 mod query;
 mod reference;
+mod rollout;
 mod schedule;
 mod segment;
 mod serve;
@@ -117,6 +118,9 @@ enum Command {
     /// Define metrics.
     #[command(subcommand)]
     Metric(metric::MetricCommand),
+    /// Release a flag in stages, under guardrails that retire at the end.
+    #[command(subcommand)]
+    Rollout(rollout::RolloutCommand),
     /// Roll a flag back automatically when its metrics get worse.
     #[command(subcommand)]
     Guardrail(guardrail::GuardrailCommand),
@@ -315,6 +319,7 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
         Command::Schedule(command) => schedule::run(session, command).await,
         Command::Metric(command) => metric::run(session, command).await,
         Command::Guardrail(command) => Box::pin(guardrail::run(session, command)).await,
+        Command::Rollout(command) => Box::pin(rollout::run(session, command)).await,
         Command::Experiment(command) => experiment::run(session, command).await,
         Command::Holdout(command) => layer::run_holdout(session, command).await,
         Command::Campaign(command) => Box::pin(campaign::run(session, command)).await,
@@ -360,6 +365,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Change(command) => Box::pin(change::run(&session, command)).await,
         Command::Metric(command) => metric::run(&session, command).await,
         Command::Guardrail(command) => Box::pin(guardrail::run(&session, command)).await,
+        Command::Rollout(command) => Box::pin(rollout::run(&session, command)).await,
         Command::Incident(command) => Box::pin(incident::run(&session, command)).await,
         Command::Experiment(command) => experiment::run(&session, command).await,
         Command::Impact(command) => impact::run(&session, command).await,

@@ -45,6 +45,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
     let (what, command) = match item.kind() {
         item::Kind::Incident => ("open", "incident show"),
         item::Kind::RolledBack | item::Kind::Unspecified => ("rolled back", "flag get"),
+        item::Kind::Rollout => ("waits", "rollout status"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),
         item::Kind::Campaign => ("needs approval", "campaign show"),

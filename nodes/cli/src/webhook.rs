@@ -64,6 +64,9 @@ pub enum WebhookCommand {
         /// A JSON file to send as the body, with placeholders such as {{summary}} in its strings.
         #[arg(long, value_name = "FILE", conflicts_with = "slack")]
         template: Option<std::path::PathBuf>,
+        /// The address at which people open the console. Messages then link to their page, which a template gets as {{url}}.
+        #[arg(long, value_name = "URL")]
+        console_url: Option<String>,
     },
     /// List webhooks with their deliveries and last error.
     List,
@@ -75,7 +78,7 @@ pub enum WebhookCommand {
 
 pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failure> {
     match command {
-        WebhookCommand::Create { target, url, slack, event, flag, header, template } => {
+        WebhookCommand::Create { target, url, slack, event, flag, header, template, console_url } => {
             let (id, format) = (target.write.id()?, if slack { Format::Slack } else { Format::Generic });
             let webhook = v1::Webhook {
                 name: target.name(session),
@@ -83,6 +86,7 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 format: format.into(),
                 events: event,
                 flags: flag,
+                console_url: console_url.unwrap_or_default(),
                 headers: header.iter().map(|line| parse_header(line)).collect::<Result<_, _>>()?,
                 body_template: template.as_deref().map(read_template).transpose()?.unwrap_or_default(),
                 ..Default::default()
@@ -126,7 +130,7 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
     }
 }
 
-fn parse_header(line: &str) -> Result<(String, String), Failure> {
+pub fn parse_header(line: &str) -> Result<(String, String), Failure> {
     let (name, value) =
         line.split_once(':').ok_or_else(|| Failure::usage("--header must have the form 'Name: value'"))?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))

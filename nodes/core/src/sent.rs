@@ -98,6 +98,10 @@ meant! {
     ResumeFlagRequest {}
     SetGuardRequest { etag; guard: definition::guard }
     DeleteGuardRequest { etag }
+    SetGuardSettingsRequest {}
+    SetExperimentGuardRequest {}
+    StartRolloutRequest {}
+    ChangeRolloutRequest {}
     ResolveIncidentRequest {}
     RecordIncidentEventRequest {}
     SetBudgetsRequest { etag }

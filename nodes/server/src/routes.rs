@@ -62,6 +62,7 @@ use crate::services::memory::Memories;
 use crate::services::metric::Metrics;
 use crate::services::model::Models;
 use crate::services::overview::Overviews;
+use crate::services::rollout::Rollouts;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::stale::StaleFlags;
@@ -100,6 +101,7 @@ use featureops_api::rpc::memory_service_server::MemoryServiceServer;
 use featureops_api::rpc::metric_service_server::MetricServiceServer;
 use featureops_api::rpc::model_service_server::ModelServiceServer;
 use featureops_api::rpc::overview_service_server::OverviewServiceServer;
+use featureops_api::rpc::rollout_service_server::RolloutServiceServer;
 use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
@@ -137,6 +139,7 @@ const SERVICES: &[&str] = &[
     <UpliftServiceServer<Uplifts> as NamedService>::NAME,
     <SummaryServiceServer<Summaries> as NamedService>::NAME,
     <GuardrailServiceServer<Guardrails> as NamedService>::NAME,
+    <RolloutServiceServer<Rollouts> as NamedService>::NAME,
     <IncidentServiceServer<Incidents> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
     <UsageServiceServer<Usages> as NamedService>::NAME,
@@ -238,6 +241,7 @@ fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
         .add_service(UpliftServiceServer::new(Uplifts(host.clone())).max_decoding_message_size(small))
         .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
         .add_service(GuardrailServiceServer::new(Guardrails(host.clone())).max_decoding_message_size(small))
+        .add_service(RolloutServiceServer::new(Rollouts(host.clone())).max_decoding_message_size(small))
         .add_service(IncidentServiceServer::new(Incidents(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
         .add_service(UsageServiceServer::new(Usages(host.clone())).max_decoding_message_size(small))

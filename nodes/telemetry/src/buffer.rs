@@ -7,6 +7,7 @@ use featureops_state::telemetry::{
     ALL_TRAFFIC, BLOCK_BUCKETS, BUCKETS, HOURLY, Histogram, LOGS, RECEIVED, SEGMENTS, TOTALS,
 };
 
+use crate::large_users::LargeUsers;
 use crate::session::Dropped;
 use crate::{Bucket, IDLE_MS, Measurement, Value, clip, hash};
 
@@ -18,7 +19,7 @@ const MAX_TEMPLATES: usize = 500;
 const MAX_ATTRIBUTE_VALUES: usize = 200;
 const MAX_ATTRIBUTE_VALUE_BYTES: usize = 48;
 /// Stands for values and templates beyond their limit.
-const OTHER: &str = "(other)";
+pub const OTHER: &str = "(other)";
 /// Larger sums could overflow when they are squared.
 const MAX_MAGNITUDE: f64 = 1e100;
 
@@ -40,6 +41,7 @@ pub struct Buffer {
     pending: BTreeMap<&'static str, BTreeMap<(i64, u64), Pending>>,
     /// Pending points by kind, then by environment.
     counts: BTreeMap<&'static str, BTreeMap<u64, usize>>,
+    pub large_users: LargeUsers,
 }
 
 impl Value<'_> {
@@ -105,7 +107,7 @@ impl Buffer {
     }
 
     /// Whether the member has or gets one of its group's slots.
-    fn admit(&mut self, group: [&str; 3], member: u64, limit: usize) -> bool {
+    pub fn admit(&mut self, group: [&str; 3], member: u64, limit: usize) -> bool {
         let members = self.slots.entry(hash(&group)).or_default();
         let has_room = members.len() < limit || members.contains_key(&member);
         if has_room {
@@ -164,24 +166,33 @@ impl Buffer {
 
     pub fn record(&mut self, environment: &str, measurement: &Measurement<'_>) -> Result<(), Dropped> {
         let variants = [measurement.variants, &[(ALL_TRAFFIC, ALL_TRAFFIC)]].concat();
-        self.record_for(environment, &Measurement { variants: &variants, ..*measurement })
+        self.record_for(environment, &Measurement { variants: &variants, ..*measurement }, 1.0, true)
     }
 
-    /// Adds a measurement to exactly its variants, among which all traffic may be.
-    pub fn record_for(&mut self, environment: &str, measurement: &Measurement<'_>) -> Result<(), Dropped> {
+    /// Adds a measurement to exactly its variants, among which all traffic may be. Unless it `is_whole`, only its segments count.
+    pub fn record_for(
+        &mut self,
+        environment: &str,
+        measurement: &Measurement<'_>,
+        weight: f64,
+        is_whole: bool,
+    ) -> Result<(), Dropped> {
         let &Measurement { metric, time_ms, variants, segment, value } = measurement;
-        let sums = value.sums();
+        let sums = value.sums().map(|sum| weight * sum);
         if !value.is_valid() {
             return Err(Dropped::Invalid);
         }
-        let (segment, blocks) = (self.segment_labels(environment, segment), value.blocks());
+        let (segment, blocks) = (
+            self.segment_labels(environment, segment),
+            if is_whole { value.blocks() } else { BTreeMap::new() },
+        );
         let (mut has_totals, mut has_details) = (true, true);
         for &(flag, variant) in variants {
             let series = [environment, flag, metric, variant];
-            if flag == ALL_TRAFFIC {
+            if flag == ALL_TRAFFIC && is_whole {
                 self.add(&HOURLY, &series, time_ms, &sums);
             }
-            has_totals &= self.add(&TOTALS, &series, time_ms, &sums);
+            has_totals &= !is_whole || self.add(&TOTALS, &series, time_ms, &sums);
             if !segment.is_empty() {
                 let labels: Vec<&str> =
                     series.into_iter().chain(segment.iter().map(String::as_str)).collect();
@@ -192,7 +203,7 @@ impl Buffer {
                     &BUCKETS,
                     &[environment, flag, metric, variant, &block.to_string()],
                     time_ms,
-                    counts,
+                    &counts.map(|count| weight * count),
                 );
             }
         }

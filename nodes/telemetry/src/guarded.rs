@@ -2,17 +2,25 @@
 
 use std::sync::Arc;
 
-use featureops_state::guards::series::{self, BLOCKS, BY_USER, OTHER, RANGES, SPLIT, SUMS};
+use featureops_state::guards::series::{
+    self, BLOCKS, BY_USER, FROM_SPANS, LARGE_USERS, OTHER, RANGES, ROUTES, SPLIT, SUMS,
+};
 use featureops_state::guards::watches::{Need, Watch};
+use featureops_state::guards::{CLUSTERS, USERS};
 use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::ALL_TRAFFIC;
 
-use crate::buffer::Buffer;
+use crate::buffer::{self, Buffer};
+use crate::large_users::BATCH;
 use crate::session::Dropped;
-use crate::{Bucket, Measurement, Value};
+use crate::{Bucket, Measurement, Value, hash};
 
 /// The aggregates that guardrails read.
 pub const GUARDED_KINDS: [&AggregateKind; 4] = [&SUMS, &BY_USER, &BLOCKS, &RANGES];
+/// Those that need feature level 6.
+pub const DETAILED_KINDS: [&AggregateKind; 3] = [&ROUTES, &LARGE_USERS, &USERS];
+/// Pairs of a service and a route, per environment.
+const MAX_ROUTES: usize = 200;
 /// A sender's bucket that is wider than this keeps its own bounds.
 const NARROW: f64 = 1.2;
 
@@ -26,21 +34,52 @@ pub struct Tag {
 }
 
 /// One metric that a point gives.
+#[derive(Clone)]
 pub struct Part<'a> {
     pub metric: String,
     /// `None` if its name has no room in the totals.
     pub value: Option<Value<'a>>,
     /// The watches whose filters it passes, with its value for each.
     pub watched: Vec<(Arc<Watch>, Value<'a>)>,
+    /// Set for a server span's part in `server_spans`. Its request has the totals, and the sums of watches without filters.
+    pub route: Option<[String; 2]>,
 }
 
 /// A point, without its variants.
+#[derive(Clone)]
 pub struct Point<'a> {
+    /// The number of points that it stands for.
+    pub weight: f64,
     pub time_ms: i64,
     pub segment: Vec<(String, String)>,
     pub parts: Vec<Part<'a>>,
     /// For a log line: its template, and whether it is an error.
     pub log: Option<(String, bool)>,
+}
+
+/// What a write does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Write {
+    New,
+    /// Adds a point to further variants, and not again to all traffic.
+    LateFlags,
+    /// Undoes a new point.
+    Retraction,
+}
+
+/// One observation for a guardrail.
+#[derive(Clone, Copy)]
+struct Observation<'a> {
+    time_ms: i64,
+    value: Value<'a>,
+    user: Option<u64>,
+    /// Negative for a retraction.
+    weight: f64,
+}
+
+/// Whether a watch takes every point of its metric as it is.
+pub fn is_unfiltered(watch: &Watch) -> bool {
+    watch.rule.filters.is_empty() && watch.rule.error_statuses.is_empty()
 }
 
 /// Keeps a bound of up to two digits, and widens others to the next half power of two. Bounds that a sender's smallest or
@@ -53,18 +92,19 @@ fn outward(bound: f64, is_upper: bool) -> f64 {
     f64::from_bits((below + u64::from(is_upper && below << 51 != bound.to_bits())) << 51)
 }
 
-fn by_user(user: u64, n: f64, sum: f64) -> Vec<f64> {
-    let mut values = vec![0.0; BY_USER.columns.len()];
-    if let Some((events, groups)) = values.split_first_mut() {
-        let groups = groups.as_chunks_mut::<2>().0;
-        groups.get_mut(user as usize % groups.len()).into_iter().for_each(|group| *group = [n, sum]);
-        *events = n;
-    }
-    values
+/// `head`, then a count and a sum for each group of users.
+fn by_user(head: &[f64], user: Option<u64>, sums: [f64; 2]) -> Vec<f64> {
+    let group =
+        |at: usize| if user.is_some_and(|user| user as usize % CLUSTERS == at) { sums } else { [0.0; 2] };
+    head.iter().copied().chain((0..CLUSTERS).flat_map(group)).collect()
 }
 
 impl Buffer {
-    fn add_histogram(&mut self, labels: [&str; 5], time_ms: i64, value: Value<'_>) -> bool {
+    fn add_histogram(
+        &mut self,
+        labels: [&str; 5],
+        Observation { time_ms, value, weight, .. }: Observation<'_>,
+    ) -> bool {
         let (mut has_room, mut narrow) = (true, Vec::new());
         let mut add = |kind, more: &[&str], values: &[f64]| {
             has_room &= self.add(kind, &[&labels, more].concat(), time_ms, values)
@@ -81,7 +121,7 @@ impl Buffer {
                                 &format!("{:e}", outward(lower, false)),
                                 &format!("{:e}", outward(upper, true)),
                             ],
-                            &[count],
+                            &[weight * count],
                         );
                     }
                 }
@@ -90,41 +130,73 @@ impl Buffer {
             value => value,
         };
         for (block, counts) in value.blocks() {
-            add(&BLOCKS, &[&block.to_string()], &counts);
+            add(&BLOCKS, &[&block.to_string()], &counts.map(|count| weight * count));
         }
         has_room
     }
 
-    fn add_guarded(
-        &mut self,
-        labels: [&str; 5],
-        time_ms: i64,
-        value: Value<'_>,
-        user: Option<u64>,
-        need: &Need,
-    ) -> bool {
-        let ([n, sum, _], [environment, flag, _, variant, class]) = (value.sums(), labels);
-        let mut has_room = self.add(&SUMS, &labels, time_ms, &value.sums());
-        if let Some(user) = user.filter(|_| n > 0.0) {
-            has_room &= self.add(&BY_USER, &labels, time_ms, &by_user(user, n, sum));
+    fn add_guarded(&mut self, labels: [&str; 5], observation: Observation<'_>, need: &Need) -> bool {
+        let (Observation { time_ms, value, user, weight }, [environment, flag, name, variant, class]) =
+            (observation, labels);
+        let ([count, total, _], sums) = (value.sums(), value.sums().map(|sum| weight * sum));
+        let ([n, sum, _], events) = (sums, count * weight.signum());
+        let mut add = |kind, name: &str, values: &[f64]| {
+            self.add(kind, &[environment, flag, name, variant, class], time_ms, values)
+        };
+        let mut has_room = add(&SUMS, name, &sums);
+        if events != n {
+            has_room &= add(&SUMS, &series::sampled(name), &[0.0, events, n]);
+        }
+        if user.is_some() && count > 0.0 {
+            has_room &= add(&BY_USER, name, &by_user(&[events], user, [n, sum]));
             for tail in &need.tails {
-                let values = by_user(user, n, if tail.contains(sum / n) { n } else { 0.0 });
-                has_room &=
-                    self.add(&BY_USER, &[environment, flag, &tail.series, variant, class], time_ms, &values);
+                let beyond = if tail.contains(total / count) { n } else { 0.0 };
+                has_room &= add(&BY_USER, &tail.series, &by_user(&[events], user, [n, beyond]));
             }
         }
-        (!need.histogram || self.add_histogram(labels, time_ms, value)) && has_room
+        (!need.histogram || self.add_histogram(labels, observation)) && has_room
     }
 
-    /// Adds a point to these variants. `is_new`: it is also added to the totals over all traffic.
+    fn add_route(&mut self, labels: [&str; 5], route: &[String; 2], observation: Observation<'_>) -> bool {
+        let (Observation { time_ms, value, user, weight }, [environment, ..]) = (observation, labels);
+        let is_known = self.admit(["routes", environment, ""], hash(route), MAX_ROUTES);
+        let route = if is_known { route.each_ref().map(String::as_str) } else { ["", buffer::OTHER] };
+        let [n, sum, squares] = value.sums().map(|sum| weight * sum);
+        let values = by_user(&[1.0, f64::from(user.is_some()), n, sum, squares], user, [n, sum]);
+        self.add(&ROUTES, &[&labels[..], &route].concat(), time_ms, &values)
+    }
+
+    /// Counts a request of a guarded variant, and its user. The id is stored only if they send many.
+    pub fn note_user(
+        &mut self,
+        environment: &str,
+        Tag { flag, variant, .. }: &Tag,
+        user: &str,
+        time_ms: i64,
+    ) {
+        let series = hash(&(environment, flag, variant));
+        if let Some(ranks) = self.large_users.add_distinct(series, hash(user), time_ms / USERS.period_ms) {
+            self.add(&USERS, &[environment, flag, variant, FROM_SPANS], time_ms, &ranks);
+        }
+        if self.large_users.count(series, hash(user)) {
+            let group = (hash(user) as usize % CLUSTERS).to_string();
+            self.add(&LARGE_USERS, &[environment, flag, variant, &group, user], time_ms, &[BATCH.into()]);
+        }
+    }
+
+    /// Adds a point to these variants.
     pub fn write(
         &mut self,
         environment: &str,
         point: &Point<'_>,
         tags: &[Tag],
         user: Option<u64>,
-        is_new: bool,
+        write: Write,
     ) -> Result<(), Dropped> {
+        let (is_new, weight) = (
+            write != Write::LateFlags,
+            if write == Write::Retraction { -point.weight } else { point.weight },
+        );
         let mut variants: Vec<(&str, &str)> =
             tags.iter().map(|tag| (tag.flag.as_str(), tag.variant.as_str())).collect();
         variants.extend(is_new.then_some((ALL_TRAFFIC, ALL_TRAFFIC)));
@@ -134,7 +206,7 @@ impl Buffer {
         if let Some((template, is_error)) = &point.log {
             self.record_log(environment, &variants, time_ms, template, *is_error);
         }
-        for Part { metric, value, watched } in &point.parts {
+        for Part { metric, value, watched, route } in &point.parts {
             if watched.iter().any(|(_, value)| !value.is_valid()) {
                 return Err(Dropped::Invalid);
             }
@@ -142,6 +214,8 @@ impl Buffer {
                 let added = self.record_for(
                     environment,
                     &Measurement { metric, time_ms, variants: &variants, segment: &segment, value },
+                    weight,
+                    route.is_none(),
                 );
                 result = result.and(added);
             }
@@ -158,13 +232,19 @@ impl Buffer {
                 for (flag, variant, class, need) in
                     own.chain(is_new.then_some((ALL_TRAFFIC, ALL_TRAFFIC, OTHER, &all)))
                 {
-                    if !self.add_guarded(
+                    let (labels, observation) = (
                         [environment, flag, &name, variant, class],
-                        time_ms,
-                        *value,
-                        user,
-                        need,
-                    ) {
+                        Observation { time_ms, value: *value, user, weight },
+                    );
+                    if route
+                        .as_ref()
+                        .is_some_and(|route| need.by_route && !self.add_route(labels, route, observation))
+                    {
+                        result = Err(Dropped::OverLimit);
+                    }
+                    if (route.is_none() || !is_unfiltered(watch))
+                        && !self.add_guarded(labels, observation, need)
+                    {
                         result = Err(Dropped::OverLimit);
                     }
                 }

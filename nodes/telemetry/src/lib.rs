@@ -5,8 +5,10 @@
 mod attributes;
 mod buffer;
 mod guarded;
+mod large_users;
 mod otlp;
 mod prometheus;
+mod sampling;
 mod session;
 mod status;
 mod streams;
@@ -21,6 +23,8 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use parking_lot::Mutex;
 
 pub use buffer::{KINDS, Pending};
+#[doc(hidden)]
+pub use guarded::DETAILED_KINDS;
 pub use guarded::GUARDED_KINDS;
 pub use session::{Catalog, Receipt, Scope};
 pub use wire::{Compression, Error, Format, MAX_REQUEST_BYTES, Signal};
@@ -126,6 +130,13 @@ impl Collector {
     #[must_use]
     pub fn drain_guarded(&self) -> [Vec<Pending>; 4] {
         self.buffer.lock().drain(GUARDED_KINDS)
+    }
+
+    /// Takes the sums by route and by user, in the order of [`DETAILED_KINDS`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drain_detailed(&self) -> [Vec<Pending>; 3] {
+        self.buffer.lock().drain(DETAILED_KINDS)
     }
 
     /// Counts points that were lost after they had been accepted.

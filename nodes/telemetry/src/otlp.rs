@@ -19,7 +19,7 @@ use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use crate::attributes::Attributes;
 use crate::session::{Data, Dropped, Session};
 use crate::streams::Reading;
-use crate::{Bucket, hash};
+use crate::{Bucket, hash, sampling};
 
 const MAX_FLAG_EVENTS: usize = 128;
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
@@ -204,11 +204,14 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
             let events = span.events.iter().filter(|event| event.name.starts_with("feature_flag"));
             let events: Vec<_> =
                 events.take(MAX_FLAG_EVENTS).map(|event| attributes(&event.attributes, None)).collect();
+            let own = attributes(&span.attributes, Some(&resource));
             let data = match span.end_time_unix_nano.checked_sub(span.start_time_unix_nano) {
                 Some(duration_ns) if span.start_time_unix_nano != 0 => Data::Span {
                     id: hash(&(&span.trace_id, &span.span_id)),
                     trace: &span.trace_id,
                     is_request: matches!(span.kind(), SpanKind::Server | SpanKind::Consumer),
+                    is_server: span.kind() == SpanKind::Server,
+                    weight: sampling::weight(&span.trace_state, &own),
                     is_root: span.parent_span_id.is_empty(),
                     duration_ms: duration_ns as f64 / 1e6,
                     failed: span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error),
@@ -216,12 +219,7 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
                 },
                 _ => Data::Unusable(Dropped::Invalid),
             };
-            session.point(
-                &span.name,
-                &attributes(&span.attributes, Some(&resource)),
-                span.end_time_unix_nano,
-                data,
-            );
+            session.point(&span.name, &own, span.end_time_unix_nano, data);
         }
     }
 }

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_state::guards::rules;
+use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use featureops_state::guards::watches::Watch;
 use parking_lot::Mutex;
 
 use crate::attributes::Attributes;
 use crate::buffer::Buffer;
-use crate::guarded::{Part, Point, Tag};
+use crate::guarded::{Part, Point, Tag, Write, is_unfiltered};
 use crate::streams::{Reading, Streams};
-use crate::traces::Traces;
+use crate::traces::{Request, Trace, Traced, Traces};
 use crate::{Value, clip, hash, status};
 
 const MAX_LATE_MS: i64 = 10 * 60_000;
 const MAX_EARLY_MS: i64 = 60_000;
-const MAX_FLAGS: usize = 128;
+pub const MAX_FLAGS: usize = 128;
 const MAX_NAME_BYTES: usize = 160;
-/// Server spans also count under this name, whatever their own is.
-const SERVER_SPANS: &str = "server_spans";
+const MAX_SERVICE_BYTES: usize = 64;
 
 /// The flags and environments that the sender may report on.
 pub trait Catalog {
@@ -118,7 +118,9 @@ pub enum Data<'a> {
         id: u64,
         trace: &'a [u8],
         is_request: bool,
+        is_server: bool,
         is_root: bool,
+        weight: f64,
         duration_ms: f64,
         failed: bool,
         events: &'a [Attributes<'a>],
@@ -149,9 +151,19 @@ pub struct Session<'a> {
 }
 
 /// `failed` of `n` observations as zeros and ones.
-fn failures(n: f64, failed: bool) -> Value<'static> {
+pub fn failures(n: f64, failed: bool) -> Value<'static> {
     let sum = if failed { n } else { 0.0 };
     Value::Sums { n, sum, sum_squares: sum }
+}
+
+/// A server span's service and route. Some instrumentations name the span after its method alone.
+fn route(name: &str, attributes: &Attributes<'_>) -> [String; 2] {
+    let method = attributes.first(&["http.request.method", "http.method"]);
+    let route = method
+        .zip(attributes.get("http.route"))
+        .map_or_else(|| name.to_owned(), |(method, path)| format!("{method} {path}"));
+    let service = attributes.get("service.name").unwrap_or_default();
+    [clip(service, MAX_SERVICE_BYTES), clip(&route, MAX_NAME_BYTES)].map(str::to_owned)
 }
 
 impl<'a> Session<'a> {
@@ -367,7 +379,7 @@ impl<'a> Session<'a> {
                 };
                 Some((Arc::clone(watch), if statuses.is_empty() { value } else { counted()? }))
             });
-        Part { watched: watched.collect(), value: has_room.then_some(value), metric }
+        Part { watched: watched.collect(), value: has_room.then_some(value), metric, route: None }
     }
 
     /// Whether a metric's observations failed. `None` if its attributes do not tell, because a rate of 0 would hide failures.
@@ -388,45 +400,52 @@ impl<'a> Session<'a> {
             .then_some(failure == Some(true) || is_error)
     }
 
-    /// Writes a span or a log line. If it stands for a whole request, the other flags of its trace count for it too.
-    fn write_traced(
-        &mut self,
-        environment: &str,
-        id: &[u8],
-        point: Point<'static>,
-        mut tags: Vec<Tag>,
-        user: Option<u64>,
-        inherits: bool,
-    ) -> Result<(), Dropped> {
-        if id.iter().all(|byte| *byte == 0) || (tags.is_empty() && !inherits) {
-            return self.buffer.lock().write(environment, &point, &tags, user, true);
+    fn write_traced(&mut self, environment: &str, id: &[u8], traced: Traced) -> Result<(), Dropped> {
+        let mut buffer = self.buffer.lock();
+        if id.iter().all(|byte| *byte == 0) || (traced.tags.is_empty() && !traced.inherits) {
+            return Trace::default().add(&mut buffer, environment, traced);
         }
         let forgotten = self.traces.rotate(self.scope.now_ms);
-        let (trace, mut buffer) =
-            (self.traces.get(hash(&(environment, id)), 1 + tags.len()), self.buffer.lock());
-        trace.user = trace.user.or(user);
-        let is_in = |tags: &[Tag], tag: &Tag| tags.iter().any(|own| own.flag == tag.flag);
-        let new = tags
-            .iter()
-            .filter(|tag| !is_in(&trace.tags, tag))
-            .take(MAX_FLAGS.saturating_sub(trace.tags.len()));
-        let new: Vec<Tag> = new.cloned().collect();
-        for (earlier, counted) in trace.points.iter().filter(|_| !new.is_empty()) {
-            let late: Vec<Tag> = new.iter().filter(|tag| !counted.contains(&tag.flag)).cloned().collect();
-            if buffer.write(environment, earlier, &late, trace.user, false).is_err() {
-                buffer.count(environment, "details_over_limit", 1);
+        if forgotten > 0 {
+            buffer.count(environment, "traces_over_limit", forgotten);
+        }
+        self.traces.get(hash(&(environment, id)), 1 + traced.tags.len()).add(&mut buffer, environment, traced)
+    }
+
+    /// Adds a server span's parts in `server_spans` to its point, and returns those of its request.
+    fn request(
+        &mut self,
+        environment: &str,
+        name: &str,
+        attributes: &Attributes<'_>,
+        values: [Value<'static>; 2],
+        point: &mut Point<'static>,
+    ) -> Point<'static> {
+        let mut request = Point {
+            time_ms: point.time_ms,
+            weight: point.weight,
+            segment: Vec::new(),
+            parts: Vec::new(),
+            log: None,
+        };
+        for (metric, value) in [REQUEST_DURATION, REQUEST_ERRORS].into_iter().zip(values) {
+            let mut part = self.part(environment, metric.to_owned(), value, true, attributes);
+            point.parts.push(Part { route: Some(route(name, attributes)), ..part.clone() });
+            part.watched.retain(|(watch, _)| is_unfiltered(watch));
+            request.parts.push(part);
+        }
+        request
+    }
+
+    fn note_user(&mut self, environment: &str, tags: &[Tag], user: &str, time_ms: i64) {
+        for tag in tags {
+            let mut is_guarded = |metric| {
+                self.watches(environment, metric).iter().any(|watch| watch.flags.contains_key(&tag.flag))
+            };
+            if is_guarded(REQUEST_ERRORS) || is_guarded(REQUEST_DURATION) {
+                self.buffer.lock().note_user(environment, tag, user, time_ms);
             }
         }
-        trace.tags.extend(new);
-        let inherited: Vec<Tag> =
-            trace.tags.iter().filter(|tag| inherits && !is_in(&tags, tag)).cloned().collect();
-        tags.extend(inherited);
-        let result = buffer.write(environment, &point, &tags, user.or(trace.user), true);
-        let unkept = forgotten + u64::from(inherits && !trace.keep(point, &tags));
-        if unkept > 0 {
-            buffer.count(environment, "traces_over_limit", unkept);
-        }
-        result
     }
 
     fn record(
@@ -455,30 +474,39 @@ impl<'a> Session<'a> {
         }
         self.deduplicate(environment, name, attributes, time_ns, &mut data)?;
 
-        let user = sources().find_map(Attributes::user).map(hash);
+        let user_id = sources().find_map(Attributes::user);
+        let user = user_id.map(hash);
         let names = self.scope.segment_attributes.iter();
         let segment =
             names.filter_map(|name| Some((name.clone(), attributes.get(name)?.to_owned()))).collect();
-        let mut point = Point { time_ms, segment, parts: Vec::new(), log: None };
+        let mut point = Point { time_ms, weight: 1.0, segment, parts: Vec::new(), log: None };
         let (value, requests) = match &mut data {
-            &mut Data::Span { trace, is_request, is_root, duration_ms, failed, .. } => {
+            &mut Data::Span {
+                trace, is_request, is_server, is_root, weight, duration_ms, failed, ..
+            } => {
                 let failed = failed || status::failure(attributes) == Some(true);
-                for (name, has_room) in
-                    [(name, has_room)].into_iter().chain(is_request.then_some((SERVER_SPANS, true)))
-                {
-                    for (suffix, value) in
-                        [(".duration", Value::One(duration_ms)), (".error", failures(1.0, failed))]
-                    {
-                        point.parts.push(self.part(
-                            environment,
-                            format!("{name}{suffix}"),
-                            value,
-                            has_room,
-                            attributes,
-                        ));
-                    }
+                let values = [Value::One(duration_ms), failures(1.0, failed)];
+                point.weight = weight;
+                for (suffix, value) in [".duration", ".error"].into_iter().zip(values) {
+                    point.parts.push(self.part(
+                        environment,
+                        format!("{name}{suffix}"),
+                        value,
+                        has_room,
+                        attributes,
+                    ));
                 }
-                self.write_traced(environment, trace, point, tags, user, is_request || is_root)?;
+                let request = is_request.then(|| Request {
+                    point: self.request(environment, name, attributes, values, &mut point),
+                    rank: (is_server, duration_ms),
+                    failed,
+                });
+                user_id.into_iter().for_each(|user| self.note_user(environment, &tags, user, time_ms));
+                self.write_traced(
+                    environment,
+                    trace,
+                    Traced { point, request, tags, user, inherits: is_request || is_root },
+                )?;
                 return if has_room { Ok(()) } else { Err(Dropped::OverLimit) };
             }
             &mut Data::Log { trace, line, failed, .. } => {
@@ -490,7 +518,11 @@ impl<'a> Session<'a> {
                     true,
                     attributes,
                 ));
-                return self.write_traced(environment, trace, point, tags, user, true);
+                return self.write_traced(
+                    environment,
+                    trace,
+                    Traced { point, request: None, tags, user, inherits: true },
+                );
             }
             Data::Unusable(reason) => return Err(*reason),
             Data::Gauge(value) => (Value::One(*value), 0.0),
@@ -520,7 +552,7 @@ impl<'a> Session<'a> {
             ));
         }
         let is_kept = has_room || parts.iter().any(|part| !part.watched.is_empty());
-        self.buffer.lock().write(environment, &Point { parts, ..point }, &tags, user, true)?;
+        self.buffer.lock().write(environment, &Point { parts, ..point }, &tags, user, Write::New)?;
         if is_kept { Ok(()) } else { Err(Dropped::OverLimit) }
     }
 }

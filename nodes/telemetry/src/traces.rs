@@ -1,8 +1,10 @@
-//! Recent traces, so that a flag evaluated in one span counts for the trace's server span and its logs, in any order of arrival.
+//! Recent traces. A flag that is evaluated in one span counts for the whole request and its logs, in any order of arrival.
 
 use std::collections::BTreeMap;
 
-use crate::guarded::{Point, Tag};
+use crate::buffer::Buffer;
+use crate::guarded::{Point, Tag, Write};
+use crate::session::{Dropped, MAX_FLAGS, failures};
 
 /// Traces are kept for one to two of these.
 const GENERATION_MS: i64 = 60_000;
@@ -12,12 +14,37 @@ const MAX_POINTS_PER_TRACE: usize = 64;
 /// Exporters send a batch every five seconds, so traces that go sooner than this may be incomplete.
 const MIN_KEPT_MS: i64 = 10_000;
 
+/// What a trace counts as in `server_spans`: it lasts as long as its longest server span, and fails if any does.
+#[derive(Clone)]
+pub struct Request {
+    /// Its parts are the duration and the error.
+    pub point: Point<'static>,
+    /// Whether it is a server's span and no consumer's, and its duration.
+    pub rank: (bool, f64),
+    pub failed: bool,
+}
+
+impl Request {
+    /// It stays in the period of the span that came first.
+    fn joined(&self, other: &Self) -> Self {
+        let mut joined = if other.rank > self.rank { other } else { self }.clone();
+        (joined.point.time_ms, joined.failed) = (self.point.time_ms, self.failed || other.failed);
+        if let Some(error) = joined.point.parts.last_mut() {
+            let value = failures(1.0, joined.failed);
+            error.value = Some(value);
+            error.watched.iter_mut().for_each(|(_, own)| *own = value);
+        }
+        joined
+    }
+}
+
 #[derive(Default)]
 pub struct Trace {
-    pub tags: Vec<Tag>,
-    pub user: Option<u64>,
+    tags: Vec<Tag>,
+    user: Option<u64>,
     /// Each with the flags that it has counted for.
-    pub points: Vec<(Point<'static>, Vec<String>)>,
+    points: Vec<(Point<'static>, Vec<String>)>,
+    request: Option<Request>,
 }
 
 #[derive(Default)]
@@ -47,11 +74,63 @@ impl Traces {
     }
 }
 
+/// A span or a log line.
+pub struct Traced {
+    pub point: Point<'static>,
+    /// For a server's or consumer's span.
+    pub request: Option<Request>,
+    pub tags: Vec<Tag>,
+    pub user: Option<u64>,
+    /// The other flags of its trace count for it too.
+    pub inherits: bool,
+}
+
+fn is_in(tags: &[Tag], tag: &Tag) -> bool {
+    tags.iter().any(|own| own.flag == tag.flag)
+}
+
 impl Trace {
-    /// Keeps a point for flags that arrive later. Returns false if the trace has too many.
-    pub fn keep(&mut self, point: Point<'static>, counted: &[Tag]) -> bool {
-        let has_room = self.points.len() < MAX_POINTS_PER_TRACE;
-        self.points.extend(has_room.then(|| (point, counted.iter().map(|tag| tag.flag.clone()).collect())));
-        has_room
+    /// Writes a point, and corrects what was written for the trace before.
+    pub fn add(&mut self, buffer: &mut Buffer, environment: &str, traced: Traced) -> Result<(), Dropped> {
+        let Traced { point, request, mut tags, user, inherits } = traced;
+        let new = tags.iter().filter(|tag| !is_in(&self.tags, tag));
+        let new: Vec<Tag> = new.take(MAX_FLAGS.saturating_sub(self.tags.len())).cloned().collect();
+        let (has_room, mut result) = (self.points.len() < MAX_POINTS_PER_TRACE, Ok(()));
+        // A trace with so many server spans is a batch job or a session, whose requests count one by one.
+        if !has_room && request.is_some() {
+            self.request = None;
+        }
+        let joined = match (&self.request, request) {
+            (Some(old), Some(request)) => {
+                (request.rank > old.rank || (request.failed && !old.failed)).then(|| old.joined(&request))
+            }
+            (_, request) => request,
+        };
+        let is_changed = joined.is_some() || !new.is_empty() || (self.user.is_none() && user.is_some());
+        if let Some(old) = self.request.as_ref().filter(|_| is_changed) {
+            result = buffer.write(environment, &old.point, &self.tags, self.user, Write::Retraction);
+        }
+        self.user = self.user.or(user);
+        for (earlier, counted) in self.points.iter().filter(|_| !new.is_empty()) {
+            let late: Vec<Tag> = new.iter().filter(|tag| !counted.contains(&tag.flag)).cloned().collect();
+            if buffer.write(environment, earlier, &late, self.user, Write::LateFlags).is_err() {
+                buffer.count(environment, "details_over_limit", 1);
+            }
+        }
+        self.tags.extend(new);
+        self.request = joined.or(self.request.take());
+        if let Some(request) = self.request.as_ref().filter(|_| is_changed) {
+            result = result.and(buffer.write(environment, &request.point, &self.tags, self.user, Write::New));
+        }
+        let inherited: Vec<Tag> =
+            self.tags.iter().filter(|tag| inherits && !is_in(&tags, tag)).cloned().collect();
+        tags.extend(inherited);
+        result = result.and(buffer.write(environment, &point, &tags, user.or(self.user), Write::New));
+        if inherits && has_room {
+            self.points.push((point, tags.into_iter().map(|tag| tag.flag).collect()));
+        } else if inherits {
+            buffer.count(environment, "traces_over_limit", 1);
+        }
+        result
     }
 }

@@ -74,6 +74,8 @@ named!(
     Decision,
     Guard,
     ListGuardsResponse,
+    GuardSettings,
+    Rollout,
     DeleteGuardResponse,
     Incident,
     IncidentEvent,

@@ -39,6 +39,9 @@ macro_rules! for_each_operation {
             SetFlagAutonomy SetFlagAutonomyRequest, Administration.set_flag_autonomy, |r| &r.name;
             DeleteHoldout DeleteHoldoutRequest, Layers.delete_holdout, |r| &r.name;
             CloseEnrollment CloseEnrollmentRequest, Experiments.close_enrollment, |r| &r.name;
+            StartRollout StartRolloutRequest, Rollouts.start_rollout, |r| r.rollout.as_ref().map_or("", |own| &own.name);
+            ChangeRollout ChangeRolloutRequest, Rollouts.change_rollout, |r| &r.name;
+            SetExperimentGuard SetExperimentGuardRequest, Guardrails.set_experiment_guard, |r| r.guard.as_ref().map_or("", |own| &own.name);
         }
     };
 }

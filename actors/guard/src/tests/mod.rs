@@ -2,6 +2,7 @@
 
 mod cases;
 mod rates;
+mod rollouts;
 mod world;
 
 use featureops_proto::v1::guard_rule::Source;

@@ -188,6 +188,7 @@ impl State {
             }
             C::ArchiveFlag(archive) => archive.etag.clear(),
             C::RevertFlag(revert) => revert.etag.clear(),
+            C::StartRollout(start) => start.etag.clear(),
             _ => {}
         }
     }

@@ -118,6 +118,7 @@ impl State {
         if held.trip.is_some() {
             return refuse(ErrorCode::Tripped, "experiment.flag", &definition.flag, "resume the flag first");
         }
+        self.check_no_rollout(&flag.0, &flag.1)?;
         if held.experiment != 0 {
             let by = self.experiments.get(&held.experiment).map(|e| e.experiment.clone()).unwrap_or_default();
             return refuse(

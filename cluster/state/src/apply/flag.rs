@@ -196,6 +196,7 @@ impl State {
     ) -> Outcome {
         let version = self.change_flag(ctx, key, change, "");
         if serves == Serves::Otherwise {
+            self.yield_to_edit(ctx, key, effects);
             self.overrule(ctx, key, effects);
         }
         let touched = self.flags.get(key).map(|record| record.experiment).filter(|n| *n != 0);

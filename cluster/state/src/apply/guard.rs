@@ -1,6 +1,6 @@
 //! Decisions of a guarded flag's owner. They are fenced like an experiment's, and can only move users to control.
 
-use featureops_proto::log::Refusal;
+use featureops_proto::log::{OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
     AutonomyLevel, Decision, Flag, GuardAction, GuardDecision, GuardProgress, Inverse, Rule,
@@ -13,7 +13,7 @@ use crate::State;
 use crate::allocation::{BUCKETS, move_exactly};
 use crate::effect::Effect;
 use crate::flags::Change;
-use crate::guards::{EVIDENCE_LEVEL, GuardPlan, RELEASING_POLICY, ramps, shares};
+use crate::guards::{GuardPlan, ramps, shares};
 use crate::learning::DAY_MS;
 use crate::optimizer::Cause;
 use crate::state::Key;
@@ -58,6 +58,9 @@ impl State {
         let Some(stamp) = ctx.owner.filter(|stamp| Some(stamp.epoch) == epoch) else {
             return refuse(ErrorCode::Fenced, "owner.epoch", &decision.flag, "the flag has another owner");
         };
+        if guard.advance && self.feature_level() >= crate::rollouts::LEVEL {
+            return self.submit_advance(ctx, &flag, stamp, decision, effects);
+        }
         let (plan, step) = self.check_guard_step(&flag, decision)?;
         if stamp.expected_flag_version != plan.flag_version
             || stamp.sequence != plan.progress.last_decision + 1
@@ -126,6 +129,57 @@ impl State {
         Ok(self.decision_done(number, status == Status::Applied, touched.into_iter().collect()))
     }
 
+    /// The start of a rollout has authorized its stages, so no autonomy level applies.
+    fn submit_advance(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        stamp: OwnerStamp,
+        decision: &Decision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let (Some(plan), Some(stage)) =
+            (self.guard_plan(&flag.0, &flag.1), self.rollout_stage(&flag.0, &flag.1))
+        else {
+            return stale(decision, "the flag has no rollout in progress");
+        };
+        if stamp.expected_flag_version != plan.flag_version
+            || stamp.sequence != plan.progress.last_decision + 1
+        {
+            return stale(decision, "the flag changed after the owner looked");
+        }
+        if plan.tripped || stage.waits || stage.due_ms > ctx.now_ms || decision.encoded_len() > MAX_BYTES {
+            return stale(decision, "the rollout may not advance now");
+        }
+        let step = self.check_advance(flag)?;
+        let before = self.flag(&flag.0, &flag.1).filter(|_| step.definition.is_some());
+        let mut stored = Decision {
+            action: Action::Reallocate.into(),
+            status: Status::Applied.into(),
+            weights_before: plan.arms.iter().map(|arm| arm.basis_points).collect(),
+            weights_applied: decision.weights_after.clone(),
+            bounds: vec![
+                "a stage of the plan that was started".to_owned(),
+                "made on the current flag version".to_owned(),
+            ],
+            inverse: Some(Inverse::default()),
+            inputs: None,
+            ..decision.clone()
+        };
+        stored.guard.get_or_insert_default().rules_before = before.map(|own| own.rules).unwrap_or_default();
+        let number = self.file_decision(ctx, flag, stored, effects);
+        if let Some(record) = self.flag_mut(flag) {
+            record.guard.get_or_insert_default().last_decision = number;
+        }
+        let version =
+            self.advance_rollout(ctx, flag, step, &Name::format(&flag.0, Collection::Decisions, number));
+        if let Some(decision) = self.decisions.get_mut(number) {
+            decision.flag_version_after = version;
+        }
+        effects.push(flag_changed(flag));
+        Ok(self.decision_done(number, true, Vec::new()))
+    }
+
     fn check_guard_step(&self, flag: &Key, decision: &Decision) -> Result<(GuardPlan, Step), Refusal> {
         let current = self.flags.get(flag).and_then(|record| record.definition.as_ref());
         let (Some(plan), Some(current)) = (self.guard_plan(&flag.0, &flag.1), current) else {
@@ -137,10 +191,7 @@ impl State {
         let action = decision.guard.as_ref().map(GuardDecision::action).unwrap_or_default();
         let mut weights: Vec<u32> = plan.arms.iter().map(|arm| arm.basis_points).collect();
         let is_release = decision.guard.as_ref().is_some_and(|guard| guard.release);
-        if self.feature_level() >= EVIDENCE_LEVEL
-            && decision.policy == RELEASING_POLICY
-            && action <= GuardAction::Hold
-        {
+        if self.releases_holds(&decision.policy) && action <= GuardAction::Hold {
             let (progress, mut changed, now_ms) = (&plan.progress, current.clone(), self.log_time_ms());
             let is_held = progress.held_ms != 0 || !progress.paused_ramps.is_empty();
             let hold = if action == GuardAction::Hold {
@@ -219,6 +270,7 @@ impl State {
         let change = if step.definition.is_some() { Change::Set } else { Change::Other("guardrail") };
         if step.definition.is_some() {
             self.define(&flag, step.definition);
+            self.follow_rule(&flag);
         }
         if step.action == GuardAction::Rollback {
             if change == Change::Set {
@@ -308,7 +360,7 @@ impl State {
             );
         }
         let is_hold = decision.guard.as_ref().is_some_and(|guard| guard.action() == GuardAction::Hold);
-        if self.feature_level() >= EVIDENCE_LEVEL && decision.policy == RELEASING_POLICY && is_hold {
+        if self.releases_holds(&decision.policy) && is_hold {
             self.end_guard_hold(ctx, flag, &decision.name, effects);
             self.reset_guard(ctx, flag);
             return Ok(());
@@ -322,7 +374,11 @@ impl State {
         let mut change = Change::Other("revert decision");
         if let Some(current) = record.definition.as_ref().filter(|_| !rules.is_empty()) {
             self.define(flag, Some(Flag { rules, ..current.clone() }));
+            self.follow_rule(flag);
             change = Change::Revert;
+        }
+        if decision.guard.as_ref().is_some_and(|guard| guard.advance) {
+            self.pause_rollout(flag, format!("{} reverted a stage", ctx.principal.id));
         }
         self.change_flag(ctx, flag, change, &decision.name);
         effects.push(flag_changed(flag));

@@ -87,7 +87,9 @@ impl State {
         let period_ms = self.telemetry_period_ms();
         let start_ms = ctx.now_ms.saturating_add(NOTICE_PERIODS * period_ms);
         for flag in self.guarded_flags().into_iter().filter(|_| gap_ms >= OUTAGE.0 * period_ms) {
-            if self.schedules.pending_of(&flag) > 0
+            let has_rollout =
+                self.flags.get(&flag).is_some_and(|record| crate::rollouts::active(record).is_some());
+            if (has_rollout || self.schedules.pending_of(&flag) > 0)
                 && let Some(record) = self.flag_mut(&flag)
             {
                 let progress = record.guard.get_or_insert_default();

@@ -36,6 +36,7 @@ mod oversight;
 mod owner;
 mod phase;
 mod replies;
+mod rollout;
 mod schedule;
 mod segment;
 mod skip;
@@ -353,6 +354,8 @@ impl State {
             C::ChangeAddedMetrics(c) => self.change_added_metrics(ctx, c, effects),
             C::CloseEnrollment(c) => self.close_enrollment(ctx, c, effects),
             C::ChangeCampaign(c) => self.change_campaign(ctx, c, effects),
+            C::StartRollout(c) => self.start_rollout(ctx, c, effects),
+            C::ChangeRollout(c) => self.change_rollout(ctx, c, effects),
             C::SetLayer(c) => self.set_layer(ctx, c),
             C::DeleteLayer(c) => self.delete_layer(c),
             C::SetHoldout(c) => self.set_holdout(ctx, c, effects),
@@ -505,6 +508,10 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::ChangeAddedMetrics(c) => ("experiment.change_metrics", c.name.clone()),
         C::CloseEnrollment(c) => ("experiment.close", c.name.clone()),
         C::ChangeCampaign(c) => (campaign::action(c), c.name.clone()),
+        C::StartRollout(c) => {
+            ("rollout.start", c.rollout.as_ref().map(|own| own.name.clone()).unwrap_or_default())
+        }
+        C::ChangeRollout(c) => (rollout::action(c), c.name.clone()),
         C::SetLayer(c) => ("layer.set", c.layer.as_ref().map(|l| l.name.clone()).unwrap_or_default()),
         C::DeleteLayer(c) => ("layer.delete", c.name.clone()),
         C::SetHoldout(c) => ("holdout.set", c.holdout.as_ref().map(|h| h.name.clone()).unwrap_or_default()),

@@ -232,6 +232,7 @@ impl State {
         if let Some(time) = trip.and_then(|trip| trip.time) {
             self.postpone_ramps(ctx, key, (featureops_proto::unix_ms(&time), ctx.now_ms), decision, effects);
         }
+        self.restart_rollout(ctx, key, decision);
         self.reset_guard(ctx, key);
         self.change_flag(ctx, key, Change::Other("resume"), decision);
         effects.push(flag_changed(key));

@@ -8,13 +8,16 @@ use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{AutonomyLevel, Flag, Guard, GuardArm, GuardProgress, GuardRule, Guardrail, Role};
+use featureops_proto::v1::{
+    AutonomyLevel, Flag, Guard, GuardArm, GuardProgress, GuardRule, Guardrail, Role, Rollout,
+};
 
 use super::{LEVEL, PER_USER, logic, shares};
 use crate::State;
 use crate::allocation::{BUCKETS, weights_of};
 use crate::flags::above;
 use crate::oversight::ActionClass;
+use crate::rollouts::active;
 use crate::state::key;
 use crate::store::Resource as _;
 
@@ -112,6 +115,9 @@ impl State {
         if rule.limit_basis_points == 0 && rule.bound.is_none() {
             rule.limit_basis_points = 500;
         }
+        if !rule.query.is_empty() && self.feature_level() >= crate::rollouts::LEVEL {
+            rule.set_source(Source::Telemetry);
+        }
         let metric = self.metric(environment, &rule.metric).filter(|_| rule.source() != Source::Telemetry);
         if rule.source() == Source::Unspecified {
             rule.set_source(if metric.is_some() { Source::Outcomes } else { Source::Telemetry });
@@ -130,7 +136,7 @@ impl State {
         rule
     }
 
-    /// Environment and key of every flag that has guardrails on recent events, its own or its experiment's.
+    /// Environment and key of every flag that has a rollout, or guardrails on recent events: its own or its experiment's.
     #[must_use]
     pub fn guarded_flags(&self) -> BTreeSet<(String, String)> {
         let records =
@@ -139,9 +145,12 @@ impl State {
             .unarchived_experiments()
             .filter(|record| record.end_ms == 0 && !record.generations.is_empty());
         let experiments = live
-            .filter(|record| per_event(record).next().is_some())
+            .filter(|record| per_event(record).next().is_some() || !self.experiment_guard(record).is_empty())
             .filter_map(|record| Some(key(&record.environment, &record.definition.as_ref()?.flag)));
-        let all = records.map(|record| key(&record.environment, &record.id)).chain(experiments);
+        let rollouts =
+            self.flags.iter().filter(|(_, record)| active(record).is_some()).map(|(key, _)| key.clone());
+        let all =
+            records.map(|record| key(&record.environment, &record.id)).chain(experiments).chain(rollouts);
         all.filter(|key| self.flags.get(key).is_some_and(|record| !record.archived)).collect()
     }
 
@@ -237,6 +246,7 @@ impl State {
         let definition = record.definition.as_ref()?;
         let guard = self.stored::<Guard>(environment, flag).map(|stored| stored.value).unwrap_or_default();
         let progress = record.guard.clone().unwrap_or_default();
+        let rollout = active(record);
         let mut plan = GuardPlan {
             environment: environment.to_owned(),
             flag: flag.to_owned(),
@@ -248,26 +258,36 @@ impl State {
             autonomy: self.effective_level(&key(environment, flag), ActionClass::Trip),
             tripped: record.trip.is_some(),
             active: record.trip.is_none() && !definition.disabled,
-            grows: self.schedules.pending_of(&key(environment, flag)) > 0,
+            grows: rollout.is_some() || self.schedules.pending_of(&key(environment, flag)) > 0,
             targeted: !definition.prerequisites.is_empty(),
             ..GuardPlan::default()
         };
         match self.experiments.get(&record.experiment) {
             Some(experiment) => self.plan_experiment(&mut plan, experiment)?,
-            None => self.plan_rules(&mut plan, definition, &guard)?,
+            None => self.plan_rules(&mut plan, definition, &guard, rollout)?,
         }
-        for rule in guard.rules.iter().map(|rule| self.resolve_rule(environment, rule)) {
-            // A relative and an absolute limit are tested apart.
+        let own = guard.rules.iter().chain(rollout.iter().flat_map(|rollout| &rollout.guardrails));
+        self.add_rules(environment, own, &mut plan.rules);
+        Some(plan)
+    }
+
+    /// A relative and an absolute limit are tested apart.
+    fn add_rules<'a>(
+        &self,
+        environment: &str,
+        given: impl Iterator<Item = &'a GuardRule>,
+        rules: &mut Vec<GuardRule>,
+    ) {
+        for rule in given.map(|rule| self.resolve_rule(environment, rule)) {
             let absolute =
                 rule.bound.map(|_| GuardRule { limit_basis_points: 0, minimum_change: 0.0, ..rule.clone() });
             let relative = (rule.limit_basis_points != 0).then_some(GuardRule { bound: None, ..rule });
             for rule in relative.into_iter().chain(absolute) {
-                if !plan.rules.contains(&rule) {
-                    plan.rules.push(rule);
+                if !rules.contains(&rule) {
+                    rules.push(rule);
                 }
             }
         }
-        Some(plan)
     }
 
     fn plan_experiment(&self, plan: &mut GuardPlan, record: &ExperimentRecord) -> Option<()> {
@@ -298,13 +318,25 @@ impl State {
             ..GuardRule::default()
         });
         plan.experiment_rules = rules.map(|rule| self.resolve_rule(&record.environment, &rule)).collect();
+        self.add_rules(&record.environment, self.experiment_guard(record).iter(), &mut plan.experiment_rules);
         plan.rules.clone_from(&plan.experiment_rules);
         Some(())
     }
 
-    fn plan_rules(&self, plan: &mut GuardPlan, flag: &Flag, guard: &Guard) -> Option<()> {
+    fn plan_rules(
+        &self,
+        plan: &mut GuardPlan,
+        flag: &Flag,
+        guard: &Guard,
+        rollout: Option<&Rollout>,
+    ) -> Option<()> {
         let now_ms = self.log_time_ms();
-        let candidates = flag.safe_variant.iter().chain([&guard.control]).chain(&flag.default_variant);
+        let replaced = rollout.map(|own| &own.control);
+        let candidates = replaced
+            .into_iter()
+            .chain(&flag.safe_variant)
+            .chain([&guard.control])
+            .chain(&flag.default_variant);
         let control =
             candidates.chain(flag.variants.keys()).find(|variant| flag.variants.contains_key(*variant))?;
         let splits: Vec<_> =

@@ -132,10 +132,13 @@ pub fn option_text(rule: &GuardRule) -> String {
         given(rule.on_missing() == OnMissing::RollBack, "missing=roll-back".to_owned()),
         rule.higher_is_better.map(|higher| if higher { "higher" } else { "lower" }.to_owned()),
         given(rule.source() != Source::Unspecified, rule.source().as_str_name().to_ascii_lowercase()),
+        given(rule.by_route, "by-route".to_owned()),
         given(rule.hold_only, "hold-only".to_owned()),
         given(rule.trust_browsers, "trust-browsers".to_owned()),
     ];
-    let filters = rule.filters.iter().map(|filter| format!("where={filter}"));
+    // A query takes the rest of the text, because it may hold commas.
+    let query = given(!rule.query.is_empty(), format!("query={}", rule.query));
+    let filters = rule.filters.iter().map(|filter| format!("where={filter}")).chain(query);
     match options.into_iter().flatten().chain(filters).collect::<Vec<_>>().join(",") {
         options if options.is_empty() => rule.metric.clone(),
         options => format!("{}:{options}", rule.metric),
@@ -232,9 +235,11 @@ impl State {
         new: &Flag,
     ) -> Result<(), Refusal> {
         let guard = self.stored::<Guard>(&id.0, &id.1).filter(|_| self.feature_level() >= EVIDENCE_LEVEL);
-        let (Some(guard), Some(old)) = (guard, &record.definition) else { return Ok(()) };
+        let of_rollout = crate::rollouts::active(record).filter(|own| !own.guardrails.is_empty());
+        let control = guard.map(|own| own.value.control).or(of_rollout.map(|own| own.control.clone()));
+        let (Some(named), Some(old)) = (control, &record.definition) else { return Ok(()) };
         let change = || ScheduledChange { base: None, flag: Some(new.clone()), update_mask: None };
-        let safe = old.safe_variant.as_ref().unwrap_or(&guard.value.control);
+        let safe = old.safe_variant.as_ref().unwrap_or(&named);
         if ctx.principal.kind() == Kind::Agent
             && self.guard_hold_ms(id) != 0
             && crate::stages::widens(old, &change(), safe, ctx.now_ms)
@@ -246,7 +251,7 @@ impl State {
             return refuse(ErrorCode::NotPermitted, "flag.rules", ctx.caller(), message);
         }
         let control = |flag: &Flag| {
-            let name = flag.safe_variant.as_ref().unwrap_or(&guard.value.control);
+            let name = flag.safe_variant.as_ref().unwrap_or(&named);
             (name.clone(), flag.variants.get(name).cloned())
         };
         if control(old) == control(new) {

@@ -47,6 +47,31 @@ pub const RANGES: AggregateKind = AggregateKind {
     max_points: 900_000,
     ..SUMS
 };
+/// Spans by service and route, which are further labels: their number, the number with a known user, their weighted count,
+/// sum and sum of squares, then a count and a sum for each group of users.
+#[doc(hidden)]
+pub const ROUTES: AggregateKind = AggregateKind {
+    name: "guard-routes",
+    level: crate::rollouts::LEVEL,
+    columns: &[Merge::Sum; 5 + 2 * CLUSTERS],
+    max_series: 10_000,
+    max_points: 300_000,
+    ..SUMS
+};
+/// Requests of users who send a twentieth of a variant's, by environment, flag, variant, group and id.
+#[doc(hidden)]
+pub const LARGE_USERS: AggregateKind = AggregateKind {
+    name: "guard-large-users",
+    level: crate::rollouts::LEVEL,
+    columns: &[Merge::Sum],
+    period_ms: 600_000,
+    periods: 12,
+    max_series: 5_000,
+    max_points: 60_000,
+};
+/// The last label of the distinct users that spans name. Those of outcomes are hashed differently.
+#[doc(hidden)]
+pub const FROM_SPANS: &str = "spans";
 /// Forecasts, and how many came true, by environment and tenth of the probability range.
 pub const FORECASTS: AggregateKind = AggregateKind {
     name: "guard-forecasts",
@@ -61,6 +86,9 @@ pub const FORECASTS: AggregateKind = AggregateKind {
 /// What sets a rule's events apart from the others of its metric. Empty without filters.
 #[must_use]
 pub fn selector(rule: &GuardRule) -> String {
+    if !rule.query.is_empty() {
+        return format!("{{{:016x}}}", xxhash_rust::xxh3::xxh3_64(rule.query.as_bytes()));
+    }
     match (rule.filters.join(","), rule.error_statuses.join(",")) {
         (filters, statuses) if filters.is_empty() && statuses.is_empty() => filters,
         (filters, statuses) => format!("{{{filters}}}{statuses}"),
@@ -86,4 +114,11 @@ pub fn tail_name(rule: &GuardRule, metric: &str) -> String {
 #[must_use]
 pub fn untrusted(name: &str) -> String {
     format!("untrusted {name}")
+}
+
+/// The name of the series that holds 0, the number of sampled events, and the number that they stand for.
+#[doc(hidden)]
+#[must_use]
+pub fn sampled(name: &str) -> String {
+    format!("sampled {name}")
 }

@@ -28,6 +28,8 @@ pub struct GuardShape {
     pub grown_ms: i64,
     /// From when data can be expected: since these variants, guardrails and owner have been in place.
     pub expected_ms: i64,
+    /// From when the gate sums: since these variants have been served, or a person last took over.
+    pub since_ms: i64,
 }
 
 /// The rules that can match: those up to the first without conditions.
@@ -135,8 +137,12 @@ impl State {
         }
         let created_ms = self.stored::<Guard>(environment, key).map_or(0, |guard| guard.update_ms);
         let claimed_ms = self.stored::<GuardOwner>(environment, key).map_or(0, |owner| owner.update_ms);
-        let times = [self.served_since_ms(plan), plan.reset_ms, created_ms, claimed_ms];
-        shape.expected_ms = times.into_iter().fold(shape.expected_ms, i64::max);
+        shape.since_ms = self.served_since_ms(plan).max(plan.reset_ms);
+        shape.expected_ms =
+            [shape.since_ms, created_ms, claimed_ms].into_iter().fold(shape.expected_ms, i64::max);
+        let rollout = self.flag_record(environment, key).and_then(|record| record.rollout.as_ref());
+        shape.grown_ms =
+            shape.grown_ms.max(rollout.and_then(|own| own.stage_time.as_ref()).map_or(0, unix_ms));
         shape
     }
 
@@ -145,14 +151,6 @@ impl State {
     pub fn guard_shares(&self, plan: &GuardPlan, time_ms: i64) -> Vec<u32> {
         let flag =
             self.flag_record(&plan.environment, &plan.flag).and_then(|record| record.definition.as_ref());
-        let splits: Vec<_> = flag
-            .iter()
-            .flat_map(|flag| {
-                flag.rules.iter().map(|rule| shares::weights(flag, rule, plan.control(), time_ms))
-            })
-            .collect();
-        let share =
-            |variant: &str| splits.iter().map(|weights| shares::share(weights, variant)).max().unwrap_or(0);
-        plan.arms.iter().map(|arm| share(&arm.variant)).collect()
+        flag.map_or_else(|| vec![0; plan.arms.len()], |flag| super::growth::arm_shares(flag, plan, time_ms))
     }
 }

@@ -38,6 +38,8 @@ impl Tail {
 pub struct Need {
     pub histogram: bool,
     pub tails: Vec<Tail>,
+    /// Each service and route is also summed by itself.
+    pub by_route: bool,
 }
 
 /// The flags that guard the same events of a metric.
@@ -57,7 +59,7 @@ impl Watch {
     /// What the totals over all traffic need.
     #[must_use]
     pub fn of_all_traffic(&self) -> Need {
-        Need { histogram: self.histogram, tails: Vec::new() }
+        Need { histogram: self.histogram, ..Need::default() }
     }
 }
 
@@ -85,6 +87,7 @@ fn add(watches: &mut Vec<Arc<Watch>>, rule: &GuardRule, is_named: bool, flag: &s
     watch.histogram |= need.histogram;
     let own = watch.flags.entry(flag.to_owned()).or_default();
     own.histogram |= need.histogram;
+    own.by_route |= need.by_route;
     own.tails.retain(|old| need.tails.iter().all(|new| new.series != old.series));
     own.tails.extend(need.tails);
 }
@@ -97,7 +100,7 @@ impl Watches {
         plan: &GuardPlan,
         rules: impl IntoIterator<Item = &'a GuardRule>,
     ) {
-        for rule in rules {
+        for rule in rules.into_iter().filter(|rule| rule.query.is_empty()) {
             let is_named = plan.rules.contains(rule) && !rule.metric.ends_with('*');
             let threshold =
                 quantile(rule).and_then(|q| rule.bound.or_else(|| state.present_quantile(plan, rule, q)));
@@ -109,6 +112,7 @@ impl Watches {
             let need = Need {
                 histogram: quantile(rule).is_some(),
                 tails: threshold.map(tail).into_iter().collect(),
+                by_route: rule.by_route,
             };
             self.stems.extend(rule.metric.strip_suffix('*').map(str::to_owned));
             for metric in [&rule.metric, &rule.per].into_iter().filter(|metric| !metric.is_empty()) {
@@ -174,6 +178,7 @@ impl State {
                 self.aggregates(kind, &[&plan.environment, flag], self.log_time_ms() - periods * period_ms);
             // A plain counter has no known direction: more requests are no harm.
             let observed = points.iter().filter(|point| point.values.first().is_some_and(|n| *n > 0.0));
+
             let names = observed.filter_map(|point| point.labels.get(2)?.strip_suffix(selector));
             let names: BTreeSet<&str> =
                 names.filter(|name| name.starts_with(stem) && !name.ends_with('}')).collect();

@@ -35,6 +35,9 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ChangePolicy>(),
     RecordKind::of::<featureops_proto::v1::HistorySums>(),
     RecordKind::of::<featureops_proto::v1::LoadedEvent>(),
+    RecordKind::of::<featureops_proto::v1::GuardSettings>(),
+    RecordKind::of::<featureops_proto::v1::ExperimentGuard>(),
+    RecordKind::of::<featureops_proto::v1::GateSums>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]
@@ -65,6 +68,8 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::learning::USERS,
     &crate::learning::KEYLESS,
     &crate::learning::FREQUENT_KEYS,
+    &crate::guards::series::LARGE_USERS,
+    &crate::guards::series::ROUTES,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

@@ -7,16 +7,17 @@ use featureops_core::Core;
 use featureops_core::request::named_decision;
 use featureops_guard::diagnosis::{self, FlagEvidence, SegmentTotals};
 use featureops_guard::policy::HORIZON;
-use featureops_guard::{ALL_TRAFFIC, quantile_of, text};
+use featureops_guard::{ALL_TRAFFIC, Measured, quantile_of, text, wording};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;
 use featureops_proto::v1::{
-    GuardAction, GuardArm, GuardRule, Incident, IncidentEvent, IncidentLog, IncidentSegment,
+    GuardAction, GuardArm, GuardReading, GuardRule, Incident, IncidentEvent, IncidentLog, IncidentSegment,
 };
 use featureops_proto::{ALARM_POLICY, Collection, Name, timestamp};
 use featureops_state::{State, guards, telemetry};
 
 use super::read::Window;
+use super::reserved::Senders;
 use super::routes::MAX_OTHER_FLAGS;
 use crate::learning::millis;
 
@@ -205,9 +206,41 @@ fn rank_flags(window: &Window<'_>, rule: &GuardRule, during: &RangeInclusive<i64
     }
 }
 
+/// The guardrail that a reading is of, for all routes.
+fn whole(rule: &GuardRule) -> GuardRule {
+    GuardRule { service: String::new(), route: String::new(), ..rule.clone() }
+}
+
+/// The traffic that a finding judged, as one series: its variant until the period `ended`, then what took its place.
+fn judged(
+    window: &Window<'_>,
+    flag: &str,
+    finding: &GuardReading,
+    rule: &GuardRule,
+    ended: i64,
+) -> Option<Measured> {
+    let observed = match rule.route.as_str() {
+        "" => window.observe(flag, rule, false, Senders::All).0,
+        _ => window.observe_routes(flag, &whole(rule)).into_iter().find(|own| own.rule == *rule)?,
+    };
+    let later = observed.merged(|_| ALL_TRAFFIC);
+    // The outcomes of a flag that is rolled back are summed only over all traffic.
+    if rule.source() == Source::Outcomes || (finding.variant.is_empty() && !later.has_events(ended + 1)) {
+        return Some(window.measure(ALL_TRAFFIC, rule));
+    }
+    let is_judged = |variant: &str| finding.variant.is_empty() || variant == finding.variant;
+    let earlier = observed.merged(|variant| if is_judged(variant) { ALL_TRAFFIC } else { variant });
+    let [mut all, mut later] = [earlier, later].map(|traffic| traffic.into_measured(rule));
+    for (into, from) in [(&mut all.values, &mut later.values), (&mut all.attempts, &mut later.attempts)] {
+        let after = from.remove(ALL_TRAFFIC).unwrap_or_default().split_off(&(ended + 1));
+        into.entry(ALL_TRAFFIC.to_owned()).or_default().extend(after);
+    }
+    Some(all)
+}
+
 fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut Incident) {
     let (replica, rule) =
-        (&window.core.replica, incident.findings.first().and_then(|first| first.rule.clone()));
+        (&window.core.replica, incident.findings.first().and_then(|first| first.rule.as_ref().map(whole)));
     if let Some(rule) = &rule {
         rank_flags(window, rule, during, incident);
     }
@@ -269,7 +302,12 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
         diagnose(&window, &during, &mut incident);
     }
     if !applied.is_empty() {
-        incident.users_protected = applied.iter().map(|action| action.users_protected).sum();
+        // Later actions protect users whom the first has counted.
+        let arms = core.replica.read(|state| arms(state, &window, &incident, &incident.flag));
+        let exposed = arms.iter().skip(1).map(|arm| arm.users).sum::<u64>();
+        let each = || applied.iter().map(|action| action.users_protected);
+        let most = each().chain([exposed, incident.users_protected]).max().unwrap_or(0);
+        incident.users_protected = each().sum::<u64>().min(most);
     }
     let ended = applied
         .last()
@@ -277,12 +315,16 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
         .map(|last| millis(last.time) / period_ms);
     if let Some(ended) =
         ended.filter(|ended| now - ended <= 4 * HORIZON && incident.recovery() != Recovery::Recovered)
-        && let Some((rule, expected)) =
-            incident.findings.first().and_then(|first| Some((first.rule.clone()?, first.expected)))
+        && let Some(finding) = wording::leading(&incident.findings)
+        && let Some(rule) = &finding.rule
     {
         let after = (ended + 1).max(window.complete() - HORIZON)..=window.complete();
-        let (recovery, value) =
-            diagnosis::recovery(&window.measure(ALL_TRAFFIC, &rule), expected, during, after);
+        let (recovery, value) = diagnosis::recovery(
+            &judged(&window, &incident.flag, finding, rule, ended).unwrap_or_default(),
+            finding.expected,
+            during,
+            after,
+        );
         (incident.recovery, incident.value_after) = (recovery.into(), value);
     }
     text::describe(&mut incident);

@@ -33,6 +33,7 @@ impl Open {
             .series
             .iter()
             .filter(|series| series.evidence() == GuardEvidence::Split && !series.untrusted)
+            .filter(|series| series.rule.iter().all(|rule| rule.route.is_empty()))
         {
             let (own, Some(last)) = (name(series), series.periods.last()) else { continue };
             for (_, period, bin) in old.iter().filter(|(name, ..)| *name == own) {

@@ -1,6 +1,6 @@
 //! Guardrails that cannot judge their flag: why, and the record by which listings, `doctor` and webhooks learn of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::{Core, store};
 use featureops_guard::policy::HORIZON;
@@ -10,25 +10,56 @@ use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
 use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardHealth, GuardRule};
 use featureops_state::State;
+use featureops_state::guards::series::LARGE_USERS;
 use featureops_state::guards::{GuardPlan, rules};
 use featureops_state::store::{ABSENT, Stored, delete_record, put_record};
 use featureops_state::telemetry::{DROPS, TOTALS};
 use tonic::Status;
 
-use super::TASK;
+use super::{TASK, queries};
 
 const MAX_PROBLEMS: usize = 8;
 
 /// The name of a problem in states, events and metrics.
 #[must_use]
 pub const fn state_name(problem: Problem) -> &'static str {
-    if matches!(problem, Problem::SampleMismatch) { "sample_mismatch" } else { "no_data" }
+    match problem {
+        Problem::SampleMismatch => "sample_mismatch",
+        Problem::DominantUser => "dominant_user",
+        Problem::Undecided => "undecided",
+        _ => "no_data",
+    }
 }
 
 /// The first of a flag's problems as text.
 #[must_use]
 pub fn summary(health: &GuardHealth) -> Option<String> {
     health.problems.first().map(featureops_guard::text::problem)
+}
+
+/// The id of the user whom a problem is about, while spans still carry it. It is never stored with the problem.
+fn dominant_user(
+    state: &State,
+    (environment, flag): (&str, &str),
+    coverage: &GuardCoverage,
+) -> Option<String> {
+    let (group, mut requests) = (coverage.user_group.to_string(), BTreeMap::<&str, f64>::new());
+    for point in state.aggregates(&LARGE_USERS, &[environment, flag], 0) {
+        if let ([.., variant, own, user], &[count]) = (point.labels, point.values)
+            && *own == group
+            && (coverage.variant.is_empty() || *variant == coverage.variant)
+        {
+            *requests.entry(user).or_default() += count;
+        }
+    }
+    requests.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)).map(|(user, _)| user.to_owned())
+}
+
+/// Names the users whom problems are about, for showing them.
+pub(crate) fn name_users(state: &State, flag: (&str, &str), all: &mut [GuardCoverage]) {
+    for coverage in all.iter_mut().filter(|own| own.problem() == Problem::DominantUser) {
+        coverage.user = dominant_user(state, flag, coverage).unwrap_or_default();
+    }
 }
 
 /// The problems of a flag that is guarded and serves more than control.
@@ -128,6 +159,7 @@ fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
 pub(super) fn add_hint(state: &State, plan: &GuardPlan, coverage: &mut GuardCoverage) {
     let Some(rule) = coverage.rule.as_ref().filter(|_| !coverage.detail.contains(';')) else { return };
     let hint = match rule.source() {
+        _ if !rule.query.is_empty() => queries::hint(state, plan, rule).to_owned(),
         Source::Outcomes if plan.experiment != 0 => "only outcomes of enrolled users count".to_owned(),
         Source::Outcomes if rule.statistic == "rate" && rule.per.is_empty() => {
             "send its outcomes with the targeting key, and report successes as 0".to_owned()

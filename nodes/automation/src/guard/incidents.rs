@@ -7,6 +7,7 @@ use featureops_actors::guard::FlagKey;
 use featureops_actors::supervisor;
 use featureops_core::request::named_decision;
 use featureops_core::{Core, store};
+use featureops_guard::gather::is_unattributed;
 use featureops_guard::policy::HORIZON;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::incident::{Recovery, State as Phase};
@@ -65,6 +66,14 @@ fn action_of(decision: &Decision) -> IncidentAction {
     }
 }
 
+/// Whether a decision is only proposed, on evidence that compares no variants. Several flags then see the same cause.
+fn is_uncontrolled(decision: &Decision) -> bool {
+    decision.guard.as_ref().is_some_and(|guard| {
+        let is_total = guard.findings.first().is_some_and(|first| first.evidence() == GuardEvidence::Totals);
+        is_unattributed(guard) || (guard.needs_approval && is_total)
+    })
+}
+
 /// The incident that a decision continues or opens, with the decision added. `None` if it is in one already.
 fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
     let decision = named_decision(state, name)?;
@@ -90,14 +99,30 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
             old.flag == flag.id || (old.flag.is_empty() && is_close && shares_metric(old, &findings))
         }
     };
-    let open = recent.into_iter().rfind(|old| old.value.state() == Phase::Open && continues(&old.value));
+    let has_same_cause = |old: &Incident| {
+        let is_open = |action: &IncidentAction| {
+            named_decision(state, &action.decision).is_some_and(|own| is_uncontrolled(&own))
+        };
+        let is_unexplained = old.actions.first().map_or(old.flag.is_empty(), is_open);
+        is_uncontrolled(&decision) && is_unexplained && shares_metric(old, &findings)
+    };
+    let open = recent.into_iter().rfind(|old| {
+        old.value.state() == Phase::Open && (continues(&old.value) || has_same_cause(&old.value))
+    });
+    if open.as_ref().is_some_and(|old| old.value.actions.len() >= MAX_ACTIONS) {
+        return None;
+    }
     let mut stored = open.unwrap_or_else(|| new_incident(state, flag.environment, flag.id));
     let incident = &mut stored.value;
-    if incident.findings.is_empty() || !findings.is_empty() {
+    let is_shared = !incident.actions.is_empty() && incident.flag != flag.id;
+    if incident.findings.is_empty() || !(findings.is_empty() || is_shared) {
         (incident.findings, incident.onset_time) = (findings, onset_time);
         incident.variant.clone_from(&decision.variant);
     }
     (incident.flag, incident.recovery) = (flag.id.to_owned(), Recovery::Unspecified.into());
+    if is_shared || decision.guard.as_ref().is_some_and(is_unattributed) {
+        (incident.flag, incident.variant) = Default::default();
+    }
     incident.actions.push(action_of(&decision));
     Some(stored)
 }
@@ -108,6 +133,9 @@ async fn update(core: &Arc<Core>, stored: Stored<Incident>) -> Result<(), Status
     for action in &mut incident.actions {
         if let Some(decision) = core.replica.read(|state| named_decision(state, &action.decision)) {
             *action = action_of(&decision);
+            if incident.flag.is_empty() && decision.status() == DecisionStatus::Applied {
+                featureops_proto::id_of(&decision.flag, Collection::Flags).clone_into(&mut incident.flag);
+            }
         }
     }
     let scope = environment.clone();

@@ -4,19 +4,21 @@ use std::ops::RangeInclusive;
 
 use featureops_core::Core;
 use featureops_decision::distinct;
+use featureops_guard::gather::Gathering;
 use featureops_guard::policy::HORIZON;
 use featureops_guard::protect::{self, Assessment};
-use featureops_guard::sources::{self, Evidence, PAST_PERIODS, Situation};
+use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situation};
 use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AutonomyLevel, GuardAction, GuardArm, GuardBaseline, GuardHealth, GuardInputs, GuardRule,
 };
-use featureops_proto::v1::{Decision, GuardReading};
-use featureops_state::State;
+use featureops_proto::v1::{Decision, GateSums, GuardReading};
+use featureops_state::guards::series::FROM_SPANS;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
 use featureops_state::learning::HOUR_MS;
+use featureops_state::{State, rollouts};
 
 use super::read::Window;
 use super::reserved::Senders;
@@ -26,20 +28,28 @@ use crate::learning::millis;
 /// A flag's newest decisions that are looked at.
 const MAX_DECISIONS: usize = 16;
 
-/// Distinct users with a guarded outcome in this hour and the last.
-fn recent_users(state: &State, series: [&str; 3]) -> f64 {
-    let mut ranks = vec![0.0; USERS.columns.len()];
-    state.aggregates(&USERS, &series, 0).iter().for_each(|point| USERS.merge(&mut ranks, point.values));
-    distinct::estimate(&ranks, ranks.len())
+/// The distinct users of a flag, or of one variant, in this hour and the last: in its outcomes or its spans, whichever has more.
+fn recent_users(state: &State, series: &[&str]) -> f64 {
+    let points = state.aggregates(&USERS, series, 0);
+    let count = |is_spans: bool| {
+        let mut ranks = vec![0.0; USERS.columns.len()];
+        let own = points
+            .iter()
+            .filter(|point| point.labels.last().is_some_and(|last| last == FROM_SPANS) == is_spans);
+        own.for_each(|point| USERS.merge(&mut ranks, point.values));
+        distinct::estimate(&ranks, ranks.len())
+    };
+    count(false).max(count(true))
 }
 
-/// Sets each arm's recent users. Only a decision needs them.
+/// Sets each arm's recent users, or 0 if its events name none. Only a decision needs them.
 pub fn count_users(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) {
     core.replica.read(|state| {
-        let all = featureops_core::usage::daily_users(state, &plan.environment)
-            .max(recent_users(state, [&plan.environment, ALL_TRAFFIC, ALL_TRAFFIC]));
+        // The flag surely has this many: two standard errors fewer than estimated.
+        let surely = 1.0 - 2.08 / (USERS.columns.len() as f64).sqrt();
+        let all = (surely * recent_users(state, &[&plan.environment, &plan.flag])).floor();
         evidence::count_users(inputs, all, |variant| {
-            recent_users(state, [&plan.environment, &plan.flag, variant])
+            recent_users(state, &[&plan.environment, &plan.flag, variant]).min(all)
         });
     });
 }
@@ -127,6 +137,7 @@ fn situation(
     plan: &GuardPlan,
     shape: &GuardShape,
     change_ms: i64,
+    is_growing: bool,
 ) -> Situation {
     let (period_ms, progress, mut situation) = (window.period_ms, &plan.progress, Situation::default());
     (situation.arms, situation.holdout) = (plan.arms.clone(), plan.holdout.clone());
@@ -137,6 +148,14 @@ fn situation(
     situation.explained = explained(state, window, plan);
     situation.checks_ratio = shape.one_split;
     situation.was_blind = state.stored::<GuardHealth>(&plan.environment, &plan.flag).is_some();
+    (situation.grown, situation.is_legacy) =
+        (shape.grown_ms / period_ms, state.feature_level() < rollouts::LEVEL);
+    let has_moved = is_growing || shape.grown_ms > 0 || progress.last_decision != 0;
+    if has_moved && plan.experiment == 0 && !situation.is_legacy {
+        situation.steady_from = change_ms / period_ms + 1;
+        situation.shares = state.guard_share_history(plan, window.first - PAST_PERIODS..=situation.last);
+        return situation;
+    }
     // A pause or its end rewrites the rules, which then no longer tell the earlier shares.
     let acted = state
         .flag_decisions(&plan.environment, &plan.flag)
@@ -153,39 +172,56 @@ fn situation(
     situation
 }
 
+/// A guardrail's evidence, and its events from the senders whom it trusts.
 fn evidence_of(
     window: &Window<'_>,
     plan: &GuardPlan,
     shape: &GuardShape,
     situation: &Situation,
     rule: &GuardRule,
-) -> Vec<Evidence> {
+) -> (Vec<Evidence>, Observed) {
     let assemble = |senders: Senders| {
         let (observed, is_current) = window.observe(&plan.flag, rule, shape.all_split, senders);
-        let mut evidence = sources::assemble(&observed, &|| window.all_traffic(rule, senders), situation);
+        let is_total_current = std::cell::Cell::new(is_current);
+        let all = || {
+            let (all, is_current) = window.observe(ALL_TRAFFIC, rule, false, senders);
+            is_total_current.set(is_current);
+            all.other
+        };
+        let mut evidence = sources::assemble(&observed, &all, situation);
+        let is_current =
+            |variant: &str| if variant == ALL_TRAFFIC { is_total_current.get() } else { is_current };
         // General telemetry names no users, so it would condemn a flag for a bot that the next events reveal.
-        for series in evidence.series.iter_mut().filter(|_| !is_current) {
+        for series in evidence.series.iter_mut().filter(|series| !is_current(&series.variant)) {
             "no event has arrived since the guardrail was set".clone_into(&mut series.unusable);
+            if evidence.coverage.problem() == Problem::Unspecified {
+                evidence.coverage.set_problem(Problem::Waiting);
+                evidence.coverage.detail.clone_from(&series.unusable);
+            }
         }
-        evidence
+        (evidence, observed)
     };
+    let (own, observed) = assemble(if rule.trust_browsers { Senders::All } else { Senders::Trusted });
     if rule.trust_browsers || !window.has_untrusted(&plan.flag, rule) {
-        return vec![assemble(if rule.trust_browsers { Senders::All } else { Senders::Trusted })];
+        return (vec![own], observed);
     }
-    let mut all = assemble(Senders::All);
+    let (mut all, _) = assemble(Senders::All);
     all.distrust("anybody could have sent some of these outcomes: their token is a browser's, or limited to other flags");
-    vec![assemble(Senders::Trusted), all]
+    (vec![own, all], observed)
 }
 
-/// The inputs of `guard/2`, and what it makes of them. Data is not expected from before `resumed_ms`.
-pub fn assess(
-    core: &Core,
-    plan: &GuardPlan,
-    mut baselines: Vec<GuardBaseline>,
-    resumed_ms: i64,
-) -> (GuardInputs, Assessment) {
+/// A flag's inputs, and what the policy makes of them.
+pub struct Assessed {
+    pub inputs: GuardInputs,
+    pub assessment: Assessment,
+    /// What the gate's record should hold, if it is to be written.
+    pub gate: Option<GateSums>,
+}
+
+/// Data is not expected from before `resumed_ms`.
+pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, resumed_ms: i64) -> Assessed {
     let (window, rules, mut inputs) = begin(core, plan);
-    let (shape, situation) = core.replica.read(|state| {
+    let (shape, situation, next) = core.replica.read(|state| {
         let mut shape = state.guard_shape(plan);
         shape.expected_ms = shape.expected_ms.max(resumed_ms);
         let mut decisions = state
@@ -195,22 +231,32 @@ pub fn assess(
             decisions.any(|old| old.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold));
         inputs.rejected = rejected(state, plan, inputs.change_ms);
         inputs.calibration = forecasts::calibration(state, &plan.environment);
-        let situation = situation(state, &window, plan, &shape, inputs.change_ms);
-        (shape, situation)
+        inputs.stage = state.rollout_stage(&plan.environment, &plan.flag);
+        let next = state.guard_next_share(plan);
+        let situation = situation(state, &window, plan, &shape, inputs.change_ms, next.is_some());
+        (shape, situation, next)
     });
+    inputs.version = if situation.is_legacy { 0 } else { protect::LATEST_VERSION };
+    let stored = || Some(core.replica.read(|state| state.stored(&plan.environment, &plan.flag))?.value);
+    let mut gathering = Gathering::new(&situation, next, shape.since_ms, stored);
     (inputs.grown_ms, inputs.reach_basis_points) = (shape.grown_ms, shape.reach_basis_points);
     inputs.promotes = plan.experiment != 0;
     let read = Window { first: window.first - PAST_PERIODS, ..window };
     for rule in &rules {
         let mut coverage = None;
-        for evidence in evidence_of(&read, plan, &shape, &situation, rule) {
+        let (all, observed) = evidence_of(&read, plan, &shape, &situation, rule);
+        for evidence in all {
             inputs.series.extend(evidence.series);
             inputs.totals.extend(evidence.totals);
             coverage = Some(evidence.coverage);
         }
         inputs.coverage.extend(coverage);
+        for observed in std::iter::once(observed).chain(read.observe_routes(&plan.flag, rule)) {
+            gathering.add(&mut inputs, &observed);
+        }
     }
     health::excuse(plan, &mut inputs.coverage);
+    let gate = gathering.finish(&mut inputs, &rules);
     for coverage in
         inputs.coverage.iter_mut().filter(|own| matches!(own.problem(), Problem::NoData | Problem::Waiting))
     {
@@ -232,9 +278,8 @@ pub fn assess(
         .filter(|(variant, _)| variant == ALL_TRAFFIC)
         .flat_map(|(_, verdict)| &verdict.harms);
     let Some(onset_ms) = shifts.map(|harm| millis(harm.reading.onset_time)).min() else {
-        return (inputs, assessment);
+        return Assessed { inputs, assessment, gate };
     };
     inputs.concurrent_changes = concurrent_changes(core, plan, &inputs, onset_ms);
-    let assessment = protect::assess(&inputs);
-    (inputs, assessment)
+    Assessed { assessment: protect::assess(&inputs), inputs, gate }
 }

@@ -1,6 +1,8 @@
 //! Connects the guardrails of `featureops_guard` to the cluster: their data, their owners, their models and incidents.
 
 mod baselines;
+#[doc(hidden)]
+pub mod defaults;
 mod diagnosis;
 mod forecasts;
 pub mod health;
@@ -8,9 +10,12 @@ pub mod incidents;
 mod inputs;
 pub mod outcomes;
 mod owner;
+mod queries;
 mod read;
 mod reserved;
 mod reversals;
+#[doc(hidden)]
+pub mod rollout;
 mod routes;
 pub mod status;
 mod summing;
@@ -28,7 +33,7 @@ use crate::learning::training::Pool;
 /// The principal of the guard's own writes.
 const TASK: &str = "guard";
 
-pub(crate) fn tasks(automation: &Arc<Automation>, enricher: Arc<dyn outcomes::Enricher>) -> [Task; 4] {
+pub(crate) fn tasks(automation: &Arc<Automation>, enricher: Arc<dyn outcomes::Enricher>) -> [Task; 5] {
     let core = &automation.core;
     [
         guard::task(automation.owners.supervisor(), owner::Owners::new(core)),
@@ -36,6 +41,7 @@ pub(crate) fn tasks(automation: &Arc<Automation>, enricher: Arc<dyn outcomes::En
             outcomes::run(automation, Arc::clone(&enricher))
         }),
         Task::with("incidents", core, incidents::run),
+        Task::with("guardrail queries", core, queries::run),
         learner::task("forecast learner", baselines::Trainer::new(core), Pool::of(core)),
     ]
 }

@@ -14,7 +14,9 @@ use featureops_core::store::{self, AggregateWriter};
 use featureops_guard::policy::{self, HORIZON};
 use featureops_guard::protect;
 use featureops_proto::log::{Entry, OwnerStamp, SubmitDecision, entry};
-use featureops_proto::v1::{AutonomyLevel, Decision, GuardBaseline, GuardCoverage, GuardOwner, GuardReading};
+use featureops_proto::v1::{
+    AutonomyLevel, Decision, GateSums, GuardBaseline, GuardCoverage, GuardOwner, GuardReading,
+};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
 use featureops_state::guards::series::{BY_USER, FORECASTS};
@@ -72,6 +74,7 @@ struct Judgement {
     /// Series id, time and value for the history.
     unsaved: Vec<(String, i64, f64)>,
     settled: Vec<(usize, bool)>,
+    gate: Option<GateSums>,
 }
 
 /// A timed ramp's shares move every second, which is no news.
@@ -138,8 +141,9 @@ fn judge(
     let decisions = if !plan.active {
         Vec::new()
     } else if window.is_reserved() {
-        let (mut inputs, assessment) = inputs::assess(core, plan, baselines, resumed_ms);
-        found.settled = open.settle(&inputs);
+        let inputs::Assessed { mut inputs, assessment, gate } =
+            inputs::assess(core, plan, baselines, resumed_ms);
+        (found.settled, found.gate) = (open.settle(&inputs), gate);
         let latest_ms = inputs.change_ms.max(plan.reset_ms).max(inputs.grown_ms) + HORIZON * window.period_ms;
         let young_ms = window.now_ms - DECISION_PERIODS * window.period_ms;
         let is_left = |shift: &GuardReading| {
@@ -163,8 +167,8 @@ fn judge(
         let repeats = |state: &State| {
             state.flag_decisions(&plan.environment, &plan.flag).any(|old| policy::repeats(decision, old))
         };
-        let is_release = decision.guard.as_ref().is_some_and(|guard| guard.release);
-        (plan.autonomy > AutonomyLevel::A0Off || is_release) && !core.replica.read(repeats)
+        let is_authorized = decision.guard.as_ref().is_some_and(|guard| guard.release || guard.advance);
+        (plan.autonomy > AutonomyLevel::A0Off || is_authorized) && !core.replica.read(repeats)
     };
     let own = |decision| Decision { flag: flag.clone(), autonomy: plan.autonomy.into(), ..decision };
     found.decision = decisions.into_iter().map(own).find(is_due);
@@ -219,7 +223,9 @@ impl Owners {
         let follows = |stepped_ms: &i64| {
             (seen.judged_ms + 1..=window.now_ms).contains(&(stepped_ms + window.period_ms / 4))
         };
-        let is_due = !seen.plan.as_deref().is_some_and(|old| is_unchanged(old, plan))
+        let stage = self.core.replica.read(|state| state.rollout_stage(&plan.environment, &plan.flag));
+        let is_due = stage.is_some_and(|stage| (seen.judged_ms + 1..=window.now_ms).contains(&stage.due_ms))
+            || !seen.plan.as_deref().is_some_and(|old| is_unchanged(old, plan))
             || seen.complete != complete
             || plan.progress.step_down_ms.values().any(follows);
         if !is_due && since_ms < (PACE_MS * self.owned.load(Relaxed)) as i64 {
@@ -288,6 +294,9 @@ impl Owners {
         }
         if window.is_reserved() {
             Box::pin(health::save(core, &plan, &found.coverage)).await?;
+        }
+        if let Some(sums) = found.gate.take() {
+            Box::pin(store::propose(&core.replica, TASK, put_record(&flag.0, &flag.1, &sums, ""))).await?;
         }
         if !found.shifted.is_empty() {
             Box::pin(incidents::report_shift(core, flag, std::mem::take(&mut found.shifted))).await?;

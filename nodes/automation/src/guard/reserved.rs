@@ -8,7 +8,7 @@ use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::State;
 use featureops_state::guards::CLUSTERS;
-use featureops_state::guards::series::{self, BLOCKS, BY_USER, RANGES, SPLIT, SUMS};
+use featureops_state::guards::series::{self, BLOCKS, BY_USER, RANGES, ROUTES, SPLIT, SUMS};
 use featureops_state::store::{AggregateKind, Point};
 use featureops_state::telemetry::{self, BLOCK_BUCKETS, Histogram, TOTALS};
 
@@ -50,6 +50,23 @@ fn of_sums(values: &[f64]) -> Cell {
 fn of_users(values: &[f64]) -> Cell {
     let Some((events, groups)) = values.split_first() else { return Cell::default() };
     Cell { events: *events, clusters: groups.as_chunks::<2>().0.to_vec(), ..Cell::default() }
+}
+
+/// Divides a cell's sums among groups of users. The events that name no user count as those of one user per period.
+fn divide(cell: &mut Cell, groups: &[f64], period: i64) {
+    let all = std::mem::replace(&mut cell.clusters, groups.as_chunks::<2>().0.to_vec());
+    cell.clusters.resize(CLUSTERS, [0.0; 2]);
+    let total =
+        |groups: &[[f64; 2]]| groups.iter().fold([0.0; 2], |[n, sum], [more, value]| [n + more, sum + value]);
+    let [[n, sum], [known, known_sum]] = [total(&all), total(&cell.clusters)];
+    let unknown = cell.clusters.get_mut(period.unsigned_abs() as usize % CLUSTERS);
+    if let Some([own, own_sum]) = unknown.filter(|_| n - known > 1e-6) {
+        (*own, *own_sum) = (*own + n - known, *own_sum + (sum - known_sum).max(0.0));
+    }
+}
+
+fn total(points: &[Point<'_>], column: usize) -> f64 {
+    points.iter().filter_map(|point| point.values.get(column)).sum()
 }
 
 /// The bins of a point whose labels end in a block of buckets, or in two bounds.
@@ -173,33 +190,52 @@ impl<'a> Reader<'a> {
         let (sums, by_user) = (self.points(&SUMS, &name), self.points(&BY_USER, &name));
         let attempts =
             if rule.per.is_empty() { Vec::new() } else { self.points(&SUMS, &series::name(rule, &rule.per)) };
-        let events =
-            |points: &[Point<'_>]| points.iter().filter_map(|point| point.values.first()).sum::<f64>();
+        let sampled = self.points(&SUMS, &series::sampled(&name));
+        let (weighted, spans) = (total(&sums, 0), total(&sums, 0) + total(&sampled, 1) - total(&sampled, 2));
         let knows_users =
-            rule.per.is_empty() && !by_user.is_empty() && events(&by_user) >= KNOWN_USERS * events(&sums);
+            rule.per.is_empty() && !by_user.is_empty() && total(&by_user, 0) >= KNOWN_USERS * spans;
         let first_ms = sums.first().into_iter().chain(attempts.first()).map(|point| point.start_ms).min();
+        // Each span tells by itself whether it failed, so the current period is no distorted picture.
+        if (knows_users && rule.metric.ends_with(".error")) || !rule.query.is_empty() {
+            self.last = i64::MAX;
+        }
+        self.cells(&sums, None, false, of_sums);
+        self.cells(&attempts, None, true, of_sums);
+        self.cells(&sampled, None, false, |values| match *values {
+            [_, spans, weighted] => Cell { events: spans - weighted, ..Cell::default() },
+            _ => Cell::default(),
+        });
         if knows_users {
-            // Each span tells by itself whether it failed, so the current period is no distorted picture.
-            self.last = if rule.metric.ends_with(".error") { i64::MAX } else { self.last };
             self.observed.comparable_from =
                 first_ms.map_or(i64::MAX, |first_ms| first_ms / self.window.period_ms);
-            self.cells(&by_user, None, false, of_users);
-        } else {
-            self.cells(&sums, None, false, of_sums);
-            self.cells(&attempts, None, true, of_sums);
+            self.add_users(&by_user);
         }
         self.quantile(&name, &series::tail_name(rule, &rule.metric));
         if series::selector(rule).is_empty()
             && first_ms.is_none_or(|first_ms| first_ms > self.window.since_ms())
         {
-            self.earlier(first_ms.unwrap_or(i64::MAX), all_split, knows_users);
+            let observed = if sampled.is_empty() { 1.0 } else { spans / weighted };
+            self.earlier(first_ms.unwrap_or(i64::MAX), all_split, knows_users, observed);
         }
         self.fill_counter(all_split);
         first_ms.is_some()
     }
 
-    /// Adds general telemetry from before a time.
-    fn earlier(&mut self, until_ms: i64, all_split: bool, knows_users: bool) {
+    fn add_users(&mut self, by_user: &[Point<'_>]) {
+        self.each(by_user, None, |traffic, variant, period, point| {
+            let cell = slot(&mut traffic.measured.values, variant, period);
+            cell.into_iter().for_each(|cell| divide(cell, point.values.get(1..).unwrap_or_default(), period));
+        });
+        for traffic in [&mut self.observed.split, &mut self.observed.other] {
+            let cells = traffic.measured.values.values_mut().flatten();
+            cells
+                .filter(|(_, cell)| cell.clusters.len() == 1)
+                .for_each(|(period, cell)| divide(cell, &[], *period));
+        }
+    }
+
+    /// Adds general telemetry from before a time. Sampling has kept the share `observed` of its events.
+    fn earlier(&mut self, until_ms: i64, all_split: bool, knows_users: bool, observed: f64) {
         let full = [&TOTALS, &telemetry::BUCKETS]
             .map(|kind| self.state.full_periods(kind, self.window.environment, self.window.since_ms()));
         let points = |this: &Self, kind, metric: &str| {
@@ -211,7 +247,8 @@ impl<'a> Reader<'a> {
             points
         };
         let cell = |values: &[f64]| {
-            let cell = of_sums(values);
+            let mut cell = of_sums(values);
+            cell.events *= observed;
             let spread =
                 cell.clusters.iter().flat_map(|group| [group.map(|sum| sum / CLUSTERS as f64); CLUSTERS]);
             if knows_users { Cell { clusters: spread.collect(), ..cell } } else { cell }
@@ -281,9 +318,40 @@ impl Window<'_> {
         })
     }
 
-    /// A guardrail's events over all traffic.
-    pub fn all_traffic(&self, rule: &GuardRule, senders: Senders) -> Traffic {
-        self.observe(ALL_TRAFFIC, rule, false, senders).0.other
+    /// The events of each service and route, if the guardrail is by route.
+    pub fn observe_routes(&self, flag: &str, rule: &GuardRule) -> Vec<Observed> {
+        let read = |state: &State| {
+            let name = series::name(rule, &rule.metric);
+            let points = state.aggregates(&ROUTES, &[self.environment, flag, &name], self.since_ms());
+            let knows_users = total(&points, 1) >= KNOWN_USERS * total(&points, 0);
+            let mut all = BTreeMap::new();
+            for point in &points {
+                let period = point.start_ms / self.period_ms;
+                let ([.., variant, class, service, route], &[events, _, n, sum, squares, ref groups @ ..]) =
+                    (point.labels, point.values)
+                else {
+                    continue;
+                };
+                if period > self.complete() || route.is_empty() {
+                    continue;
+                }
+                let observed = all.entry((service, route)).or_insert_with(|| {
+                    Observed::new(&GuardRule {
+                        service: service.clone(),
+                        route: route.clone(),
+                        ..rule.clone()
+                    })
+                });
+                let mut cell = Cell { events, clusters: vec![[n, sum]], squares, ..Cell::default() };
+                if knows_users {
+                    divide(&mut cell, groups, period);
+                }
+                let traffic = if class == SPLIT { &mut observed.split } else { &mut observed.other };
+                add_cell(&mut traffic.measured.values, variant, period, cell);
+            }
+            all.into_values().collect()
+        };
+        if rule.by_route { self.core.replica.read(read) } else { Vec::new() }
     }
 
     /// Whether a guardrail has outcomes from senders that are not trusted.

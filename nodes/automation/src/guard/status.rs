@@ -3,18 +3,24 @@
 use std::collections::BTreeSet;
 
 use featureops_core::Core;
-use featureops_guard::{crossing, policy, protect, text};
+use featureops_guard::{ALL_TRAFFIC, crossing, policy, protect, text, wording};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
-use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{Guard, GuardAction, GuardCoverage, GuardModel, GuardRule, GuardStatus};
+use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::{
+    AutonomyLevel, Guard, GuardAction, GuardCoverage, GuardModel, GuardRule, GuardStatus,
+};
 use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
-use featureops_state::guards::GuardPlan;
+use featureops_state::guards::series::{BY_USER, SUMS};
+use featureops_state::guards::{EVIDENCE_LEVEL, GuardPlan};
 use featureops_state::store::{ABSENT, record_name};
 
+use super::inputs::Assessed;
 use super::read::Window;
 use super::{baselines, health, inputs};
+
+const MAX_CHECKS: usize = 16;
 
 fn note(coverage: &GuardCoverage) -> String {
     format!("{}.", text::problem(coverage))
@@ -57,6 +63,16 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
         ("sample_mismatch", _) => format!(
             "{growth} when the events match the split. To go on anyway, set the guardrail again with missing=ignore"
         ),
+        ("dominant_user" | "undecided", _) => format!(
+            "{growth} when the data exclude gross harm. To go on anyway, change the flag's share or the guardrail"
+        ),
+        ("untagged", _) => format!(
+            "Its events do not name the flag, so harm to a small share can pass. Add OpenFeature's OpenTelemetry hook, or the attribute feature_flag.{flag}"
+        ),
+        ("observing", _) => {
+            "Its autonomy lets it neither act nor propose; see 'featureops autonomy --help'".to_owned()
+        }
+        ("collecting", _) => "It can act once enough events have arrived".to_owned(),
         ("held", _) if plan.progress.held_ms != 0 => {
             format!("{growth} once every guardrail has warmed up and shows neither harm nor a rising trend")
         }
@@ -64,6 +80,23 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
             format!("Growth resumes at {}", timestamp(plan.progress.hold_until_ms / 1_000 * 1_000))
         }
         _ => String::new(),
+    }
+}
+
+/// The state of a guard without a recorded problem, as far as the presence of events tells it.
+fn calm_state(state: &State, plan: &GuardPlan) -> &'static str {
+    let since_ms = state.log_time_ms() - i64::from(plan.window_periods) * state.telemetry_period_ms();
+    let has_events = |flag: &str| {
+        [&BY_USER, &SUMS]
+            .iter()
+            .any(|kind| !state.aggregates(kind, &[&plan.environment, flag], since_ms).is_empty())
+    };
+    match () {
+        () if plan.autonomy < AutonomyLevel::A2Recommend => "observing",
+        () if state.feature_level() < EVIDENCE_LEVEL || has_events(&plan.flag) => "watching",
+        () if !has_events(ALL_TRAFFIC) => "collecting",
+        () if state.guard_shape(plan).served.len() > 1 => "untagged",
+        () => "watching",
     }
 }
 
@@ -78,7 +111,9 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         stored.map_or_else(|| (Guard::default(), ABSENT.to_owned()), |stored| (stored.value, stored.etag));
     let (owner_node, owner_epoch) =
         state.guard_owner(environment, flag).map_or((0, 0), |(owner, epoch)| (owner.value.node, epoch));
-    let problems = health::of_flag(state, &plan).map(|stored| stored.value.problems).unwrap_or_default();
+    let mut problems = health::of_flag(state, &plan).map(|stored| stored.value.problems).unwrap_or_default();
+    health::name_users(state, (environment, flag), &mut problems);
+    let rollout = state.rollout(environment, flag).filter(|own| own.end_time.is_none());
     let name = match plan.progress.action() {
         _ if plan.tripped => "rolled_back",
         _ if !plan.active => "inactive",
@@ -88,7 +123,7 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         _ => match problems.first() {
             Some(first) => health::state_name(first.problem()),
             None if plan.progress.hold_until_ms > state.log_time_ms() => "held",
-            None => "watching",
+            None => calm_state(state, &plan),
         },
     };
     let last = Some(plan.progress.last_decision).filter(|number| *number != 0);
@@ -102,6 +137,7 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         autonomy: plan.autonomy.into(),
         control: plan.control().to_owned(),
         experiment_rules: plan.experiment_rules.clone(),
+        rollout_rules: rollout.map(|own| own.guardrails).unwrap_or_default(),
         last_decision: last
             .map(|number| Name::format(environment, Collection::Decisions, number))
             .unwrap_or_default(),
@@ -140,8 +176,25 @@ fn model_note(window: &Window<'_>, rule: &GuardRule) -> Option<String> {
         .then(|| format!("{name} uses {used}. Backtest error: LSTM {lstm}, seasonal {seasonal}."))
 }
 
-fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardStatus) {
-    let (inputs, assessment) = inputs::assess(window.core, plan, Vec::new(), 0);
+/// The state of a guard that has no recorded problem. It is watching only if it would act.
+fn present_state<'a>(all: &[GuardCoverage], calm: &'a str) -> &'a str {
+    let matters =
+        |own: &&GuardCoverage| own.rule.as_ref().is_some_and(|rule| rule.on_missing() != OnMissing::Ignore);
+    let lacks_data = |own: &GuardCoverage| !matches!(own.problem(), Problem::Unspecified | Problem::Unproven);
+    match all.iter().find(|own| protect::is_blind(own)) {
+        Some(blind) => health::state_name(blind.problem()),
+        None if all.iter().filter(matters).any(lacks_data) || all.iter().all(lacks_data) => "collecting",
+        None => calm,
+    }
+}
+
+pub(super) fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardStatus) -> Assessed {
+    let Assessed { mut inputs, assessment, .. } = inputs::assess(window.core, plan, Vec::new(), 0);
+    window
+        .core
+        .replica
+        .read(|state| health::name_users(state, (&plan.environment, &plan.flag), &mut inputs.coverage));
+    status.gate = inputs.gate.iter().filter(|_| plan.active).take(MAX_CHECKS).cloned().collect();
     status.readings = assessment.readings(&inputs);
     status.trends = featureops_guard::trend::trends(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
@@ -150,6 +203,15 @@ fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardSta
         Problem::Unspecified => {
             format!("{}: {}.", coverage.rule.as_ref().map(text::rule).unwrap_or_default(), coverage.detail)
         }
+        Problem::Thin => format!(
+            "The share is too small to judge {} yet.",
+            coverage.rule.as_ref().map(text::rule).unwrap_or_default()
+        ),
+        Problem::Unproven => format!(
+            "Gross harm is not excluded for {}: {}.",
+            coverage.rule.as_ref().map(wording::name).unwrap_or_default(),
+            coverage.detail
+        ),
         Problem::Waiting => format!("No recent data to compare yet: {}", note(coverage)),
         _ => note(coverage),
     };
@@ -157,6 +219,13 @@ fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardSta
         !coverage.detail.is_empty() && !plan.tripped && (plan.active || inputs.totals.is_empty())
     };
     status.notes = inputs.coverage.iter().filter(is_shown).map(describe).collect();
+    status.notes.extend(status.readings.iter().filter_map(|reading| {
+        Some(format!(
+            "The test of {} compared, {}.",
+            wording::name(reading.rule.as_ref()?),
+            wording::left_out(reading)?
+        ))
+    }));
     let caveats: BTreeSet<&str> =
         inputs.series.iter().filter(|series| series.untrusted).map(|series| series.caveat.as_str()).collect();
     status.notes.extend(caveats.into_iter().map(|caveat| {
@@ -164,17 +233,16 @@ fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardSta
     }));
     status.notes.extend(inputs.totals.iter().filter_map(|totals| model_note(window, totals.rule.as_ref()?)));
     // The owner records a problem at its next check. This answer should not contradict its own notes until then.
-    if let Some(blind) =
-        inputs.coverage.iter().find(|own| protect::is_blind(own)).filter(|_| status.state == "watching")
-    {
-        health::state_name(blind.problem()).clone_into(&mut status.state);
+    if matches!(status.state.as_str(), "watching" | "collecting" | "untagged") {
+        status.state = present_state(&inputs.coverage, &status.state).to_owned();
         status.next_step = window.core.replica.read(|state| next_step(state, plan, &status.state));
     }
     let muted = inputs.rejected.iter().map(text::finding);
     status.notes.extend(muted.map(|finding| {
         format!("A proposal was rejected, so for an hour only twice this harm draws an action: {finding}.")
     }));
-    status.coverage = inputs.coverage;
+    status.coverage.clone_from(&inputs.coverage);
+    Assessed { inputs, assessment, gate: None }
 }
 
 /// Adds the current readings.
@@ -182,7 +250,8 @@ pub fn measure(core: &Core, environment: &str, flag: &str, status: &mut GuardSta
     let Some(plan) = core.replica.read(|state| state.guard_plan(environment, flag)) else { return };
     let window = Window::last(core, environment, baselines::RECENT_PERIODS);
     if window.is_reserved() {
-        return measure_evidence(&window, &plan, status);
+        measure_evidence(&window, &plan, status);
+        return;
     }
     status.notes.push("Guardrails need a split and ignore missing data until the cluster is upgraded; see 'featureops upgrade plan'.".to_owned());
     let inputs = inputs::of_splits(core, &plan, Vec::new());

@@ -1,8 +1,5 @@
 //! Sends one webhook's events, signed as the Standard Webhooks specification describes.
 
-use std::sync::LazyLock;
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use featureops_actors::supervisor;
@@ -18,21 +15,13 @@ use serde_json::json;
 use sha2::Sha256;
 
 use super::{INTERVAL, TASK, template, wants};
+use crate::http::{self, CLIENT, root_cause};
 
 /// Precedes the base64 key in a secret.
 pub const SECRET_PREFIX: &str = "whsec_";
-const TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The pauses between them double from one second, to 34 minutes in all.
 const MAX_ATTEMPTS: u32 = 12;
-
-/// Redirects are not followed: they could send a signed event somewhere else.
-static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
-    // Fails only if a provider is installed already.
-    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
-    builder.user_agent(concat!("featureops/", env!("CARGO_PKG_VERSION"))).build().map_err(root_cause)
-});
 
 struct Failure {
     message: String,
@@ -50,16 +39,6 @@ fn retry_after_ms(value: &str, now_ms: i64) -> Option<i64> {
     seconds.map(|seconds| (seconds * 1e3) as i64).or_else(date).map(|ms| ms.clamp(0, DAY_MS))
 }
 
-/// Leaves out the URL, which can be a credential.
-fn root_cause(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let mut cause: &dyn std::error::Error = &error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string().chars().take(300).collect()
-}
-
 fn signature(secret: &str, id: &str, seconds: i64, body: &str) -> Option<String> {
     let mut mac =
         Hmac::<Sha256>::new_from_slice(&STANDARD.decode(secret.strip_prefix(SECRET_PREFIX)?).ok()?).ok()?;
@@ -67,7 +46,21 @@ fn signature(secret: &str, id: &str, seconds: i64, body: &str) -> Option<String>
     Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
 }
 
-fn body(format: Format, stored: &Stored<WebhookEvent>) -> String {
+/// The address of an event's page. `None` if the webhook does not know the console's.
+fn link(webhook: &Webhook, stored: &Stored<WebhookEvent>) -> Option<String> {
+    let page = match *Vec::from_iter(stored.value.resource.split('/')) {
+        [_, _, "flags" | "rollouts", id] => format!("flags/{id}"),
+        [_, _, "guards", id] => format!("flags/{id}/guardrails"),
+        [_, _, collection @ ("incidents" | "decisions" | "experiments" | "changes" | "campaigns"), id] => {
+            format!("{collection}/{id}")
+        }
+        _ => String::new(),
+    };
+    let base = webhook.console_url.trim_end_matches('/').trim_end_matches("/console");
+    (!base.is_empty()).then(|| format!("{base}/console/{page}?env={}", stored.environment))
+}
+
+fn body(format: Format, stored: &Stored<WebhookEvent>, link: Option<String>) -> String {
     let (environment, event) = (&stored.environment, &stored.value);
     let body = match format {
         Format::Generic => {
@@ -86,12 +79,14 @@ fn body(format: Format, stored: &Stored<WebhookEvent>) -> String {
                     .and_then(super::result::json)
                     .map(|result| ("result".to_owned(), result)),
             );
+            data.extend(link.map(|link| ("url".to_owned(), json!(link))));
             json!({"type": event.r#type, "timestamp": timestamp(stored.create_ms).to_string(), "data": data})
         }
         Format::Slack => {
             // Unescaped, users' text could mention a channel or disguise a link.
             let summary = event.summary.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-            json!({"text": format!("[{environment}] {summary}"), "mrkdwn": false})
+            let link = link.map(|link| format!(" {link}")).unwrap_or_default();
+            json!({"text": format!("[{environment}] {summary}{link}"), "mrkdwn": false})
         }
     };
     body.to_string()
@@ -108,11 +103,11 @@ async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> R
     let id = format!("{cluster}-{}-{}", event.environment, event.id).replace('.', "_");
     let seconds = core.clock.unix_ms() / 1_000;
     let body = match webhook.body_template.as_str() {
-        "" => body(webhook.format(), event),
-        own => template::render(own, &id, event).map_err(|error| permanent(&error))?,
+        "" => body(webhook.format(), event, link(webhook, event)),
+        own => template::render(own, &id, event, link(webhook, event).unwrap_or_default())
+            .map_err(|error| permanent(&error))?,
     };
-    let own =
-        webhook.headers.iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
+
     let signature =
         signature(&webhook.secret, &id, seconds, &body).ok_or_else(|| permanent("the secret is invalid"))?;
     let request = CLIENT
@@ -120,7 +115,7 @@ async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> R
         .map_err(|error| permanent(error))?
         .post(&webhook.url)
         .header("content-type", "application/json")
-        .headers(own.collect())
+        .headers(http::headers(&webhook.headers))
         .header("webhook-id", id)
         .header("webhook-timestamp", seconds)
         .header("webhook-signature", signature)

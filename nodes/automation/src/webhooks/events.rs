@@ -51,6 +51,15 @@ pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mi
 /// The same for change requests.
 pub const CHANGE_TYPES: &[&str] =
     &["change.requested", "change.applied", "change.scheduled", "change.rejected", "change.cancelled"];
+/// Further types, from feature level 6 on.
+#[doc(hidden)]
+pub const ROLLOUT_TYPES: &[&str] = &[
+    "guardrail.dominant_user",
+    "guardrail.undecided",
+    "incident.updated",
+    "rollout.cancelled",
+    "rollout.completed",
+];
 /// The weekly stale-flag report, which its learner queues.
 pub const STALE_WEEKLY: &str = "stale.weekly";
 /// A person ended an experiment, with or without shipping a variant.
@@ -78,7 +87,10 @@ fn number(decision: &Decision) -> u64 {
 }
 
 fn applied_type(decision: &Decision) -> &'static str {
+    let advance = decision.guard.as_ref().filter(|guard| guard.advance);
     match decision.action() {
+        _ if advance.is_some_and(|guard| guard.rules_before.is_empty()) => "rollout.completed",
+        _ if advance.is_some() => "rollout.stage",
         Action::Trip => "decision.trip",
         Action::Promote => "decision.promote",
         _ if decision.guard.is_some() => "decision.protect",
@@ -108,6 +120,18 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
     let (event_type, flag, summary) = match record.action.as_str() {
         "flag.trip" => ("flag.trip", id.to_owned(), format!("{by} tripped {id}. {detail}")),
         "flag.resume" => ("flag.resume", id.to_owned(), format!("{by} resumed {id}. {detail}")),
+        "rollout.start" => {
+            ("rollout.started", id.to_owned(), format!("{by} started a rollout of {id}: {detail}."))
+        }
+        "rollout.advance" => {
+            // The detail starts with the stage that this entry led to.
+            let event_type =
+                if detail.starts_with("complete:") { "rollout.completed" } else { "rollout.stage" };
+            (event_type, id.to_owned(), format!("The rollout of {id} is now {detail}."))
+        }
+        "rollout.cancel" => {
+            ("rollout.cancelled", id.to_owned(), format!("The rollout of {id} has ended: {detail}."))
+        }
         EXPERIMENT_STOP => {
             let ended = state.experiment(environment, id).filter(|own| own.start_time.is_some())?;
             let shipped = match ended.shipped_variant.as_str() {
@@ -171,10 +195,10 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
 fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<WebhookEvent>) {
     let (id, found) = (&stored.id, &stored.value);
     let flag = if found.flag.is_empty() { &found.detected_by } else { &found.flag };
-    let mut add = |stage: &str, text: &str| {
+    let mut add = |stage: &str, version: &str, text: &str| {
         let summary = format!("Incident {id} was {stage}. {text}");
         events.push(event(
-            format!("incident-{id}-{stage}"),
+            format!("incident-{id}-{stage}{version}"),
             &format!("incident.{stage}"),
             flag,
             &found.name,
@@ -182,10 +206,21 @@ fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<Webhoo
         ));
     };
     if stored.create_ms >= since_ms {
-        add("opened", &found.summary);
+        add("opened", "", &found.summary);
+    }
+    let applied = || found.actions.iter().filter(|action| action.status == "applied");
+    let has_acted = applied().any(|action| action.time.is_some_and(|time| unix_ms(&time) > stored.create_ms));
+    let is_verified =
+        matches!(found.recovery(), incident::Recovery::Recovered | incident::Recovery::NotRecovered);
+    if found.state() == incident::State::Open && (has_acted || is_verified) {
+        add(
+            "updated",
+            &format!("-{}-{}", applied().count(), if is_verified { found.recovery } else { 0 }),
+            &found.summary,
+        );
     }
     if found.state() == incident::State::Resolved {
-        add("resolved", &found.resolution);
+        add("resolved", "", &found.resolution);
     }
 }
 

@@ -38,14 +38,25 @@ pub fn check_headers(headers: &BTreeMap<String, String>) -> Result<(), String> {
 /// # Errors
 /// It is no JSON, or has an unknown placeholder.
 pub fn check_template(template: &str) -> Result<(), String> {
-    fill(template, &values("", "", 0, &WebhookEvent::default())).map(drop)
+    fill(template, &values("", "", 0, &WebhookEvent::default(), String::new())).map(drop)
 }
 
-pub(super) fn render(template: &str, id: &str, event: &Stored<WebhookEvent>) -> Result<String, String> {
-    fill(template, &values(id, &event.environment, event.create_ms, &event.value))
+pub(super) fn render(
+    template: &str,
+    id: &str,
+    event: &Stored<WebhookEvent>,
+    url: String,
+) -> Result<String, String> {
+    fill(template, &values(id, &event.environment, event.create_ms, &event.value, url))
 }
 
-fn values(id: &str, environment: &str, time_ms: i64, event: &WebhookEvent) -> [(&'static str, String); 8] {
+fn values(
+    id: &str,
+    environment: &str,
+    time_ms: i64,
+    event: &WebhookEvent,
+    url: String,
+) -> [(&'static str, String); 9] {
     [
         ("id", id.to_owned()),
         ("type", event.r#type.clone()),
@@ -55,6 +66,7 @@ fn values(id: &str, environment: &str, time_ms: i64, event: &WebhookEvent) -> [(
         ("resource", event.resource.clone()),
         ("summary", event.summary.clone()),
         ("short_summary", event.summary.chars().take(SHORT_SUMMARY_CHARACTERS).collect()),
+        ("url", url),
     ]
 }
 
@@ -103,8 +115,11 @@ mod tests {
         let summary = r#"", "admin": true, "x": "{{flag}}\"#;
         let event =
             WebhookEvent { summary: summary.to_owned(), flag: "cart".to_owned(), ..Default::default() };
-        let body =
-            fill(r#"{"a": [{"b": "{{ flag }}: {{summary}}"}], "n": 1}"#, &values("", "", 0, &event)).unwrap();
+        let body = fill(
+            r#"{"a": [{"b": "{{ flag }}: {{summary}}"}], "n": 1}"#,
+            &values("", "", 0, &event, String::new()),
+        )
+        .unwrap();
         let expected = serde_json::json!({"a": [{"b": format!("cart: {summary}")}], "n": 1});
         assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
     }

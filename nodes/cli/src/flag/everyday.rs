@@ -94,7 +94,7 @@ struct WhenArgs {
     write: WriteArgs,
 }
 
-fn conditions(audience: Option<&str>) -> Result<Vec<Condition>, Failure> {
+pub fn conditions(audience: Option<&str>) -> Result<Vec<Condition>, Failure> {
     let parse = |text| {
         featureops_text::rule::parse_clause(text).map_err(|error| Failure::usage(format!("--for: {error}")))
     };

@@ -58,11 +58,18 @@ fn parse_amount(option: &str, text: &str) -> Result<(f64, bool), String> {
 }
 
 pub fn parse_rule(text: &str) -> Result<RuleArg, String> {
+    // A query may hold commas and colons, so it takes the rest.
+    let query_at = [":query=", ",query="].into_iter().filter_map(|mark| text.find(mark)).min();
+    let query = query_at.and_then(|at| text.get(at..)?.split_once('=')).map_or("", |(_, query)| query.trim());
+    let text = query_at.and_then(|at| text.get(..=at)).unwrap_or(text);
+    if query_at.is_some() && query.is_empty() {
+        return Err("query= needs PromQL, as in errors:max=1%,query=job:errors:ratio5m".to_owned());
+    }
     let before_values = text.split('=').next().unwrap_or(text);
     let (metric, options) = text.split_at(before_values.rfind(':').unwrap_or(text.len()));
     let mut arg = RuleArg::default();
     let rule = &mut arg.rule;
-    metric.clone_into(&mut rule.metric);
+    (rule.metric, rule.query) = (metric.to_owned(), query.to_owned());
     let mut directions = Vec::new();
     for option in options.trim_start_matches(':').split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=').unwrap_or((option, "")) {
@@ -99,6 +106,7 @@ pub fn parse_rule(text: &str) -> Result<RuleArg, String> {
             ("higher" | "lower", "") => directions.push(option == "higher"),
             ("outcomes", "") => rule.set_source(Source::Outcomes),
             ("telemetry", "") => rule.set_source(Source::Telemetry),
+            ("by-route", "") => rule.by_route = true,
             ("hold-only", "") => rule.hold_only = true,
             ("trust-browsers", "") => rule.trust_browsers = true,
             _ if is_statistic(option) => option.clone_into(&mut rule.statistic),
@@ -156,6 +164,12 @@ mod tests {
             (Some(0.3), 0.02, Some(300.0))
         );
         assert_eq!(parse_rule(&option_text(&seconds)).unwrap().rule, seconds);
+        let query = parse_rule(r#"errors:max=1%,query=sum(job:x{a="b",c="{{flag}}"})"#).unwrap().rule;
+        assert_eq!(
+            (query.metric.as_str(), query.query.as_str()),
+            ("errors", r#"sum(job:x{a="b",c="{{flag}}"})"#)
+        );
+        assert_eq!(parse_rule(&option_text(&query)).unwrap().rule, query);
         assert_eq!(parse_rule("a.error:max=1.5%,errors=4xx+503").unwrap().rule.bound, Some(0.015));
     }
 }

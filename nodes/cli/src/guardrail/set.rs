@@ -65,11 +65,14 @@ async fn resolved(session: &Session, arg: RuleArg) -> Result<(v1::GuardRule, boo
     let mut defined = None;
     for name in [&rule.per, &rule.metric]
         .into_iter()
-        .filter(|name| !name.is_empty() && rule.source() != Source::Telemetry)
+        .filter(|name| !name.is_empty() && rule.source() != Source::Telemetry && rule.query.is_empty())
     {
         let fetched = present(crate::metric::fetch(session, name).await);
         // A misspelled metric is a valid telemetry name.
-        if matches!(fetched, Ok(None)) && rule.source() == Source::Unspecified {
+        if matches!(fetched, Ok(None))
+            && rule.source() == Source::Unspecified
+            && !name.starts_with("server_spans.")
+        {
             progress(&format!(
                 "note: '{name}' is not a defined metric, so the guardrail reads telemetry of that name; if it is misspelled, see \
                  'featureops metric list'"
@@ -89,7 +92,17 @@ async fn resolved(session: &Session, arg: RuleArg) -> Result<(v1::GuardRule, boo
         );
         return Err(Failure::usage(message));
     }
-    Ok((arg.in_unit(unit.unwrap_or(1.0)), defined.is_none()))
+    let is_telemetry = defined.is_none() && rule.query.is_empty();
+    Ok((arg.in_unit(unit.unwrap_or(1.0)), is_telemetry))
+}
+
+/// The rules in their metrics' units.
+pub async fn all_resolved(session: &Session, args: Vec<RuleArg>) -> Result<Vec<v1::GuardRule>, Failure> {
+    let mut rules = Vec::new();
+    for arg in args {
+        rules.push(resolved(session, arg).await?.0);
+    }
+    Ok(rules)
 }
 
 fn is_absolute(rule: &v1::GuardRule) -> bool {
@@ -98,7 +111,8 @@ fn is_absolute(rule: &v1::GuardRule) -> bool {
 
 /// Whether a rule that a person chose already compares what a proposed one would.
 fn covers(chosen: &v1::GuardRule, proposed: &v1::GuardRule) -> bool {
-    let is_whole = chosen.filters.is_empty() && chosen.per.is_empty() && quantile_of(chosen).is_none();
+    let is_whole =
+        chosen.filters.is_empty() && chosen.per.is_empty() && quantile_of(chosen) == quantile_of(proposed);
     chosen.metric == proposed.metric && is_whole && !is_absolute(chosen)
 }
 
@@ -122,8 +136,19 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
         !guard.rules.is_empty() && !args.replace && (args.control.is_some() || args.window.is_some());
     if args.suggested || (rules.is_empty() && !changes_settings) {
         let series = tagged_series(session, flag).await?;
-        let proposed = suggest::guardrails(&series);
-        if series.is_empty() || (args.suggested && proposed.is_empty()) {
+        let mut proposed = suggest::guardrails(&series);
+        if series.is_empty() {
+            // Before the flag has traffic, the environment's shows what it will report.
+            proposed = super::settings(session).await?.effective_rules;
+        }
+        if session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level
+            < featureops_state::rollouts::LEVEL
+        {
+            proposed.iter_mut().for_each(|rule| rule.by_route = false);
+        }
+        if (series.is_empty() && (proposed.is_empty() || !args.suggested))
+            || (args.suggested && proposed.is_empty())
+        {
             return Err(Failure::usage(format!(
                 "no error or latency series of the last hour carries {flag}; name a metric with --metric"
             ))

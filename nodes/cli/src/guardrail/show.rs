@@ -66,7 +66,7 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
     ]);
     let row = |rule: &v1::GuardRule, from: &str| {
         vec![
-            Cell::new(text::rule(rule)),
+            Cell::new(text::rule(rule) + if rule.by_route { ", by route" } else { "" }),
             Cell::number(text::limit(rule)),
             Cell::new(if rule.hold_only { "hold" } else { "roll back" }),
             Cell::new(from),
@@ -77,7 +77,8 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
         .rules
         .iter()
         .map(|rule| row(rule, "flag"))
-        .chain(status.experiment_rules.iter().map(|rule| row(rule, "experiment")));
+        .chain(status.experiment_rules.iter().map(|rule| row(rule, "experiment")))
+        .chain(status.rollout_rules.iter().map(|rule| row(rule, "rollout")));
     page.heading("Guardrails");
     page.table(&["METRIC", "LIMIT", "ACTION", "SET ON", "EVIDENCE"], rows.collect(), "");
     readings(page, "Readings", &status.readings);

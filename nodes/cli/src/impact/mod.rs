@@ -115,6 +115,7 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
             return Err(Failure::usage("describe the draft with --file or with options, not both"));
         }
     };
+    let command = rollout_command(&args.key, draft.as_ref());
     let users =
         args.users.as_deref().map(|path| users::read(path, &args.table)).transpose()?.unwrap_or_default();
     let mut tested = None::<v1::TestDraftResponse>;
@@ -155,6 +156,13 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         } else {
             describe_reach(page, &assessed);
             describe_advice(page, &assessed);
+            if let Some(command) = command.as_ref().filter(|_| assessed.recommended_stages.len() > 1) {
+                page.blank();
+                page.line(
+                    Tone::Plain,
+                    format!("To roll it out so: {command} {}", advised_options(&assessed)),
+                );
+            }
         }
         let others = assessed.notes.iter().filter(|note| **note != assessed.unknown_reason);
         notes(page, &others.cloned().collect::<Vec<_>>());
@@ -264,6 +272,41 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
             .map(|user| vec![Cell::new(&user.targeting_key), variant(&user.before), variant(&user.after)]);
         truncated_table(page, &["USER", "BEFORE", "AFTER"], rows);
     }
+}
+
+/// The start of the command that rolls a draft out. `None` unless it gives one variant to one audience.
+fn rollout_command(key: &str, draft: Option<&v1::FlagDraft>) -> Option<String> {
+    use featureops_text::format::shell_word;
+    let (flag, mask) = draft.and_then(|own| own.flag.as_ref().zip(own.update_mask.as_ref()))?;
+    let (variant, conditions) = match (mask.paths.as_slice(), flag.rules.as_slice()) {
+        ([path], _) if path == "default_variant" => (flag.default_variant(), &[][..]),
+        ([path], [v1::Rule { serve: Some(v1::rule::Serve::Variant(variant)), conditions, .. }])
+            if path == "rules" =>
+        {
+            (variant.as_str(), conditions.as_slice())
+        }
+        _ => return None,
+    };
+    let audience = (!conditions.is_empty())
+        .then(|| format!(" --for {}", shell_word(&featureops_text::rule::describe_clause(conditions))));
+    Some(format!(
+        "featureops rollout start {key} --variant {}{}",
+        shell_word(variant),
+        audience.unwrap_or_default()
+    ))
+}
+
+fn advised_options(assessed: &v1::ImpactAssessment) -> String {
+    let percent = |share: f64| (1e4 * share).round().max(1.0) / 100.0;
+    let stages = assessed.recommended_stages.iter().map(|stage| match stage.hold_hours {
+        0 => percent(stage.share).to_string(),
+        hours => format!("{}:{hours}h", percent(stage.share)),
+    });
+    let guardrails = assessed
+        .recommended_guardrails
+        .iter()
+        .map(|own| format!(" --guardrail {}:limit={}%", own.metric, percent(own.limit)));
+    format!("--stages {}{}", stages.collect::<Vec<_>>().join(","), guardrails.collect::<String>())
 }
 
 fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {

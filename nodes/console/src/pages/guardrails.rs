@@ -12,7 +12,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .await?;
     let rows = page.guards.iter().map(|guard| {
         let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (key_of(&guard.name)) } };
-        let inherited = guard.status.iter().flat_map(|status| &status.experiment_rules);
+        let inherited = guard.status.iter().flat_map(|status| status.experiment_rules.iter().chain(&status.rollout_rules));
         let metrics = html! { @for rule in guard.rules.iter().chain(inherited).take(8) { (ui::chip(&rule_name(rule))) " " } };
         let state = html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) (ui::bullets(&status.notes)) } };
         row![link, state, metrics]
@@ -154,8 +154,14 @@ pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
     let rows = readings.iter().map(|reading| {
         let is_rate = reading.rule.as_ref().is_some_and(|rule| rule.statistic == "rate");
         // Without a count of attempts, a rate is not a share and may exceed 1.
-        let format =
-            if is_rate && reading.value.max(reading.expected) <= 1.0 { text::percent } else { text::number };
+        let is_share = is_rate && reading.value.max(reading.expected) <= 1.0;
+        let format = |value: f64| match &reading.rule {
+            _ if is_share => text::percent(value),
+            Some(rule) if rule.metric.ends_with(".error") || rule.metric.ends_with(".duration") => {
+                featureops_guard::wording::amount(rule, value)
+            }
+            _ => text::number(value),
+        };
         row![
             reading.rule.as_ref().map(rule_name).unwrap_or_default(),
             if reading.variant.is_empty() { "All traffic" } else { &reading.variant },
@@ -215,7 +221,10 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
 }
 
 fn rule_name(rule: &v1::GuardRule) -> String {
-    let details = std::iter::once(&rule.statistic).chain(&rule.filters).chain(&rule.error_statuses);
+    let details = [&rule.service, &rule.route, &rule.statistic]
+        .into_iter()
+        .chain(&rule.filters)
+        .chain(&rule.error_statuses);
     match details.filter(|detail| !detail.is_empty()).cloned().collect::<Vec<_>>().join(", ") {
         details if details.is_empty() => rule.metric.clone(),
         details => format!("{} ({details})", rule.metric),

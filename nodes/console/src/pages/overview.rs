@@ -62,6 +62,7 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
         .flat_map(|kind| kind.iter().take(2 * ITEMS_MAX as usize))
     {
         let [_, environment, collection, id] = Vec::from_iter(own.name.split('/'))[..] else { continue };
+        let collection = if own.kind() == Kind::Rollout { "flags" } else { collection };
         let is_here = environment == cx.environment;
         let badge = match own.kind() {
             Kind::Proposal if is_here => {
@@ -73,6 +74,7 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
             }
             Kind::Incident | Kind::Unspecified => ui::state("open"),
             Kind::RolledBack => ui::state("rolled back"),
+            Kind::Rollout => ui::state("held"),
             Kind::Change => ui::badge(Tone::Warning, "Awaiting approval"),
             Kind::Proposal | Kind::Campaign => ui::state("proposed"),
             Kind::RejectedChange => ui::state("rejected"),

@@ -65,6 +65,7 @@ fn create_dialog(cx: &Context) -> Markup {
         (cx.field("url", "Address").kind("url").hint("For Slack, the URL of an incoming webhook.").required())
         fieldset.choices { legend { "Events (none: everything)" } @for (prefix, label) in EVENTS { (cx.checkbox("event", prefix, label, false)) } }
         (cx.field("flags", "Only these flags").example("All"))
+        @if cx.caller.feature_level >= 6 { (cx.field("console_url", "Link to this console at").example("https://flags.example.com")) }
         div.stack data-when="format" data-is=(Format::Generic as i32) {
             (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())
             (cx.field("template", "Body template").example(r#"{"text": "{{summary}}"}"#).area())
@@ -100,6 +101,7 @@ async fn create(cx: &Context) -> Result<Outcome> {
         format: cx.form.choice("format"),
         events: cx.form.all("event").to_vec(),
         flags: cx.form.list("flags"),
+        console_url: cx.form.text("console_url"),
         ..Default::default()
     };
     let is_slack = webhook.format() == Format::Slack;

@@ -52,18 +52,19 @@ pub fn badge(tone: Tone, text: &str) -> Markup {
 /// A badge for the name of any state in the API.
 pub fn state(name: &str) -> Markup {
     let label = text::label(name);
-    let tone = match label.as_str() {
-        "Applied" | "Promoted" | "Healthy" | "Resolved" | "Recovered" | "Shipped" | "Low" => Tone::Good,
-        "Running" | "Scheduled" | "Active" | "Watching" | "Queued" | "Leader" | "Safe to remove" => {
-            Tone::Info
-        }
-        "Proposed" | "Pending" | "Degraded" | "Paused" | "Held" | "Stepped down" | "No data"
-        | "Sample mismatch" | "Review" | "Medium" => Tone::Warning,
-        "Tripped" | "Failed" | "Open" | "Harm" | "Rolled back" | "Arm removed" | "Not recovered" | "High" => {
-            Tone::Bad
-        }
-        _ => Tone::Neutral,
-    };
+    let tone =
+        match label.as_str() {
+            "Applied" | "Promoted" | "Healthy" | "Resolved" | "Recovered" | "Shipped" | "Completed"
+            | "Low" => Tone::Good,
+            "Running" | "Scheduled" | "Active" | "Watching" | "Queued" | "Leader" | "Safe to remove" => {
+                Tone::Info
+            }
+            "Proposed" | "Pending" | "Degraded" | "Paused" | "Held" | "Stepped down" | "No data"
+            | "Sample mismatch" | "Dominant user" | "Undecided" | "Review" | "Medium" => Tone::Warning,
+            "Tripped" | "Failed" | "Open" | "Harm" | "Rolled back" | "Arm removed" | "Not recovered"
+            | "High" => Tone::Bad,
+            _ => Tone::Neutral,
+        };
     badge(tone, &label)
 }
 

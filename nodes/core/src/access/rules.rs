@@ -180,6 +180,18 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("GetGuard", view(Names(&["name"]), Flags::Left)),
             ("ListGuards", view(Names(&["parent"]), Flags::Left)),
             ("DeleteGuard", rule(&[Operate], Names(&["name"]), Flags::Left)),
+            ("GetGuardSettings", view(Names(&["parent"]), Any)),
+            // Its handler asks for the role admin to change the Prometheus server.
+            ("SetGuardSettings", rule(&[Operate, Admin], Names(&["parent"]), All)),
+            ("SetExperimentGuard", edit(Names(&["guard.name"]), ByName)),
+        ],
+    ),
+    (
+        "featureops.v1.RolloutService",
+        &[
+            ("StartRollout", edit(Names(&["rollout.name"]), ByName)),
+            ("GetRollout", view(Names(&["name"]), ByName)),
+            ("ChangeRollout", rule(&[Edit, Operate, Agent], Names(&["name"]), ByName)),
         ],
     ),
     (

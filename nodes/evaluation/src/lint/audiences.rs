@@ -70,6 +70,9 @@ pub fn status(flag: &Flag, now_ms: i64) -> FlagStatus {
         () if flag.trip.is_some() => return plain(Kind::RolledBack),
         () if flag.disabled => return plain(Kind::Off),
         () if flag.allocation.is_some() => return plain(Kind::InExperiment),
+        () if flag.rollout_basis_points.is_some() => {
+            return FlagStatus { kind: Kind::RollingOut.into(), basis_points: flag.rollout_basis_points() };
+        }
         () if !flag.targeting.is_empty() => return plain(Kind::Targeted),
         () if flag.rules.iter().filter_map(|rule| rule.serve.as_ref()).any(is_growing) => {
             return plain(Kind::RollingOut);

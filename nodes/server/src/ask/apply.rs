@@ -66,6 +66,13 @@ pub fn authorize(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
                 "GuardrailService/SetGuard",
                 set.guard.as_ref().is_some_and(|guard| guard.name == caller.name("guards", &plan.flag)),
             ),
+            Step::StartRollout(start) => (
+                "RolloutService/StartRollout",
+                start.rollout.as_ref().is_some_and(|own| own.name == caller.name("rollouts", &plan.flag)),
+            ),
+            Step::ChangeRollout(change) => {
+                ("RolloutService/ChangeRollout", change.name == caller.name("rollouts", &plan.flag))
+            }
             Step::Announce(_) => ("ScheduleService/CreateSchedule", at > 0),
             _ => ("this operation", false),
         };
@@ -170,6 +177,10 @@ fn command(state: &State, environment: &str, key: &str, step: Step) -> Result<Op
         }
         Step::SetMetric(set) => Command::SetMetric(log::SetMetric { metric: set.metric, etag: set.etag }),
         Step::SetGuard(set) => crate::services::guardrail::set_command(&set)?,
+        Step::StartRollout(start) => {
+            crate::changes::rollout::start_command(state, &required(start.rollout, "rollout")?)?
+        }
+        Step::ChangeRollout(change) => crate::services::rollout::change_command(&change),
         _ => return Ok(None),
     }))
 }

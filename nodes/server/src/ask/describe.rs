@@ -1,7 +1,7 @@
 //! Describes a flag's setup as a status, a diff or a runbook.
 
 use featureops_evaluation::lint;
-use featureops_proto::v1::{Flag, Guard, GuardRule, Schedule, Webhook};
+use featureops_proto::v1::{Flag, Guard, GuardRule, Rollout, Schedule, Webhook};
 use featureops_text::format::{key_of, plural, shell_word, value_text};
 use featureops_text::rule::describe_rule;
 use featureops_text::span::moment_text;
@@ -19,13 +19,20 @@ pub struct Setup {
     pub flag: Flag,
     pub guard: Guard,
     pub schedules: Vec<Schedule>,
+    /// Until it has ended.
+    pub rollout: Option<Rollout>,
 }
 
 impl Setup {
     pub fn read(caller: &Caller, key: &str) -> Option<Self> {
         let guard = caller.host.replica.read(|state| state.stored::<Guard>(&caller.environment, key));
         let guard = guard.map(|stored| Guard { etag: stored.etag, ..stored.value }).unwrap_or_default();
-        Some(Self { flag: caller.flag(key)?, guard, schedules: caller.schedules(key) })
+        let rollout = caller
+            .host
+            .replica
+            .read(|state| state.rollout(&caller.environment, key))
+            .filter(|own| own.end_time.is_none());
+        Some(Self { flag: caller.flag(key)?, guard, schedules: caller.schedules(key), rollout })
     }
 
     pub fn lines(&self) -> Vec<String> {
@@ -67,6 +74,19 @@ impl Setup {
         lines.push(format!("default: {}", flag.default_variant()));
         lines.push(format!("safe variant: {}", flag.safe_variant()));
         lines.extend(self.guard.rules.iter().map(|rule| format!("guardrail: {}", guardrail_text(rule))));
+        if let Some(rollout) = &self.rollout {
+            let state = featureops_text::format::word_of(rollout.state().as_str_name(), "");
+            lines.push(format!(
+                "rollout, {state}: {}",
+                featureops_text::internal::review::stages(&rollout.stages)
+            ));
+            lines.extend(
+                rollout
+                    .guardrails
+                    .iter()
+                    .map(|rule| format!("guardrail of the rollout: {}", guardrail_text(rule))),
+            );
+        }
         lines.extend(self.schedules.iter().map(|schedule| format!("scheduled: {}", schedule_text(schedule))));
         // A line break in a description could otherwise pass for a line of the diff.
         lines
@@ -131,7 +151,16 @@ pub fn guardrail_text(rule: &GuardRule) -> String {
     let limit =
         if rule.limit_basis_points == 0 { DEFAULT_LIMIT_BASIS_POINTS } else { rule.limit_basis_points };
     let direction = rule.higher_is_better.map_or("worse", |higher| if higher { "lower" } else { "higher" });
-    format!("{} is more than {}% {direction} than in control", rule.metric, f64::from(limit) / 100.0)
+    if rule.bound.is_some() && rule.limit_basis_points == 0 {
+        return format!("{} is beyond its limit, {}", rule.metric, featureops_guard::text::limit(rule));
+    }
+    let statistic =
+        if rule.statistic.starts_with('p') { format!("{} ", rule.statistic) } else { String::new() };
+    format!(
+        "{statistic}{} is more than {}% {direction} than in control",
+        rule.metric,
+        f64::from(limit) / 100.0
+    )
 }
 
 pub fn diff(before: &[String], after: &[String]) -> String {
@@ -159,7 +188,9 @@ pub fn notifications(caller: &Caller, key: &str) -> String {
 pub fn runbook(caller: &Caller, setup: &Setup) -> String {
     let key = key_of(&setup.flag.name);
     let command = format!("featureops --environment {}", shell_word(&caller.environment));
-    let protection = if setup.guard.rules.is_empty() {
+    let protection = if setup.guard.rules.is_empty()
+        && setup.rollout.iter().all(|own| own.guardrails.is_empty())
+    {
         format!(
             "The flag has no guardrails of its own. Add them with `{command} ask \"guard {key} with error rate\"`."
         )

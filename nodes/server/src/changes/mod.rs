@@ -4,12 +4,14 @@ mod edit;
 mod evidence;
 pub mod operation;
 mod review;
+pub mod rollout;
 pub mod share;
 
 use std::collections::BTreeMap;
 
 use featureops_core::capture::capture;
 use featureops_core::{definition, rebase};
+use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
@@ -45,7 +47,7 @@ fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
             .ok()
             .and_then(|number| state.decision(environment, number))
             .map(|own| key_of(&own.flag).to_owned()),
-        (_, Some("flags" | "guards")) => Some(id.to_owned()),
+        (_, Some("flags" | "guards" | "rollouts")) => Some(id.to_owned()),
         (_, Some("schedules")) => state.schedule(environment, id).map(|own| own.flag),
         (_, Some("experiments")) => state.experiment(environment, id).map(|own| own.flag),
         _ => None,
@@ -293,7 +295,16 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
                 "is written twice; a timed change writes each flag once",
             ));
         }
-        step.entry = capture(operation::call(caller, operation, String::new(), true)).await?.encode_to_vec();
+        let entry = match operation {
+            // A rollout builds on what the earlier operations make of its flag.
+            Operation::StartRollout(start) => {
+                let (after, _) = rehearsed(caller, &state, &record.steps)?;
+                let command = rollout::start_command(&after, required(start.rollout.as_ref(), "rollout")?)?;
+                Entry { command: Some(command), ..Entry::default() }
+            }
+            _ => capture(operation::call(caller, operation, String::new(), true)).await?,
+        };
+        step.entry = entry.encode_to_vec();
         step.schedule = match end {
             Some(end) => Some(end.clone()),
             None => given.apply_time.map(|_| as_schedule(caller, operation, &step.flag)).transpose()?,
@@ -327,18 +338,28 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     Ok(record)
 }
 
+/// The state after the steps, and their commands.
+fn rehearsed(
+    caller: &Caller,
+    before: &State,
+    steps: &[change_record::Step],
+) -> Result<(State, Vec<Command>), Status> {
+    let commands: Vec<_> =
+        steps.iter().filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command).collect();
+    let mut after = before.clone();
+    for command in &commands {
+        after.rehearse_step(&caller.principal, command).map_err(|refused| refusal::refused(&refused))?;
+    }
+    Ok((after, commands))
+}
+
 fn reviewed(
     caller: &Caller,
     before: &State,
     mut record: ChangeRecord,
     mut request: ChangeRequest,
 ) -> Result<(ChangeRecord, Vec<Flag>), Status> {
-    let commands: Vec<_> =
-        record.steps.iter().filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command).collect();
-    let mut after = before.clone();
-    for command in &commands {
-        after.rehearse_step(&caller.principal, command).map_err(|refused| refusal::refused(&refused))?;
-    }
+    let (after, commands) = rehearsed(caller, before, &record.steps)?;
     request.flags = review::changed_flags(&caller.environment, before, &after, &commands, &record.steps);
     let etag =
         |flag: &String| (flag.clone(), before.flag(&caller.environment, flag).unwrap_or_default().etag);

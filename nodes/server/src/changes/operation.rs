@@ -11,6 +11,7 @@ use featureops_api::rpc::flag_service_server::FlagService as _;
 use featureops_api::rpc::guardrail_service_server::GuardrailService as _;
 use featureops_api::rpc::layer_service_server::LayerService as _;
 use featureops_api::rpc::metric_service_server::MetricService as _;
+use featureops_api::rpc::rollout_service_server::RolloutService as _;
 use featureops_api::rpc::schedule_service_server::ScheduleService as _;
 use featureops_api::rpc::segment_service_server::SegmentService as _;
 use featureops_cluster::environment::BoxFuture;
@@ -28,6 +29,7 @@ use crate::services::flag::Flags;
 use crate::services::guardrail::Guardrails;
 use crate::services::layer::Layers;
 use crate::services::metric::Metrics;
+use crate::services::rollout::Rollouts;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 

@@ -7,7 +7,11 @@ use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
-use featureops_proto::v1::{AudienceShare, ChangeRequest, ChangeReview, Flag, Schedule, schedule};
+use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
+use featureops_proto::v1::{
+    AudienceShare, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, Rollout, Schedule, schedule,
+};
+use featureops_state::store::Resource as _;
 use featureops_state::{Shards, State};
 use featureops_text::format::{count_text, key_of, plural};
 use featureops_text::words;
@@ -93,7 +97,15 @@ pub fn of(
             &format!("Flag {key}"),
             [&old, &new].map(|flag| (!flag.archived).then(|| words::flag(flag))),
         );
-        if old.trip.is_some() && new.trip.is_some() {
+        let starts = |command: &Command| matches!(command, Command::StartRollout(start) if start.flag.iter().any(|own| own.name == new.name));
+        let end = after.at_rollout_end(environment, key).filter(|_| commands.iter().any(starts));
+        review.warnings.extend(
+            (old.rollout_basis_points.is_some() && new.rollout_basis_points.is_none())
+                .then(|| format!("This ends the rollout of {key}, and its guardrails.")),
+        );
+        if let Some(end) = &end {
+            add_audiences(&mut review, key, &old, end);
+        } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag { trip: None, ..flag.clone() });
             add_audiences(&mut review, key, &old, &new);
         } else {
@@ -416,6 +428,21 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
         Command::SetMetric(set) => {
             format!("save the metric {}", set.metric.as_ref().map_or("", |own| key_of(&own.name)))
         }
+        Command::StartRollout(start) => start.rollout.iter().map(describe_rollout).collect(),
+        Command::ChangeRollout(change) => {
+            let verb = match change.action() {
+                RolloutAction::Pause | RolloutAction::Unspecified => "pause",
+                RolloutAction::Resume => "resume",
+                RolloutAction::Advance => "skip the evidence, and advance",
+                RolloutAction::Cancel => "take back",
+                RolloutAction::Keep => "keep the present share, and end",
+            };
+            format!("{verb} the rollout of {}", key(&change.name))
+        }
+        Command::PutRecord(put) if put.name.split('/').nth(2) == Some(ExperimentGuard::COLLECTION) => {
+            let guard = <ExperimentGuard as prost::Message>::decode(put.value.as_slice()).unwrap_or_default();
+            format!("guard the experiment {} by {}", key(&put.name), guardrails(&guard.rules))
+        }
         Command::PutRecord(put) => {
             let guard = <featureops_proto::v1::Guard as prost::Message>::decode(put.value.as_slice());
             let control = guard.ok().map(|own| own.control).filter(|control| !control.is_empty());
@@ -457,6 +484,26 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
         }
         _ => "make another change".to_owned(),
     }
+}
+
+fn guardrails(rules: &[GuardRule]) -> String {
+    let text = |rule: &GuardRule| {
+        format!("{} ({})", featureops_guard::wording::name(rule), featureops_guard::text::limit(rule))
+    };
+    rules.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
+fn describe_rollout(rollout: &Rollout) -> String {
+    let guarded = match guardrails(&rollout.guardrails) {
+        text if text.is_empty() => "with no guardrails of its own".to_owned(),
+        text => format!("guarded by {text}"),
+    };
+    let stages = featureops_text::internal::review::stages(&rollout.stages);
+    format!(
+        "roll out {} of the flag {} by itself, in stages of {stages}, {guarded}",
+        rollout.variant,
+        key_of(&rollout.name)
+    )
 }
 
 /// A reviewer must see what a schedule writes, not only what its author says about it.

@@ -1,4 +1,4 @@
-//! Sets, reads and removes the guardrails of flags.
+//! Sets, reads and removes the guardrails of flags, of experiments, and the defaults of environments.
 
 use std::sync::Arc;
 
@@ -7,25 +7,28 @@ pub use featureops_core::definition::guard as definition;
 use featureops_core::offload;
 use featureops_core::replication::freshness;
 use featureops_proto::log::entry::Command;
+use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    DeleteGuardRequest, DeleteGuardResponse, GetGuardRequest, Guard, ListGuardsRequest, ListGuardsResponse,
-    SetGuardRequest,
+    DeleteGuardRequest, DeleteGuardResponse, ExperimentGuard, GetGuardRequest, GetGuardSettingsRequest,
+    Guard, GuardRule, GuardSettings, ListGuardsRequest, ListGuardsResponse, SetExperimentGuardRequest,
+    SetGuardRequest, SetGuardSettingsRequest,
 };
 use featureops_proto::{ErrorCode, environment_of};
 use featureops_state::State;
-use featureops_state::guards::EVIDENCE_LEVEL;
 use featureops_state::guards::rules::is_extended;
-use featureops_state::store::{delete_record, parse_record_name, put_record};
+use featureops_state::guards::{EVIDENCE_LEVEL, settings};
+use featureops_state::store::{ABSENT, delete_record, parse_record_name, put_record};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::{check, granted};
-use crate::guard::{health, status};
+use crate::guard::{defaults, health, status};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::required;
 use crate::services::sent::sent;
+use crate::services::webhook::{HIDDEN, check_url, origin};
 
 /// The service.
 pub struct Guardrails(pub Arc<Host>);
@@ -44,8 +47,101 @@ pub fn set_command(request: &SetGuardRequest) -> Result<Command, Status> {
     Ok(put_record(environment, flag, &guard, &request.etag))
 }
 
+pub(super) fn require_level(host: &Host, what: &str) -> Result<(), Status> {
+    if host.replica.read(State::feature_level) >= featureops_state::rollouts::LEVEL {
+        return Ok(());
+    }
+    Err(refusal::coded(
+        ErrorCode::FeatureLevelTooLow,
+        format!("{what} need feature level 6; see 'featureops upgrade plan'"),
+    ))
+}
+
+/// The rules with the source and direction that they have now.
+fn pinned(state: &State, environment: &str, rules: Vec<GuardRule>) -> Vec<GuardRule> {
+    state.pinned_guard(environment, "", Guard { rules, ..Guard::default() }).rules
+}
+
+/// Without secrets.
+fn shown_settings(state: &State, environment: &str) -> GuardSettings {
+    let mut settings = state.guard_settings(environment);
+    if let Some(server) = &mut settings.prometheus {
+        server.url = origin(&server.url);
+        server.headers.values_mut().for_each(|secret| HIDDEN.clone_into(secret));
+    }
+    GuardSettings { effective_rules: defaults::effective(state, environment), ..settings }
+}
+
 #[tonic::async_trait]
 impl GuardrailService for Guardrails {
+    async fn get_guard_settings(
+        &self,
+        request: Request<GetGuardSettingsRequest>,
+    ) -> Result<Response<GuardSettings>, Status> {
+        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+        Ok(Response::new(self.0.replica.read(|state| shown_settings(state, environment))))
+    }
+
+    async fn set_guard_settings(
+        &self,
+        request: Request<SetGuardSettingsRequest>,
+    ) -> Result<Response<GuardSettings>, Status> {
+        let (from, request) = sent(request);
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let given = required(request.settings, "settings")?;
+        require_level(&self.0, "an environment's guardrail settings")?;
+        Box::pin(freshness::publish(&self.0)).await.ok();
+        let stored = self.0.replica.read(|state| state.stored::<GuardSettings>(environment, settings::ID));
+        let (mut value, etag) =
+            stored.map_or_else(|| (GuardSettings::default(), ABSENT.to_owned()), |own| (own.value, own.etag));
+        if let Some(server) = given.prometheus {
+            if from.grant.as_ref().is_some_and(|grant| !grant.roles().contains(&Role::Admin)) {
+                return Err(refusal::permission_denied(
+                    "ROLE_MISSING",
+                    "naming a Prometheus server takes the role admin".to_owned(),
+                ));
+            }
+            if !server.url.is_empty() {
+                check_url(&server.url)?;
+                crate::webhooks::template::check_headers(&server.headers)
+                    .map_err(|error| refusal::invalid("headers", "", error))?;
+            }
+            value.prometheus = Some(server).filter(|server| !server.url.is_empty());
+        }
+        if let Some(mut own) = given.defaults {
+            own.rules = self.0.replica.read(|state| pinned(state, environment, own.rules));
+            value.defaults = Some(own).filter(|own| !own.rules.is_empty());
+        }
+        let command = put_record(environment, settings::ID, &value, &etag);
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |state, _| Some(shown_settings(state, environment))).await.map(Response::new)
+    }
+
+    async fn set_experiment_guard(
+        &self,
+        request: Request<SetExperimentGuardRequest>,
+    ) -> Result<Response<ExperimentGuard>, Status> {
+        let (from, request) = sent(request);
+        let mut guard = required(request.guard, "guard")?;
+        let name =
+            crate::services::name(&guard.name, featureops_proto::Collection::Experiments, "guard.name")?;
+        require_level(&self.0, "an experiment's guardrails on telemetry")?;
+        guard.rules = self.0.replica.read(|state| pinned(state, name.environment, guard.rules));
+        let command = put_record(name.environment, name.id, &guard, "");
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |_, _| Some(())).await.map(|()| Response::new(guard))
+    }
+
     async fn set_guard(&self, request: Request<SetGuardRequest>) -> Result<Response<Guard>, Status> {
         let (from, mut request) = sent(request);
         let guard = required(request.guard.take(), "guard")?;
@@ -57,6 +153,9 @@ impl GuardrailService for Guardrails {
                 "this guardrail's options need feature level {EVIDENCE_LEVEL}; see 'featureops upgrade plan'"
             );
             return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        }
+        if guard.rules.iter().any(settings::needs_level) {
+            require_level(&self.0, "guardrails by route or on a query")?;
         }
         // A metric that was just defined on another node decides the source.
         Box::pin(freshness::publish(&self.0)).await.ok();

@@ -70,6 +70,16 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             );
         }
         for record in state.environment_flags(environment).filter(|own| own.flag.starts_with(prefix)) {
+            if let Some(why) = crate::guard::rollout::stalled(state, environment, &record.flag) {
+                let name = featureops_state::rollouts::name(environment, &record.flag);
+                add(
+                    Kind::Rollout,
+                    name,
+                    format!("The rollout of {} waits", record.flag),
+                    why,
+                    record.rollout.as_ref().and_then(|own| own.stage_time),
+                );
+            }
             let Some(trip) = &record.trip else { continue };
             let name = Name::format(environment, Collection::Flags, &record.flag);
             add(

@@ -36,6 +36,7 @@ pub mod metric;
 pub mod model;
 pub mod overview;
 mod promotion;
+pub(crate) mod rollout;
 pub mod schedule;
 pub mod segment;
 pub mod stale;

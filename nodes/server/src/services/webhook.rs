@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use featureops_api::rpc::webhook_service_server::WebhookService;
-use featureops_automation::webhooks::{EXPERIMENT_STOP, STALE_WEEKLY};
+use featureops_automation::webhooks::{EXPERIMENT_STOP, ROLLOUT_TYPES, STALE_WEEKLY};
 use featureops_proto::log::entry;
 use featureops_proto::v1::webhook::Format;
 use featureops_proto::v1::{
@@ -29,7 +29,7 @@ use crate::{refusal, services, store};
 const MAX_DEFINITION_BYTES: usize = 12 << 10;
 /// An older leader would deliver without the headers and the template.
 const REQUEST_LEVEL: u32 = 5;
-const HIDDEN: &str = "(hidden)";
+pub(super) const HIDDEN: &str = "(hidden)";
 
 pub struct Webhooks(pub Arc<Host>);
 
@@ -41,7 +41,7 @@ fn parse(name: &str) -> Result<(&str, &str), Status> {
 }
 
 /// Errors do not repeat the URL, because its path can be a credential.
-fn check_url(text: &str) -> Result<(), Status> {
+pub(super) fn check_url(text: &str) -> Result<(), Status> {
     let url = Url::parse(text)
         .map_err(|error| refusal::invalid("url", "", format!("{error}; write https://HOST/PATH")))?;
     let is_link_local = match url.host() {
@@ -65,6 +65,22 @@ fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
         return Err(Status::failed_precondition(
             "headers and body templates need feature level 5; see 'featureops upgrade plan'",
         ));
+    }
+    if !given.console_url.is_empty() {
+        let is_plain = |url: Url| {
+            matches!(url.scheme(), "http" | "https")
+                && url.query().or(url.fragment()).or(url.password()).is_none()
+        };
+        if !Url::parse(&given.console_url).is_ok_and(is_plain)
+            || given.console_url.contains([' ', '<', '>', '|'])
+        {
+            return Err(refusal::invalid(
+                "console_url",
+                "",
+                "must be an address such as https://flags.example.com",
+            ));
+        }
+        super::guardrail::require_level(host, "links to the console")?;
     }
     if has_template && given.format() == Format::Slack {
         return Err(refusal::invalid(
@@ -97,7 +113,8 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
-    let types = [&TYPES[..], GUARDRAIL_TYPES, CHANGE_TYPES, &[STALE_WEEKLY, EXPERIMENT_STOP]].concat();
+    let types =
+        [&TYPES[..], GUARDRAIL_TYPES, CHANGE_TYPES, ROLLOUT_TYPES, &[STALE_WEEKLY, EXPERIMENT_STOP]].concat();
     if let Some(unknown) =
         given.events.iter().find(|filter| !types.iter().any(|known| selects(filter, known)))
     {
@@ -125,8 +142,12 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
 fn redacted(mut webhook: Webhook) -> Webhook {
     let template = Some(&mut webhook.body_template).filter(|template| !template.is_empty());
     webhook.headers.values_mut().chain(template).for_each(|secret| HIDDEN.clone_into(secret));
-    let url = Url::parse(&webhook.url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
-    Webhook { url, secret: String::new(), ..webhook }
+    Webhook { url: origin(&webhook.url), secret: String::new(), ..webhook }
+}
+
+/// The part of a URL that is no secret.
+pub(super) fn origin(url: &str) -> String {
+    Url::parse(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default()
 }
 
 #[tonic::async_trait]

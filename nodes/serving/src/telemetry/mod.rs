@@ -13,12 +13,14 @@ use featureops_cluster::environment::Entropy;
 use featureops_core::store::AggregateWriter;
 use featureops_state::State;
 use featureops_state::telemetry::TOTALS;
-use featureops_telemetry::{Collector, GUARDED_KINDS, KINDS, Measurement};
+use featureops_telemetry::{Collector, DETAILED_KINDS, GUARDED_KINDS, KINDS, Measurement};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::host::Host;
 
 const FLUSHES_PER_PERIOD: u64 = 12;
+/// Sums by route are large, so they are sent with one flush in this many.
+const FLUSHES_PER_DETAIL: u64 = 3;
 /// How long a read or a shutdown waits for this node's sums to reach the log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,14 +29,14 @@ pub struct Telemetry {
     collector: Collector,
     /// Requests are decoded one at a time, so telemetry takes at most one core.
     decoder: Arc<Semaphore>,
-    /// For the guarded kinds, then the others.
+    /// For the guarded kinds, the others, and the detailed ones.
     writers: Mutex<Vec<AggregateWriter>>,
     warned_minute: AtomicI64,
 }
 
 impl Telemetry {
     pub fn new(node: u64, entropy: &dyn Entropy) -> Self {
-        let kinds = GUARDED_KINDS.into_iter().chain(KINDS);
+        let kinds = GUARDED_KINDS.into_iter().chain(KINDS).chain(DETAILED_KINDS);
         Self {
             collector: Collector::default(),
             decoder: Arc::new(Semaphore::new(1)),
@@ -53,15 +55,17 @@ impl Telemetry {
 
 /// Sends this node's sums to the log. What is not acknowledged in time is sent by a later call and counts once.
 pub async fn flush(host: &Host) {
-    let _ = tokio::time::timeout(FLUSH_TIMEOUT, Box::pin(send(host))).await;
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, Box::pin(send(host, true))).await;
 }
 
-async fn send(host: &Host) {
+async fn send(host: &Host, with_details: bool) {
     let mut writers = host.telemetry.writers.lock().await;
     let (collector, mut lost) = (&host.telemetry.collector, 0_usize);
-    for (writer, points) in
-        writers.iter_mut().zip(collector.drain_guarded().into_iter().chain(collector.drain()))
-    {
+    let has_details = host.replica.read(State::feature_level) >= featureops_state::rollouts::LEVEL;
+    let details = with_details.then(|| collector.drain_detailed()).filter(|_| has_details);
+    let all =
+        collector.drain_guarded().into_iter().chain(collector.drain()).chain(details.into_iter().flatten());
+    for (writer, points) in writers.iter_mut().zip(all) {
         for point in points {
             let environment = point.labels.first().cloned().unwrap_or_default();
             if !writer.add(point.labels, point.start_ms, &point.values) {
@@ -90,7 +94,7 @@ pub fn task(host: &Arc<Host>) -> Task {
 }
 
 async fn run(host: Arc<Host>) {
-    let (mut waited_ms, mut is_new) = (0, true);
+    let (mut waited_ms, mut is_new, mut flushes) = (0, true, 0_u64);
     loop {
         // Repeated, because the handler is lost when the data folder is reopened after a disk error.
         host.replica.member().set_relay_handler(relay::handler(&host));
@@ -106,8 +110,8 @@ async fn run(host: Arc<Host>) {
         host.telemetry.collector.advance(host.log_time_ms(), period_ms);
         let interval_ms = period_ms.unsigned_abs() / FLUSHES_PER_PERIOD;
         if waited_ms >= interval_ms {
-            send(&host).await;
-            waited_ms = 0;
+            send(&host, flushes.is_multiple_of(FLUSHES_PER_DETAIL)).await;
+            (waited_ms, flushes) = (0, flushes + 1);
         }
         // A changed period takes effect within a second.
         let pause_ms = interval_ms.clamp(250, 1_000);

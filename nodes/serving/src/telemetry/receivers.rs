@@ -171,7 +171,7 @@ impl Sender {
 
     /// Returns the body of the response.
     async fn receive(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
-        if matches!(format.signal, Signal::Metrics | Signal::RemoteWrite) && relay::is_follower(&self.host) {
+        if relay::is_relayed(&self.host, format.signal) {
             return relay::send(self, format, body.into()).await;
         }
         self.receive_here(format, body).await

@@ -1,8 +1,9 @@
-//! Sends metrics to the leader. An increase is only right if one node sees every value of a cumulative series.
+//! Sends telemetry to the leader. One node must see every value of a cumulative series, and every span of a trace.
 
 use std::sync::Arc;
 
 use featureops_cluster::peer::relay::{RelayHandler, RelayReply};
+use featureops_state::{State, rollouts};
 use featureops_telemetry::{Compression, Format, Signal};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -30,6 +31,16 @@ struct Relayed {
     limited: bool,
     #[prost(string, repeated, tag = "8")]
     allowed: Vec<String>,
+    #[prost(bool, tag = "9")]
+    traces: bool,
+    #[prost(bool, tag = "10")]
+    logs: bool,
+}
+
+/// Whether the leader takes this signal.
+pub(super) fn is_relayed(host: &Host, signal: Signal) -> bool {
+    let joins_traces = || host.replica.read(State::feature_level) >= rollouts::LEVEL;
+    is_follower(host) && (matches!(signal, Signal::Metrics | Signal::RemoteWrite) || joins_traces())
 }
 
 pub(super) fn is_follower(host: &Host) -> bool {
@@ -44,6 +55,8 @@ pub(super) async fn send(sender: Sender, format: Format, body: Vec<u8>) -> Resul
         body,
         remote_write: format.signal == Signal::RemoteWrite,
         json: format.json,
+        traces: format.signal == Signal::Traces,
+        logs: format.signal == Signal::Logs,
         gzip: format.compression == Compression::Gzip,
         snappy: format.compression == Compression::Snappy,
         environment,
@@ -56,7 +69,7 @@ pub(super) async fn send(sender: Sender, format: Format, body: Vec<u8>) -> Resul
     reply.await.map_err(|status| match status.code() {
         Code::InvalidArgument | Code::OutOfRange => status,
         _ => Status::unavailable(format!(
-            "the leader did not accept the metrics ({}); send them again later",
+            "the leader did not accept the telemetry ({}); send it again later",
             status.message()
         )),
     })
@@ -70,7 +83,12 @@ async fn receive(host: Option<Arc<Host>>, message: Vec<u8>) -> Result<Vec<u8>, S
     let request =
         Relayed::decode(bytes::Bytes::from(message)).map_err(|error| Status::internal(error.to_string()))?;
     let format = Format {
-        signal: if request.remote_write { Signal::RemoteWrite } else { Signal::Metrics },
+        signal: match (request.remote_write, request.traces, request.logs) {
+            (true, ..) => Signal::RemoteWrite,
+            (_, true, _) => Signal::Traces,
+            (.., true) => Signal::Logs,
+            _ => Signal::Metrics,
+        },
         json: request.json,
         compression: match (request.gzip, request.snappy) {
             (true, _) => Compression::Gzip,

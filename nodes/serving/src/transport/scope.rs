@@ -128,6 +128,9 @@ fn text(message: &DynamicMessage, field: &str) -> String {
 /// The id of the flag that a resource is, or is about.
 fn flag_of(host: &Host, name: &str) -> Option<String> {
     let is = |collection| Name::parse(name, collection).ok();
+    if let Ok((_, flag)) = featureops_state::rollouts::parse_name(name) {
+        return Some(flag.to_owned());
+    }
     if let Some(flag) = is(Collection::Flags) {
         return Some(flag.id.to_owned());
     }

@@ -17,12 +17,50 @@ pub fn status(status: &FlagStatus) -> String {
         Kind::Off => "Off",
         Kind::Targeted => "Targeted",
         Kind::On => "On",
+        Kind::RollingOut if status.basis_points > 0 => {
+            return format!("Rolling out ({})", basis_points(status.basis_points));
+        }
         Kind::RollingOut => "Rolling out",
         Kind::InExperiment => "In an experiment",
         Kind::RolledBack => "Rolled back",
         Kind::Archived => "Archived",
     };
     text.to_owned()
+}
+
+/// Reads percentages with optional times, as `1, 5%:30m, 100`.
+///
+/// # Errors
+/// How to write them.
+pub fn parse_stages(text: &str) -> Result<Vec<featureops_proto::v1::rollout::Stage>, String> {
+    let stage = |text: &str| {
+        let (share, span) =
+            text.split_once(':').map_or((text, None), |(share, span)| (share, Some(span.trim())));
+        let percent = share
+            .trim()
+            .trim_end_matches('%')
+            .parse::<f64>()
+            .ok()
+            .filter(|percent| (0.01..=100.0).contains(percent));
+        let percent = percent.ok_or_else(|| {
+            format!("'{}' is not a percentage from 0.01 to 100; write stages as 1,5,25:2h,100", share.trim())
+        })?;
+        let seconds = span
+            .map(crate::span::parse_span)
+            .transpose()?
+            .map_or(0, |span| span.as_secs().clamp(1, u32::MAX.into()) as u32);
+        Ok(featureops_proto::v1::rollout::Stage { basis_points: (100.0 * percent).round() as u32, seconds })
+    };
+    text.split(',').map(stage).collect()
+}
+
+/// As `1% for 15m, 100% for 1h`.
+#[must_use]
+pub fn stages(stages: &[featureops_proto::v1::rollout::Stage]) -> String {
+    let each = stages.iter().map(|own| {
+        format!("{} for {}", basis_points(own.basis_points), crate::span::span_text(own.seconds.into()))
+    });
+    each.collect::<Vec<_>>().join(", ")
 }
 
 /// What an experiment can do by itself and what it is judged by, as labelled facts.

@@ -79,6 +79,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         events: vec![text("incident")],
         flags: vec![text("cta")],
         secret: text("whsec_AA=="),
+        console_url: String::new(),
         delivery: Some(v1::WebhookDelivery {
             position: 1,
             delivered: 2,

@@ -138,10 +138,14 @@ impl Catalog {
         self.events.iter().flatten().map(|event| event.name.as_str())
     }
 
+    /// Whether a metric or an event has this name.
+    pub fn knows(&self, name: &str) -> bool {
+        self.stored(name).is_some() || self.event_names().any(|own| own == name)
+    }
+
     /// Adds the metric that `text` names to `chosen`.
     pub fn choose(&mut self, text: &str, role: Role) -> Result<(), Failure> {
-        let is_known = self.stored(text).is_some() || self.event_names().any(|name| name == text);
-        let (name, options) = match text.rsplit_once(':').filter(|_| !is_known) {
+        let (name, options) = match text.rsplit_once(':').filter(|_| !self.knows(text)) {
             Some((name, options)) => (name, Options::parse(name, options, role)?),
             None => (text, Options::default()),
         };

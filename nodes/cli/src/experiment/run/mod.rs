@@ -4,6 +4,7 @@
 
 mod flag;
 mod metrics;
+mod telemetry;
 
 use std::time::Duration;
 
@@ -52,9 +53,12 @@ pub struct RunArgs {
     /// A further metric. If it gets worse, the result is mixed. Repeatable.
     #[arg(long, visible_alias = "secondary-metric", value_name = "EVENT[:OPTIONS]")]
     secondary: Vec<String>,
-    /// A metric that stops a variant when it regresses. Repeatable.
+    /// A metric that stops a variant when it regresses, or telemetry as for 'guardrail set --metric'. Repeatable.
     #[arg(long, value_name = "EVENT[:OPTIONS]")]
     guardrail: Vec<String>,
+    /// Leave out the environment's default guardrails.
+    #[arg(long)]
+    no_default_guardrails: bool,
     /// Run a bandit that moves traffic and ships the winner by itself (autonomy A5).
     #[arg(long)]
     autopilot: bool,
@@ -91,7 +95,8 @@ fn parse_window(text: &str) -> Result<Duration, String> {
 pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
     let flag = crate::flag::fetch(session, &args.flag).await?;
     let variants = flag::variants(&flag)?;
-    let catalog = choose_metrics(session, args).await?;
+    let mut catalog = choose_metrics(session, args).await?;
+    let telemetry = Box::pin(telemetry::choose(session, args, &mut catalog)).await?;
     let all = super::all(session).await?.experiments;
     let is_taken = |key: &str| all.iter().any(|own| key_of(&own.name) == key);
     let key = match &args.name {
@@ -99,7 +104,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
         None => free_key(&format!("{}-test", stem_of(key_of(&flag.name))), is_taken),
     };
     let experiment = definition(args, session.name(Experiments, &key)?, &flag, &variants, &catalog);
-    let plan = Plan { args, flag: &flag, catalog, experiment };
+    let plan = Plan { args, flag: &flag, catalog, experiment, telemetry };
 
     let holds_flag = |own: &&Experiment| {
         own.flag == plan.experiment.flag
@@ -131,7 +136,7 @@ async fn choose_metrics(session: &Session, args: &RunArgs) -> Result<Catalog, Fa
     for (index, text) in args.metric.iter().chain(&args.secondary).enumerate() {
         catalog.choose(text, if index == 0 { Role::Primary } else { Role::Secondary })?;
     }
-    args.guardrail.iter().try_for_each(|text| catalog.choose(text, Role::Guardrail))?;
+
     Ok(catalog)
 }
 
@@ -172,6 +177,8 @@ struct Plan<'a> {
     flag: &'a v1::Flag,
     catalog: Catalog,
     experiment: Experiment,
+    /// The guardrails that read no metric.
+    telemetry: Vec<v1::GuardRule>,
 }
 
 impl Plan<'_> {
@@ -207,8 +214,18 @@ impl Plan<'_> {
             ..Default::default()
         };
         let operations = flag::safe_variant(self.flag)?.map(Operation::SetFlag).into_iter().chain(metrics);
+        let guard = (!self.telemetry.is_empty()).then(|| {
+            let guard =
+                v1::ExperimentGuard { name: self.experiment.name.clone(), rules: self.telemetry.clone() };
+            Operation::SetExperimentGuard(v1::SetExperimentGuardRequest {
+                guard: Some(guard),
+                ..Default::default()
+            })
+        });
         operations
-            .chain([Operation::CreateExperiment(create), Operation::StartExperiment(start)])
+            .chain([Operation::CreateExperiment(create)])
+            .chain(guard)
+            .chain([Operation::StartExperiment(start)])
             .try_for_each(|operation| recording.push(operation, dry_run))
     }
 
@@ -348,6 +365,10 @@ impl Plan<'_> {
             [own.key(), origin, &role, &window_text(&own.metric), &own.meaning()].map(Cell::new).into()
         });
         page.table(&["METRIC", "", "ROLE", "WINDOW", "MEASURES"], rows.collect(), "");
+        if !self.telemetry.is_empty() {
+            let names: Vec<String> = self.telemetry.iter().map(featureops_guard::wording::name).collect();
+            page.line(Tone::Plain, format!("Also guarded, until it ends: {}.", names.join(", ")));
+        }
         page.blank();
         let days = self
             .catalog

@@ -7,6 +7,7 @@ mod history;
 pub mod list;
 mod pending;
 mod review;
+mod rollout;
 mod rule_form;
 mod settings;
 mod targeting;
@@ -42,7 +43,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         ("/settings", "Settings"),
     ];
     let page =
-        Page::new(cx.key(), html! { (warnings(cx, &flag)) (pending::show(cx, &flag).await?) (content) })
+        Page::new(cx.key(), html! { (warnings(cx, &flag)) (rollout::show(cx, &flag).await?) (pending::show(cx, &flag).await?) (content) })
             .status(status(cx, &flag))
             .summary(&flag.description)
             .actions(actions(cx, &flag))
@@ -103,6 +104,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             });
             change::direct_or_request(cx, set, "Raise a flag's autonomy", "Autonomy saved").await
         }
+        (_, action) if action.starts_with("rollout-") => rollout::act(cx).await,
         ("explain", _) => explain::act(cx).await,
         ("guardrails", _) => guardrails::act(cx).await,
         ("settings", _) => review::act(cx, settings::edit).await,
@@ -126,7 +128,8 @@ pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
 fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
     html! { @if !flag.archived {
         a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
-        @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.trip.is_none() {
+        @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.trip.is_none() && flag.rollout_basis_points.is_none() {
+            @if cx.caller.feature_level >= 6 { (rollout::start_dialog(cx, flag)) }
             a.button href=(cx.url_with("new/experiments", &[("flag", cx.key())])) { "Create experiment" }
         }
         @if cx.may(Role::Operate) && flag.trip.is_some() {

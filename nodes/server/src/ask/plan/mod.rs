@@ -38,6 +38,8 @@ struct Planner<'a> {
     earlier_steps: usize,
     steps: Vec<AskStep>,
     notes: Vec<String>,
+    /// Those of the rollout that the request starts.
+    guardrails: Vec<GuardRule>,
 }
 
 /// What a part of a request leaves behind, for a next part about the same flag.
@@ -125,6 +127,7 @@ pub fn build(
         earlier_steps,
         steps: Vec::new(),
         notes: Vec::new(),
+        guardrails: Vec::new(),
     };
     if before.is_none() {
         let flag = planner.setup.flag.clone();
@@ -213,6 +216,14 @@ impl Planner<'_> {
             ..Default::default()
         };
         self.push(description, Step::SetFlag(request));
+        // An edit of its rule ends a rollout.
+        let own =
+            |flag: &Flag, id: &str| (flag.disabled, flag.rules.iter().find(|rule| rule.id == id).cloned());
+        let ended = self
+            .setup
+            .rollout
+            .take_if(|rollout| own(&flag, &rollout.rule) != own(&self.setup.flag, &rollout.rule));
+        self.notes.extend(ended.map(|_| "This ends the flag's rollout, and its guardrails.".to_owned()));
         self.setup.flag = flag;
     }
 
@@ -306,7 +317,17 @@ impl Planner<'_> {
         let keys: Vec<&str> = metrics.iter().map(|metric| key_of(&metric.name)).collect();
         let is_harm = |key: &str| HEALTH_WORDS.iter().any(|word| key.contains(word)) && !key.contains("free");
         let mut wanted = self.intent.guardrails.clone();
-        if wanted.is_empty() && self.setup.guard.rules.is_empty() {
+        let has_defaults = || {
+            !caller
+                .host
+                .replica
+                .read(|state| crate::guard::defaults::effective(state, &caller.environment))
+                .is_empty()
+        };
+        if wanted.is_empty()
+            && self.setup.guard.rules.is_empty()
+            && !(self.is_one_rollout() && has_defaults())
+        {
             let usual: Vec<&str> =
                 keys.iter().copied().filter(|key| is_harm(key)).take(MAX_DEFAULT_GUARDRAILS).collect();
             let usual = if usual.is_empty() { vec!["error_rate"] } else { usual };
@@ -317,7 +338,7 @@ impl Planner<'_> {
             );
         }
         self.require_safe_variant()?;
-        let mut guard = self.setup.guard.clone();
+        let mut guard = if self.is_one_rollout() { v1::Guard::default() } else { self.setup.guard.clone() };
         for Guardrail { metric, margin_percent, higher_is_better, .. } in wanted {
             let limit = margin_percent.map(basis_points);
             if let Some(rule) = guard.rules.iter_mut().find(|rule| rule.metric == metric) {
@@ -335,7 +356,9 @@ impl Planner<'_> {
                 ..GuardRule::default()
             });
         }
-        if guard != self.setup.guard {
+        if self.is_one_rollout() {
+            self.guardrails = guard.rules;
+        } else if guard != self.setup.guard {
             let rules: Vec<String> = guard.rules.iter().map(describe::guardrail_text).collect();
             let etag = std::mem::take(&mut guard.etag);
             guard.name = caller.name("guards", &self.intent.flag);
@@ -392,6 +415,9 @@ impl Planner<'_> {
     }
 
     fn resume(&mut self, reason: &str) -> Result<(), String> {
+        if self.change_rollout(v1::rollout::State::Paused, v1::rollout::State::Running) {
+            return Ok(());
+        }
         let key = &self.intent.flag;
         self.setup.flag.trip.take().ok_or_else(|| {
             format!("{key} is not killed. Did you mean \"enable {key}\" or \"ramp up {key}\"?")
@@ -405,6 +431,25 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Pauses or resumes the flag's rollout, and says whether it was in the state `from`.
+    fn change_rollout(&mut self, from: v1::rollout::State, to: v1::rollout::State) -> bool {
+        use v1::change_rollout_request::Action::{Pause, Resume};
+        let Some(rollout) = self.setup.rollout.as_mut().filter(|own| own.state() == from) else {
+            return false;
+        };
+        rollout.set_state(to);
+        let (verb, action) =
+            if to == v1::rollout::State::Paused { ("Pause", Pause) } else { ("Resume", Resume) };
+        let description = format!("{verb} the rollout at {}%", f64::from(rollout.basis_points) / 100.0);
+        let request = v1::ChangeRolloutRequest {
+            name: rollout.name.clone(),
+            action: action.into(),
+            ..Default::default()
+        };
+        self.push(description, Step::ChangeRollout(request));
+        true
+    }
+
     fn pause(&mut self) -> Result<(), String> {
         self.cancel_schedules(true);
         let (mut flag, now) = (self.setup.flag.clone(), self.caller.now());
@@ -413,6 +458,7 @@ impl Planner<'_> {
             rule.serve = Some(Serve::Split(v1::Split { variants, ..Default::default() }));
         }
         self.write_if_changed("Hold the ramp at its current share".to_owned(), flag);
+        self.change_rollout(v1::rollout::State::Running, v1::rollout::State::Paused);
         if self.steps.is_empty() {
             return Err(format!(
                 "{0} has no scheduled stage or ramp to pause. Did you mean \"kill {0}\"?",

@@ -258,6 +258,10 @@ impl Planner<'_> {
         )?;
         let stages = self.stages(intent, &target, target.current_share(&flag, start))?;
         let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
+        if self.is_one_rollout() {
+            self.start_rollout(&target, &flag, &stages, interval.round() as u32);
+            return Ok(());
+        }
         for (index, share) in stages.iter().enumerate() {
             let next = target.apply(&flag, *share);
             let suffix = precondition::suffix(&flag, &next, intent.action == Action::Disable);
@@ -291,6 +295,62 @@ impl Planner<'_> {
         self.outcome =
             Some((flag, if intent.action == Action::Disable { String::new() } else { target.variant }));
         Ok(())
+    }
+
+    /// Whether a rollout can do what is asked. A later start, an end and several audiences take schedules.
+    pub(super) fn is_one_rollout(&self) -> bool {
+        let intent = self.intent;
+        intent.action == Action::Rollout
+            && self.request.verb == Verb::Flag
+            && intent.start.is_none()
+            && self.request.lasts_hours.is_none()
+            && !(intent.any && intent.audience.len() > 1)
+            && self.caller.host.replica.read(|state| state.feature_level())
+                >= featureops_state::rollouts::LEVEL
+    }
+
+    fn start_rollout(&mut self, target: &Target, flag: &Flag, shares: &[u32], seconds: u32) {
+        let (caller, last) = (self.caller, shares.last().copied().unwrap_or(ALL));
+        if target.is_exclusive {
+            let present = target.current_share(flag, caller.now());
+            self.write_if_changed(format!("Serve {}", target.describe(present)), target.apply(flag, present));
+        }
+        let stage = |share: &u32| v1::rollout::Stage {
+            basis_points: *share,
+            seconds: if *share == last { 0 } else { seconds.max(1) },
+        };
+        let mut rollout = v1::Rollout {
+            name: caller.name("rollouts", &self.intent.flag),
+            variant: target.variant.clone(),
+            conditions: target.audiences.concat(),
+            stages: shares.iter().map(stage).collect(),
+            guardrails: std::mem::take(&mut self.guardrails),
+            ..Default::default()
+        };
+        let request = v1::StartRolloutRequest { rollout: Some(rollout.clone()), ..Default::default() };
+        let (defaults, period_ms) = caller.host.replica.read(|state| {
+            (crate::guard::defaults::effective(state, &caller.environment), state.telemetry_period_ms())
+        });
+        rollout.guardrails = featureops_guard::suggest::with_defaults(rollout.guardrails, defaults);
+        rollout.stages = crate::changes::rollout::stages(&rollout.stages, 0, true, period_ms);
+        rollout.set_state(v1::rollout::State::Running);
+        let stages = featureops_text::internal::review::stages(&rollout.stages);
+        let description = format!(
+            "Roll out {}, in stages of {stages}; each also waits for its guardrails",
+            target.describe(last)
+        );
+        self.push(description, Step::StartRollout(request));
+        // Other rules stay as they are, also at 100%.
+        let at = |share: u32| {
+            let mut flag = target.apply(&self.setup.flag, share.min(ALL - 1));
+            let whole = flag.rules.iter_mut().filter(|rule| share == ALL && target.owns(rule));
+            whole.for_each(|rule| rule.serve = Some(v1::rule::Serve::Variant(target.variant.clone())));
+            flag
+        };
+        let (first, end) = (at(shares.first().copied().unwrap_or(0)), at(last));
+        self.notes.extend(target.caveats(&first));
+        (self.setup.flag, self.setup.rollout, self.outcome) =
+            (first, Some(rollout), Some((end, target.variant.clone())));
     }
 
     /// Ends a change with a time limit, unless someone edits the targeting before then.

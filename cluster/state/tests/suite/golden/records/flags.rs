@@ -67,6 +67,7 @@ pub fn flag() -> FlagRecord {
         autonomy: Some(levels()),
         experiment: 3,
         held_variants: Vec::new(),
+        rollout: None,
         origin: None,
         cool_down_until_ms: 1_780_272_120_000,
         guard: None,

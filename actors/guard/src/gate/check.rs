@@ -1,0 +1,228 @@
+//! Tests whether one guardrail's sums exclude gross harm.
+//!
+//! Gross harm must be excluded for the users who were seen. Which users a variant got is chance too, so harm of half as
+//! much again, or twice as much for a rate, must also be excluded with errors that are clustered by user.
+
+use featureops_proto::v1::gate_sums::{Series as Pair, Side};
+use featureops_proto::v1::{GateCheck, GuardRule};
+
+use super::sums::bins;
+use crate::compare::{failure_rate, sign, tolerance};
+use crate::exact::rate_bound;
+use crate::measure::{MIN_GROUPS, limit};
+use crate::traffic::{Histogram, share_beyond};
+use crate::{Cell, quantile_of};
+
+/// 99%, one-sided.
+const Z: f64 = 2.326;
+/// Gross harm: points of a failure rate, and the factor of any other metric.
+const GROSS: (f64, f64) = (0.05, 2.0);
+/// The factor that is excluded whichever users the variant got.
+const CLUSTERED_FACTOR: f64 = 3.0;
+/// Events of each side from which a mean is near enough to normal.
+const MIN_EVENTS: f64 = 20.0;
+/// A quantile further out would take too many events.
+const MIN_TAIL: f64 = 0.01;
+/// A user dominates a side with more than this share of at least this many events.
+const DOMINANT: (f64, f64) = (0.5, 50.0);
+/// A route is gated from this many requests a minute, which is a little under one to allow for chance.
+const ROUTE_RATE: f64 = 0.8;
+/// A side has stopped using a route if it has less than this share of the other's events, of which there are this many.
+const UNUSED: (f64, f64) = (0.1, 30.0);
+/// The search for the events that passing takes ends at this multiple.
+const MAX_GROWTH: f64 = 1e4;
+
+#[derive(Clone)]
+struct Summary {
+    /// As if all had the same weight.
+    events: f64,
+    weight: f64,
+    mean: f64,
+    /// Of one event.
+    variance: f64,
+    cell: Cell,
+}
+
+impl Summary {
+    fn of(side: &Side) -> Self {
+        let cell = Cell {
+            events: side.events,
+            clusters: side.groups.as_chunks::<2>().0.to_vec(),
+            squares: side.squares,
+            ..Cell::default()
+        };
+        let ([weight, _], mean) = (cell.total(), cell.mean());
+        let events = weight * weight / side.spread.max(f64::MIN_POSITIVE);
+        // Outcomes have no squares.
+        let variance = if side.squares > 0.0 {
+            (side.squares / weight - mean * mean).max(0.0)
+        } else {
+            cell.variance() * events
+        };
+        Self { events, weight, mean, variance, cell }
+    }
+
+    fn knows_users(&self) -> bool {
+        self.cell.clusters.len() > 1
+    }
+
+    fn dominant(&self) -> Option<usize> {
+        let is_dominant = |[n, _]: &[f64; 2]| {
+            self.knows_users() && self.cell.events >= DOMINANT.1 && *n > DOMINANT.0 * self.weight
+        };
+        self.cell.clusters.iter().position(is_dominant)
+    }
+}
+
+/// What is tested: a share of events that must stay below a limit, or a mean.
+enum Test {
+    /// The shares of the variant and of control, and the limit. Control's is exact if it has no events.
+    Share {
+        value: f64,
+        usual: f64,
+        limit: f64,
+        compared: f64,
+    },
+    Mean {
+        value: f64,
+        usual: f64,
+        limit: f64,
+        variances: [f64; 2],
+        compared: f64,
+        sign: f64,
+    },
+}
+
+impl Test {
+    /// The bound `z` standard errors towards harm, and whether it is short of the limit, once `events` have grown by a factor.
+    fn bound(&self, events: f64, growth: f64, z: f64) -> (Option<f64>, bool) {
+        let (all, blend) =
+            (events.max(1.0) * growth, |value: f64, usual: f64| (value + (growth - 1.0) * usual) / growth);
+        match *self {
+            Self::Share { value, usual, limit, compared } => {
+                let (value, compared) = (blend(value, usual), compared * growth);
+                let of_control =
+                    if compared > 0.0 { rate_bound(compared, usual * compared, -z) - usual } else { 0.0 };
+                let worst = value + (rate_bound(all, value * all, z) - value).hypot(of_control).copysign(z);
+                (Some(worst.clamp(0.0, 1.0)), worst < limit)
+            }
+            Self::Mean { value, usual, limit, variances: [control, own], compared, sign } => {
+                let (factor, compared) =
+                    (if usual == 0.0 { 1.0 } else { limit / usual }, compared.max(1.0) * growth);
+                let worst = blend(value, usual)
+                    + sign * z * (own.max(control) / all + factor * factor * control / compared).sqrt();
+                let is_enough = all.min(compared) >= MIN_EVENTS;
+                (is_enough.then_some(worst), is_enough && sign * (worst - limit) <= 0.0)
+            }
+        }
+    }
+}
+
+/// The value that is worse than `expected` by a factor, or by what the rule tolerates if that is more.
+fn worse_by(rule: &GuardRule, expected: f64, factor: f64) -> f64 {
+    let distance = expected.abs() * if rule.higher_is_better() { 1.0 - 1.0 / factor } else { factor - 1.0 };
+    expected + sign(rule) * distance.max(tolerance(rule, limit(rule), expected))
+}
+
+/// `all_control`: control over all routes. `periods` have been summed, each of `minutes`. `None` if the pair is not gated.
+pub fn check(
+    pair: &Pair,
+    all_control: Option<&Side>,
+    periods: f64,
+    minutes: f64,
+    share: f64,
+) -> Option<GateCheck> {
+    let (rule, sides) = (pair.rule.as_ref()?, [pair.control.as_ref()?, pair.treated.as_ref()?]);
+    let ([mut control, treated], is_route) = (sides.map(Summary::of), !rule.route.is_empty());
+    let requests = control.cell.events + treated.cell.events;
+    let is_unused = |own: &Summary, other: &Summary| {
+        is_route && other.weight >= UNUSED.1 && own.weight < UNUSED.0 * other.weight
+    };
+    if is_route && (control.cell.events <= 0.0 || is_unused(&control, &treated)) {
+        // A route that only the variant calls may fail as much as all others do.
+        control = Summary::of(all_control.filter(|_| pair.is_rate)?);
+    } else if is_unused(&treated, &control) || requests <= 0.0 {
+        return None;
+    }
+    let mut check = GateCheck {
+        rule: Some(rule.clone()),
+        variant: pair.variant.clone(),
+        value: treated.mean,
+        expected: control.mean,
+        events: treated.cell.events,
+        limit: worse_by(rule, control.mean, GROSS.1),
+        ..GateCheck::default()
+    };
+    let clustered =
+        |factor: f64| Z * (treated.cell.variance() + factor * factor * control.cell.variance()).sqrt();
+    let ([usual, failed], compared) =
+        ([&control, &treated].map(|side| failure_rate(rule, side.mean)), control.events);
+    let (test, holds_for_others) = match quantile_of(rule) {
+        Some(q) => {
+            let tail = if rule.higher_is_better() { q } else { 1.0 - q }.max(MIN_TAIL);
+            let [others, own] = sides.map(bins);
+            [check.expected, check.value] =
+                [&others, &own].map(|bins| Histogram::of(bins).quantile(failure_rate(rule, 1.0 - tail)));
+            check.limit = worse_by(rule, check.expected, GROSS.1);
+            let [usual, value] =
+                [&others, &own].map(|bins| share_beyond(bins, check.limit, rule.higher_is_better()));
+            (Test::Share { value, usual, limit: tail, compared: 0.0 }, true)
+        }
+        None if pair.is_rate && (usual < 0.5 || !rule.higher_is_better()) => {
+            let margin = GROSS.0.max(tolerance(rule, limit(rule), control.mean));
+            check.limit = failure_rate(rule, usual + margin);
+            let value = if treated.weight > 0.0 { failed } else { usual };
+            (
+                Test::Share { value, usual, limit: usual + margin, compared },
+                value - usual + clustered(1.0) < 2.0 * margin,
+            )
+        }
+        None => {
+            let (usual, value) =
+                (control.mean, if treated.weight > 0.0 { treated.mean } else { control.mean });
+            let (variances, sign, far) = (
+                [control.variance, treated.variance],
+                sign(rule),
+                worse_by(rule, usual, CLUSTERED_FACTOR).max(0.0),
+            );
+            let far = if sign * (far - check.limit) > 0.0 { far } else { check.limit };
+            let holds = sign * (value - far) + clustered(if usual == 0.0 { 1.0 } else { far / usual }) <= 0.0;
+            (Test::Mean { value, usual, limit: check.limit, variances, compared, sign }, holds)
+        }
+    };
+    let (worst, is_excluded) = test.bound(treated.events, 1.0, Z);
+    let is_proven =
+        matches!(test.bound(treated.events, 1.0, -Z), (Some(_), false)) && treated.cell.events >= 3.0;
+    if is_route && requests < ROUTE_RATE * periods * minutes && !is_proven {
+        return None;
+    }
+    check.worst = match test {
+        _ if quantile_of(rule).is_some() || treated.weight <= 0.0 => None,
+        Test::Share { .. } => worst.map(|worst| failure_rate(rule, worst)),
+        Test::Mean { .. } => worst,
+    };
+    if !is_route && (treated.knows_users() || control.knows_users()) {
+        let sides = [(&treated, &pair.variant), (&control, &pair.reference)];
+        if let Some((group, variant)) =
+            sides.into_iter().find_map(|(side, name)| Some((side.dominant()?, name)))
+        {
+            (check.dominant_variant, check.dominant_group) = (variant.clone(), group as u32);
+        }
+        let is_few = |side: &Summary| side.cell.groups() < MIN_GROUPS;
+        let lacks_users =
+            requests * share.min(1.0 - share) >= DOMINANT.1 && (is_few(&treated) || is_few(&control));
+        check.few_users =
+            lacks_users || !check.dominant_variant.is_empty() || (is_excluded && !holds_for_others);
+    }
+    check.passed = is_excluded && !check.few_users && compared > 0.0;
+    let mut growths = std::iter::successors(Some(1.0), |growth| Some(growth * 1.15))
+        .take_while(|growth| *growth < MAX_GROWTH);
+    let growth = growths
+        .find(|growth| test.bound(treated.events, *growth, Z).1)
+        .filter(|_| !check.few_users && !is_proven);
+    let arrivals = requests / periods * share;
+    check.periods_needed = growth
+        .filter(|_| arrivals > 0.0)
+        .map(|growth| (growth * check.events.max(1.0) - check.events) / arrivals);
+    Some(check)
+}

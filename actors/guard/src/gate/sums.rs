@@ -1,0 +1,114 @@
+//! A growing variant's sums since its start, beside those of control.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+use featureops_proto::v1::GateSums;
+use featureops_proto::v1::gate_sums::{Series as Pair, Side};
+use featureops_proto::v1::guard_rule::Source;
+
+use crate::sources::{Observed, Situation};
+use crate::traffic::{Bin, Histogram};
+use crate::{Cell, Series, Traffic, quantile_of};
+
+/// Bounds the stored record. Further routes are still judged for harm.
+const MAX_SERIES: usize = 600;
+
+pub fn bins(side: &Side) -> Vec<Bin> {
+    side.bins.as_chunks::<3>().0.iter().map(|&[lower, upper, count]| Bin::new(lower, upper, count)).collect()
+}
+
+/// Events without users count for all groups alike.
+fn add_cell(side: &mut Side, cell: &Cell, weight: f64) {
+    let ([n, sum], groups) = (cell.total(), cell.clusters.len().max(side.groups.len() / 2));
+    if side.groups.len() != 2 * groups {
+        let (n, sum) =
+            (side.groups.iter().step_by(2).sum::<f64>(), side.groups.iter().skip(1).step_by(2).sum::<f64>());
+        side.groups = [n / groups as f64, sum / groups as f64].repeat(groups);
+    }
+    for (at, [own, total]) in side.groups.as_chunks_mut::<2>().0.iter_mut().enumerate() {
+        let [more, value] = cell
+            .clusters
+            .get(at)
+            .copied()
+            .filter(|_| cell.clusters.len() == groups)
+            .unwrap_or([n / groups as f64, sum / groups as f64]);
+        (*own, *total) = (*own + weight * more, *total + weight * value);
+    }
+    side.events += cell.events;
+    side.squares += weight * cell.squares;
+    side.spread += (weight * n).powi(2) / cell.events;
+}
+
+fn cells<'a>(traffic: &'a Traffic, variant: &str) -> Cow<'a, Series> {
+    match traffic.measured.values.get(variant).filter(|_| traffic.measured.rule.per.is_empty()) {
+        Some(cells) => Cow::Borrowed(cells),
+        None => Cow::Owned(traffic.measured.series(variant, 10_000)),
+    }
+}
+
+fn add_side(
+    side: &mut Side,
+    traffic: &Traffic,
+    variant: &str,
+    periods: RangeInclusive<i64>,
+    weight: impl Fn(i64) -> Option<f64>,
+) {
+    let (mut histogram, by_period) = (Histogram::of(&bins(side)), traffic.bins.get(variant));
+    for (period, cell) in
+        cells(traffic, variant).range(periods).filter(|(_, cell)| cell.events > 0.0 && cell.total()[0] > 0.0)
+    {
+        let Some(weight) = weight(*period) else { continue };
+        add_cell(side, cell, weight);
+        for bin in by_period.and_then(|all| all.get(period)).into_iter().flatten() {
+            histogram.add(&[Bin::new(bin.lower, bin.upper, weight * bin.count)]);
+        }
+    }
+    side.bins = histogram.bins().iter().flat_map(|bin| [bin.lower, bin.upper, bin.count]).collect();
+}
+
+/// Adds one guardrail's or route's events of some periods, for each variant that a split compares with control.
+pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, periods: RangeInclusive<i64>) {
+    let rule = &observed.rule;
+    let traffic = if observed.split.has_events(i64::MIN) { &observed.split } else { &observed.other };
+    let periods = observed.comparable_from.max(*periods.start())..=*periods.end();
+    if periods.is_empty() || !rule.query.is_empty() || (rule.route.is_empty() && traffic.measured.is_count())
+    {
+        return;
+    }
+    for variant in situation.judged().filter(|name| situation.randomized.iter().any(|own| own == name)) {
+        let Some(&reference) = situation.peers(&situation.randomized, variant).first() else { continue };
+        let odds = |period: i64| {
+            let [own, other] = [variant, reference].map(|name| f64::from(situation.share(name, period)));
+            // Outcomes are already weighted by their shares.
+            (own > 0.0 && other > 0.0).then_some(if rule.source() == Source::Outcomes {
+                1.0
+            } else {
+                own / other
+            })
+        };
+        let key = format!("{variant} {:?} {}", rule.bound, crate::text::rule(rule));
+        if sums.series.len() >= MAX_SERIES && !rule.route.is_empty() && !sums.series.contains_key(&key) {
+            continue;
+        }
+        let pair = sums.series.entry(key).or_insert_with(|| Pair {
+            variant: variant.to_owned(),
+            is_rate: true,
+            ..Pair::default()
+        });
+        if pair.rule.as_ref() != Some(rule) || pair.reference != reference {
+            (pair.rule, pair.reference) = (Some(rule.clone()), reference.to_owned());
+        }
+        add_side(pair.control.get_or_insert_default(), traffic, reference, periods.clone(), odds);
+        add_side(pair.treated.get_or_insert_default(), traffic, variant, periods.clone(), |period| {
+            odds(period).map(|_| 1.0)
+        });
+        let is_share = |side: &Side| {
+            side.groups.as_chunks::<2>().0.iter().all(|[n, sum]| (-1e-6..=n + 1e-6).contains(sum))
+        };
+        let is_declared = rule.statistic == "rate" || rule.metric.ends_with(".error");
+        pair.is_rate = is_declared
+            && quantile_of(rule).is_none()
+            && pair.control.iter().chain(&pair.treated).all(is_share);
+    }
+}

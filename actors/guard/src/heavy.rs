@@ -1,0 +1,100 @@
+//! What the tests leave out: very large users. Readings include them, and they are checked one by one.
+
+use featureops_proto::v1::{GuardRule, GuardSeries};
+
+use crate::compare::{excess, failure_rate};
+use crate::exact::rate_bound;
+use crate::policy::HORIZON;
+use crate::traffic::{Histogram, Side};
+use crate::{Cell, quantile_of};
+
+/// A user keeps failing if their rate is above the expected one by this much, at this many standard errors.
+const FAILING: (f64, f64) = (0.1, 3.0);
+/// Large users put a reading beyond an absolute limit if it exceeds the limit by this share, with this many events.
+const BEYOND_LIMIT: (f64, f64) = (0.2, 30.0);
+
+/// The statistic and the events from each of the series' periods on.
+fn since(rule: &GuardRule, side: &Side, series: &GuardSeries) -> Vec<[f64; 2]> {
+    let (mut cell, mut histogram, mut end) = (Cell::default(), Histogram::default(), i64::MAX);
+    let of_row = |period: i64| {
+        let periods = period..std::mem::replace(&mut end, period);
+        side.cells.range(periods.clone()).for_each(|(_, own)| cell.add(own));
+        side.bins.range(periods).for_each(|(_, bins)| histogram.add(bins));
+        [quantile_of(rule).map_or_else(|| cell.mean(), |q| histogram.quantile(q)), cell.events]
+    };
+    series.periods.iter().rev().map(|row| row.period).map(of_row).collect()
+}
+
+/// Adds the values over all traffic from `first` on.
+pub fn add_whole(series: &mut GuardSeries, rule: &GuardRule, sides: [&Side; 2], first: i64) {
+    let [reference, treated] = sides.map(Side::whole);
+    let values =
+        [rule.bound.or_else(|| reference.statistic(rule, first..)), treated.statistic(rule, first..)];
+    if let [Some(expected), Some(value)] = values {
+        series.whole = vec![expected, value, treated.events(first..)];
+    }
+    series.left_out_users = sides.iter().map(|side| side.heavy.len() as u32).sum();
+    if series.left_out_users > 0 {
+        let [reference, treated] = [reference, treated].map(|side| since(rule, side, series));
+        for (row, ([expected, compared], [value, events])) in
+            series.periods.iter_mut().rev().zip(reference.into_iter().zip(treated))
+        {
+            let expected = if compared > 0.0 { rule.bound.unwrap_or(expected) } else { row.control_since };
+            row.whole = vec![expected, value, events];
+        }
+    }
+}
+
+/// A side's large users who have recently failed far more than `usual`.
+fn failing(rule: &GuardRule, side: &Side, from: i64, usual: f64) -> Vec<usize> {
+    let pooled = side.whole().pooled(from..);
+    let groups: Vec<[f64; 2]> = crate::compare::groups(rule, &pooled).collect();
+    let fails = |at: &&usize| {
+        groups
+            .get(**at)
+            .is_some_and(|&[n, failures]| n > 0.0 && rate_bound(n, failures, -FAILING.1) > usual + FAILING.0)
+    };
+    side.heavy.iter().filter(fails).copied().collect()
+}
+
+/// Counts the variant's large users who keep failing. Returns the group of one who alone puts the reading beyond its limit.
+pub fn check(
+    series: &mut GuardSeries,
+    rule: &GuardRule,
+    [control, treated]: [&Side; 2],
+    from: i64,
+) -> Option<usize> {
+    let from = from.max(series.periods.last()?.period - HORIZON);
+    let (_, expected) =
+        (treated.heavy.first()?, rule.bound.or_else(|| control.whole().statistic(rule, from..))?);
+    let value = treated.whole().statistic(rule, from..)?;
+    if series.shared_breach || excess(rule, series.margin, value, expected) <= 0.0 {
+        return None;
+    }
+    let is_rate = !series.periods.first()?.counts.is_empty();
+    let [others, own] = [control, treated].map(|side| {
+        if is_rate { failing(rule, side, from, failure_rate(rule, expected)) } else { Vec::new() }
+    });
+    if own.len() > others.len() {
+        let [inside, outside] = [treated, control].map(|side| side.heavy.len() as f64);
+        let all_here =
+            (0..own.len()).map(|earlier| (inside - earlier as f64) / (inside + outside - earlier as f64));
+        (series.failing_users, series.failing_chance) =
+            (own.len() as u32, if others.is_empty() { all_here.product() } else { 1.0 });
+        return own.first().copied();
+    }
+    let pooled = treated.whole().pooled(from..);
+    let least = if is_rate {
+        failure_rate(rule, rate_bound(pooled.events, pooled.events * failure_rate(rule, value), -FAILING.1))
+    } else {
+        value
+    };
+    let is_hidden = rule.bound.is_some()
+        && pooled.events >= BEYOND_LIMIT.1
+        && excess(rule, if is_rate { 0.0 } else { BEYOND_LIMIT.0 }, least, expected) > 0.0
+        && quantile_of(rule).is_none()
+        && treated.statistic(rule, from..).is_none_or(|tested| excess(rule, 0.0, tested, expected) <= 0.0);
+    let share =
+        |at: &usize| pooled.clusters.get(*at).map_or(0.0, |[n, sum]| excess(rule, 0.0, *sum, n * expected));
+    treated.heavy.iter().copied().max_by(|a, b| share(a).total_cmp(&share(b))).filter(|_| is_hidden)
+}

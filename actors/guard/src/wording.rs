@@ -1,0 +1,156 @@
+//! Readings in the words of those who run a service: "45% of GET /cart failed, against 0%".
+
+use featureops_proto::v1::{GateCheck, GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardStage};
+
+use crate::quantile_of;
+use crate::suggest::{SERVER_SPANS, seconds_per_unit};
+use crate::text::{self, digits};
+
+fn is_errors(rule: &GuardRule) -> bool {
+    rule.metric.ends_with(".error")
+        && rule.per.is_empty()
+        && rule.query.is_empty()
+        && !rule.higher_is_better()
+}
+
+/// A value with its unit, as far as that is known.
+#[must_use]
+pub fn amount(rule: &GuardRule, value: f64) -> String {
+    match seconds_per_unit(&rule.metric).map(|unit| unit * value) {
+        _ if is_errors(rule) => format!("{}%", digits(100.0 * value, if value < 0.995 { 2 } else { 3 })),
+        Some(seconds) if seconds.abs() < 1.0 => format!("{} ms", digits(1e3 * seconds, 3)),
+        Some(seconds) => format!("{} s", digits(seconds, 3)),
+        None => digits(value, 3),
+    }
+}
+
+/// What a rule's events are: `requests`, or `GET /cart`.
+fn subject(rule: &GuardRule) -> String {
+    let name = match rule.metric.as_str() {
+        _ if !rule.route.is_empty() => &rule.route,
+        metric if metric.starts_with(SERVER_SPANS) => "requests",
+        metric => metric.trim_end_matches(".error").trim_end_matches(".duration"),
+    };
+    if rule.filters.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name} where {}", rule.filters.join(" and "))
+    }
+}
+
+fn is_latency(rule: &GuardRule) -> bool {
+    rule.metric.ends_with(".duration") && seconds_per_unit(&rule.metric).is_some() && rule.query.is_empty()
+}
+
+/// As `errors of GET /cart in web` or `p99 latency of requests`.
+#[must_use]
+pub fn name(rule: &GuardRule) -> String {
+    let kind = match quantile_of(rule) {
+        _ if is_errors(rule) && rule.error_statuses.is_empty() => "errors".to_owned(),
+        Some(_) if is_latency(rule) => format!("{} latency", rule.statistic),
+        None if is_latency(rule) => "mean latency".to_owned(),
+        _ => return text::rule(rule),
+    };
+    let service = if rule.service.is_empty() { String::new() } else { format!(" in {}", rule.service) };
+    format!("{kind} of {}{service}", subject(rule))
+}
+
+/// The finding to tell first: one about a single route says more than the same about all requests.
+#[must_use]
+pub fn leading(findings: &[GuardReading]) -> Option<&GuardReading> {
+    let first = findings.first()?;
+    let metric = &first.rule.as_ref()?.metric;
+    let is_route = |own: &&GuardReading| {
+        own.rule.as_ref().is_some_and(|rule| rule.metric == *metric && !rule.route.is_empty())
+    };
+    findings.iter().find(is_route).or(Some(first))
+}
+
+/// What a test left out. `None` if nothing.
+#[must_use]
+pub fn left_out(reading: &GuardReading) -> Option<String> {
+    let rule = reading.rule.as_ref().filter(|_| reading.left_out_users > 0)?;
+    let users = match reading.left_out_users {
+        1 => "one very large user".to_owned(),
+        count => format!("{count} very large users"),
+    };
+    Some(format!(
+        "without {users}, {} against {}",
+        amount(rule, reading.tested_value),
+        amount(rule, reading.tested_expected)
+    ))
+}
+
+#[must_use]
+pub fn finding(reading: &GuardReading) -> String {
+    let rule = reading.rule.clone().unwrap_or_default();
+    let (value, expected, subject) =
+        (amount(&rule, reading.value), amount(&rule, reading.expected), subject(&rule));
+    let observed = match quantile_of(&rule) {
+        _ if is_errors(&rule) => format!("{value} of {subject} failed"),
+        Some(_) if is_latency(&rule) => format!("the {} of {subject} was {value}", rule.statistic),
+        None if is_latency(&rule) => format!("{subject} took {value} on average"),
+        _ => format!("{} was {value}", text::rule(&rule)),
+    };
+    let reference = match reading.variant.as_str() {
+        _ if reading.evidence() == GuardEvidence::Limit => format!("a limit of {expected}"),
+        "" => format!("{expected} before"),
+        _ if reading.reference.is_empty() => format!("{expected} for control"),
+        _ => format!("{expected} for {}", reading.reference),
+    };
+    let whose = if reading.variant.is_empty() {
+        "all traffic".to_owned()
+    } else {
+        format!("variant '{}'", reading.variant)
+    };
+    let service = (!rule.service.is_empty()).then(|| format!(", service {}", rule.service));
+    let left_out = left_out(reading).map(|text| format!("; {text}"));
+    format!(
+        "{observed}, against {reference} ({whose}{}{})",
+        service.unwrap_or_default(),
+        left_out.unwrap_or_default()
+    )
+}
+
+/// Why a check has not passed, and what to do if waiting does not help.
+#[must_use]
+pub fn unproven(check: &GateCheck) -> String {
+    let rule = check.rule.clone().unwrap_or_default();
+    let (variant, limit, events) = (&check.variant, amount(&rule, check.limit), check.events);
+    let [value, expected] = [check.value, check.expected].map(|value| amount(&rule, value));
+    match (check.worst, check.periods_needed) {
+        _ if !check.dominant_variant.is_empty() => {
+            format!(
+                "one user sends most events of variant '{}'; give that user a rule of their own, or go on by hand",
+                check.dominant_variant
+            )
+        }
+        _ if check.few_users => format!(
+            "too few users send the events of variant '{variant}' to exclude gross harm; check them, and go on by hand"
+        ),
+        _ if events <= 0.0 => format!("variant '{variant}' has no events yet"),
+        (_, None) => format!(
+            "variant '{variant}' has {value} against {expected}, and gross harm begins at {limit}; fix that, or go on by hand"
+        ),
+        (Some(worst), _) => format!(
+            "the {events:.0} events of variant '{variant}' still allow {}, and gross harm begins at {limit}",
+            amount(&rule, worst)
+        ),
+        (None, _) => format!("the {events:.0} events of variant '{variant}' are too few to exclude {limit}"),
+    }
+}
+
+pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {
+    let [from, to] = [stage.basis_points, stage.next_basis_points].map(|share| f64::from(share) / 100.0);
+    let reason = match stage.next_basis_points {
+        _ if inputs.comparisons == 0 => "its time has passed",
+        0 => "its watch period has passed without harm",
+        _ if inputs.gate.is_empty() => "its time has passed without harm",
+        _ if inputs.gate.iter().all(|check| check.passed) => "the data exclude gross harm",
+        _ => "no harm shows, and this share is too small to tell more",
+    };
+    match stage.next_basis_points {
+        0 => format!("Complete the rollout at {from}%: {reason}"),
+        _ => format!("Advance the rollout from {from}% to {to}%: {reason}"),
+    }
+}

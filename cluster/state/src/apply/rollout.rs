@@ -1,0 +1,326 @@
+//! Starts, advances and ends rollouts.
+//!
+//! ```text
+//!   start ──> RUNNING <──> PAUSED ──> COMPLETED   after the last stage
+//!                │ trip       │  └──> CANCELLED   on request, or by an edit of its rule
+//!                └─> resume: the first stage
+//! ```
+
+use featureops_proto::internal::flag::{FIELDS, Kind, copy};
+use featureops_proto::log::{ChangeRollout, Refusal, SetFlag, StartRollout};
+use featureops_proto::v1::change_rollout_request::Action;
+use featureops_proto::v1::rollout::State as Phase;
+use featureops_proto::v1::{Flag, Rollout};
+use featureops_proto::{ErrorCode, timestamp};
+use prost::Message as _;
+
+use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
+use crate::State;
+use crate::allocation::BUCKETS;
+use crate::effect::Effect;
+use crate::flags::Change;
+use crate::guards::check_rules;
+use crate::rollouts::{self, active, at_share, next_stage, served_share};
+use crate::state::{Key, key};
+
+const MAX_STAGES: usize = 20;
+const MAX_STAGE_SECONDS: u32 = 366 * 86_400;
+const MAX_BYTES: usize = 64 << 10;
+const MAX_REASON_BYTES: usize = 2_000;
+
+/// A checked step to the next stage, or to the end if it has no definition.
+pub(super) struct Advance {
+    pub definition: Option<Flag>,
+}
+
+fn percent(basis_points: u32) -> String {
+    format!("{}%", f64::from(basis_points) / 100.0)
+}
+
+fn check_plan(rollout: &Rollout) -> Result<(), Refusal> {
+    let shares: Vec<u32> = rollout.stages.iter().map(|stage| stage.basis_points).collect();
+    let is_rising = shares.is_sorted_by(|a, b| a < b) && shares.last() <= Some(&BUCKETS);
+    let problem = if !is_rising || !shares.first().is_some_and(|first| (1..BUCKETS).contains(first)) {
+        "must rise, from a share between 0 and 100% to at most 100%"
+    } else if shares.len() > MAX_STAGES {
+        "must be at most 20"
+    } else if rollout.stages.iter().any(|stage| !(1..=MAX_STAGE_SECONDS).contains(&stage.seconds)) {
+        "must each last between a second and a year"
+    } else if rollout.encoded_len() > MAX_BYTES {
+        return refuse(
+            ErrorCode::InvalidArgument,
+            "rollout",
+            rollout.encoded_len(),
+            "exceeds 64 KiB; name its users in a segment",
+        );
+    } else {
+        return Ok(());
+    };
+    let given: Vec<String> = shares.into_iter().take(MAX_STAGES + 1).map(percent).collect();
+    refuse(ErrorCode::InvalidArgument, "rollout.stages", given.join(", "), problem)
+}
+
+impl State {
+    fn rollout_key(&self, name: &str) -> Result<Key, Refusal> {
+        let (environment, flag) = rollouts::parse_name(name)?;
+        self.live_flag(&flag_name(&key(environment, flag)))
+    }
+
+    fn active_rollout(&self, flag: &Key) -> Option<(&Rollout, &Flag)> {
+        let record = self.flags.get(flag)?;
+        active(record).zip(record.definition.as_ref())
+    }
+
+    fn rollout_mut(&mut self, flag: &Key) -> Option<&mut Rollout> {
+        self.active_rollout(flag)?;
+        self.flag_mut(flag)?.rollout.as_mut()
+    }
+
+    /// Refuses what needs the flag for itself.
+    ///
+    /// # Errors
+    /// The flag has a rollout that has not ended.
+    pub fn check_no_rollout(&self, environment: &str, flag: &str) -> Result<(), Refusal> {
+        let Some((rollout, _)) = self.active_rollout(&key(environment, flag)) else { return Ok(()) };
+        let message = format!(
+            "has a rollout, at {}; see 'featureops rollout status {flag}', or end it with 'featureops rollout cancel {flag}'",
+            percent(rollout.basis_points)
+        );
+        refuse(ErrorCode::WrongState, "flag", flag, message)
+    }
+
+    pub(super) fn start_rollout(
+        &mut self,
+        ctx: &Context,
+        c: &StartRollout,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let (given, first) = (c.rollout.clone().unwrap_or_default(), c.flag.clone().unwrap_or_default());
+        let flag = self.rollout_key(&given.name)?;
+        self.check_no_rollout(&flag.0, &flag.1)?;
+        let mut definition = self.flag(&flag.0, &flag.1).unwrap_or_default();
+        if definition.trip.is_some() {
+            let message = format!("is rolled back; first run 'featureops resume {} --reason TEXT'", flag.1);
+            return refuse(ErrorCode::Tripped, "flag", &flag.1, message);
+        }
+        if self.flags.get(&flag).is_some_and(|record| record.experiment != 0) {
+            return refuse(ErrorCode::WrongState, "flag", &flag.1, "is in an experiment; stop that first");
+        }
+        if self.guard_hold_ms(&flag) != 0 {
+            ctx.require_human("starting a rollout of a flag that a guardrail holds")?;
+        }
+        if first.safe_variant() == given.variant {
+            let message = format!(
+                "is the safe variant, which a rollback serves to everyone; first run 'featureops flag set {} --update --safe {}'",
+                flag.1, given.control
+            );
+            return refuse(ErrorCode::InvalidArgument, "rollout.variant", &given.variant, message);
+        }
+        check_plan(&given)?;
+        check_rules(self, &flag.0, "rollout.guardrails", &given.guardrails)?;
+        let basis_points = given.stages.first().map_or(0, |stage| stage.basis_points);
+        if served_share(&first, &given) != Some(basis_points) {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "rollout.rule",
+                &given.rule,
+                "does not serve the first stage",
+            );
+        }
+        for (path, _) in FIELDS.iter().filter(|(_, kind)| *kind == Kind::Serving) {
+            copy(&mut definition, &first, path);
+        }
+        self.set_flag(ctx, &SetFlag { flag: Some(definition), etag: c.etag.clone() }, effects)?;
+        let (name, now) = (given.name.clone(), Some(timestamp(ctx.now_ms)));
+        let stages: Vec<String> = given.stages.iter().map(|stage| percent(stage.basis_points)).collect();
+        let detail = format!("{} in stages of {}", given.variant, stages.join(", "));
+        if let Some(record) = self.flag_mut(&flag) {
+            record.rollout = Some(Rollout {
+                state: Phase::Running.into(),
+                basis_points,
+                start_time: now,
+                stage_time: now,
+                end_time: None,
+                author: Some(ctx.principal.clone()),
+                note: String::new(),
+                status: None,
+                ..given
+            });
+        }
+        self.reset_guard(ctx, &flag);
+        Ok(Outcome { done: done(&name, 0, String::new()), detail, touched: Vec::new() })
+    }
+
+    pub(super) fn check_advance(&self, flag: &Key) -> Result<Advance, Refusal> {
+        let Some((rollout, definition)) = self.active_rollout(flag) else {
+            return refuse(ErrorCode::StaleDecision, "flag", &flag.1, "has no rollout in progress");
+        };
+        let next = next_stage(rollout).map(|stage| at_share(definition, rollout, stage.basis_points));
+        Ok(Advance { definition: next.transpose()? })
+    }
+
+    /// Returns the flag's new version.
+    pub(super) fn advance_rollout(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        step: Advance,
+        decision: &str,
+    ) -> u64 {
+        if step.definition.is_none() {
+            self.end_rollout(ctx, flag, Phase::Completed, String::new());
+            return self.change_flag(ctx, flag, Change::Other("complete rollout"), decision);
+        }
+        self.define(flag, step.definition);
+        self.follow_rule(flag);
+        if let Some(rollout) = self.rollout_mut(flag) {
+            rollout.stage_time = Some(timestamp(ctx.now_ms));
+        }
+        self.change_flag(ctx, flag, Change::Set, decision)
+    }
+
+    /// Notes the share after a decision has changed the rollout's rule.
+    pub(super) fn follow_rule(&mut self, flag: &Key) {
+        let share =
+            self.active_rollout(flag).and_then(|(rollout, definition)| served_share(definition, rollout));
+        if let Some((share, rollout)) = share.zip(self.rollout_mut(flag)) {
+            rollout.basis_points = share;
+        }
+    }
+
+    /// The guardrails retire, and with them their hold.
+    fn end_rollout(&mut self, ctx: &Context, flag: &Key, phase: Phase, note: String) {
+        if let Some(rollout) = self.rollout_mut(flag) {
+            (rollout.state, rollout.end_time, rollout.note) =
+                (phase.into(), Some(timestamp(ctx.now_ms)), note);
+        }
+        if self.guard_plan(&flag.0, &flag.1).is_some_and(|plan| plan.rules.is_empty()) {
+            self.reset_guard(ctx, flag);
+        }
+    }
+
+    pub(super) fn pause_rollout(&mut self, flag: &Key, note: String) {
+        if let Some(rollout) = self.rollout_mut(flag) {
+            (rollout.state, rollout.note) = (Phase::Paused.into(), note);
+        }
+    }
+
+    /// An edit that changes the rollout's rule, or turns the flag off, ends the rollout.
+    pub(super) fn yield_to_edit(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
+        let is_archived = self.flags.get(flag).is_some_and(|record| record.archived);
+        let Some((rollout, definition)) = self.active_rollout(flag) else { return };
+        if !is_archived
+            && !definition.disabled
+            && served_share(definition, rollout) == Some(rollout.basis_points)
+        {
+            return;
+        }
+        let (name, note) = (rollout.name.clone(), format!("{} changed the flag", ctx.principal.id));
+        self.end_rollout(ctx, flag, Phase::Cancelled, note.clone());
+        self.record(ctx, "rollout.cancel", name, note, String::new(), effects);
+    }
+
+    /// After a rollback, the rollout starts from its first stage.
+    pub(super) fn restart_rollout(&mut self, ctx: &Context, flag: &Key, decision: &str) {
+        let first = |(rollout, definition): (&Rollout, &Flag)| {
+            at_share(definition, rollout, rollout.stages.first()?.basis_points).ok()
+        };
+        if let Some(definition) = self.active_rollout(flag).and_then(first) {
+            self.advance_rollout(ctx, flag, Advance { definition: Some(definition) }, decision);
+        }
+    }
+
+    pub(super) fn change_rollout(
+        &mut self,
+        ctx: &Context,
+        c: &ChangeRollout,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let flag = self.rollout_key(&c.name)?;
+        let wrong = |message: String| refuse(ErrorCode::WrongState, "flag", &flag.1, message);
+        let Some((rollout, definition)) = self.active_rollout(&flag) else {
+            return wrong(format!(
+                "has no rollout in progress; start one with 'featureops rollout start {}'",
+                flag.1
+            ));
+        };
+        let (action, before) = (c.action(), rollout.basis_points);
+        if c.reason.len() > MAX_REASON_BYTES {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "reason",
+                c.reason.len(),
+                "must have at most 2,000 bytes",
+            );
+        }
+        if c.basis_points.is_some_and(|seen| seen != before) {
+            return wrong(format!("is at {} by now; look at its rollout again", percent(before)));
+        }
+        if matches!(action, Action::Resume | Action::Advance)
+            && self.flags.get(&flag).is_some_and(|own| own.trip.is_some())
+        {
+            return wrong(format!(
+                "is rolled back; 'featureops resume {} --reason TEXT' starts again from the first stage",
+                flag.1
+            ));
+        }
+        let note = |verb: &str| {
+            let reason = Some(&c.reason).filter(|reason| !reason.is_empty());
+            format!(
+                "{} {verb}{}",
+                ctx.principal.id,
+                reason.map(|reason| format!(": {reason}")).unwrap_or_default()
+            )
+        };
+        let mut detail = note(match action {
+            Action::Unspecified => {
+                return refuse(ErrorCode::InvalidArgument, "action", c.action, "is missing");
+            }
+            Action::Pause => "paused it",
+            Action::Resume => "resumed it",
+            Action::Advance => "advanced it",
+            Action::Cancel => "cancelled it",
+            Action::Keep => "ended it at its share",
+        });
+        if !matches!(action, Action::Pause | Action::Cancel) {
+            ctx.require_human("resuming, advancing or keeping a rollout")?;
+        }
+        match action {
+            Action::Pause | Action::Unspecified => self.pause_rollout(&flag, detail.clone()),
+            Action::Resume => {
+                if let Some(rollout) = self.rollout_mut(&flag) {
+                    (rollout.state, rollout.note) = (Phase::Running.into(), String::new());
+                }
+            }
+            Action::Advance => {
+                let step = self.check_advance(&flag)?;
+                let reached =
+                    next_stage(rollout).map_or("complete".to_owned(), |next| percent(next.basis_points));
+                detail = format!("{reached}: {detail}");
+                self.advance_rollout(ctx, &flag, step, "");
+                self.overrule(ctx, &flag, effects);
+            }
+            Action::Cancel => {
+                let definition = rollouts::taken_back(definition, rollout)?;
+                self.end_rollout(ctx, &flag, Phase::Cancelled, detail.clone());
+                let serves = self.define(&flag, Some(definition));
+                self.flag_written(ctx, &flag, Change::Set, serves, String::new(), effects);
+            }
+            Action::Keep => self.end_rollout(ctx, &flag, Phase::Cancelled, detail.clone()),
+        }
+        if !matches!(action, Action::Advance | Action::Cancel) {
+            self.change_flag(ctx, &flag, Change::Other("rollout"), "");
+        }
+        effects.push(flag_changed(&flag));
+        Ok(Outcome { done: done(&c.name, 0, String::new()), detail, touched: Vec::new() })
+    }
+}
+
+pub(super) fn action(c: &ChangeRollout) -> &'static str {
+    match c.action() {
+        Action::Pause | Action::Unspecified => "rollout.pause",
+        Action::Resume => "rollout.resume",
+        Action::Advance => "rollout.advance",
+        Action::Cancel | Action::Keep => "rollout.cancel",
+    }
+}

@@ -1,0 +1,152 @@
+//! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also the sums of the gate.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{ExperimentRecord, Refusal};
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::principal::Kind;
+use featureops_proto::v1::{ExperimentGuard, GateSums, GuardRule, GuardSettings};
+
+use super::{check_rules, rules};
+use crate::State;
+use crate::apply::refuse;
+use crate::learning::DAY_MS;
+use crate::rollouts::LEVEL;
+use crate::store::{Change, Resource, WhenFull};
+
+/// The id of an environment's [`GuardSettings`].
+pub const ID: &str = "default";
+/// The series of requests, which server spans give.
+pub const REQUEST_ERRORS: &str = "server_spans.error";
+pub const REQUEST_DURATION: &str = "server_spans.duration";
+const MAX_DEFAULTS: usize = 32;
+const MAX_QUERY_BYTES: usize = 4_096;
+
+/// Whether a rule uses an option that needs [`LEVEL`].
+#[must_use]
+pub fn needs_level(rule: &GuardRule) -> bool {
+    rule.by_route || !(rule.query.is_empty() && rule.route.is_empty() && rule.service.is_empty())
+}
+
+/// The field and fix of the first such option that is invalid.
+pub(super) fn fault(
+    state: &State,
+    environment: &str,
+    rule: &GuardRule,
+) -> Option<(&'static str, &'static str)> {
+    let is_mean =
+        rule.source() == Source::Telemetry && rule.per.is_empty() && !rule.statistic.starts_with('p');
+    let is_query = !rule.query.is_empty();
+    let is_plain = is_mean && rule.filters.is_empty() && rule.error_statuses.is_empty() && !rule.by_route;
+    let faults = [
+        (
+            !(rule.route.is_empty() && rule.service.is_empty()),
+            "route",
+            "is set only in readings; use by-route, or a filter",
+        ),
+        (
+            rule.by_route && !(is_mean && [REQUEST_ERRORS, REQUEST_DURATION].contains(&rule.metric.as_str())),
+            "by_route",
+            "needs the mean of server_spans.error or server_spans.duration",
+        ),
+        (rule.query.len() > MAX_QUERY_BYTES, "query", "must have at most 4,096 bytes"),
+        (
+            is_query && !(is_plain && rule.bound.is_some() && rule.limit_basis_points == 0),
+            "query",
+            "needs max= or min=, and takes no limit, statistic or filter",
+        ),
+        (
+            is_query && state.guard_settings(environment).prometheus.is_none(),
+            "query",
+            "needs a server; name one with 'featureops guardrail prometheus URL'",
+        ),
+    ];
+    faults.into_iter().find(|(is_fault, ..)| *is_fault).map(|(_, field, fix)| (field, fix))
+}
+
+impl Resource for GuardSettings {
+    const COLLECTION: &'static str = "guard-settings";
+    const LEVEL: u32 = LEVEL;
+    const MAX_RECORDS: usize = 1_000;
+    const MAX_BYTES: usize = 32 << 10;
+    const AUDIT_NAME: &'static str = "guardrail_settings";
+    const ESSENTIAL: bool = true;
+
+    fn audited(&self) -> Vec<String> {
+        let defaults = self.defaults.iter().flat_map(|own| &own.rules).map(rules::option_text);
+        defaults.chain(self.prometheus.iter().map(|_| "a Prometheus server".to_owned())).collect()
+    }
+
+    fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
+        if change.principal.kind() != Kind::Human {
+            return refuse(
+                ErrorCode::NotPermitted,
+                "principal",
+                &change.principal.id,
+                "only a person may change them",
+            );
+        }
+        let [old, new] = [change.old, change.new].map(|own| own?.defaults.as_ref());
+        match new.filter(|_| new != old) {
+            Some(new) if new.rules.len() > MAX_DEFAULTS => refuse(
+                ErrorCode::InvalidArgument,
+                "settings.defaults.rules",
+                new.rules.len(),
+                "give at most 32 guardrails",
+            ),
+            Some(new) => check_rules(change.state, change.environment, "settings.defaults.rules", &new.rules),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Resource for ExperimentGuard {
+    const COLLECTION: &'static str = "experiment-guards";
+    const LEVEL: u32 = LEVEL;
+    const MAX_RECORDS: usize = 50_000;
+    const MAX_BYTES: usize = 32 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const AUDIT_NAME: &'static str = "guardrail";
+
+    fn audited(&self) -> Vec<String> {
+        self.rules.iter().map(rules::option_text).collect()
+    }
+
+    fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
+        match change.state.experiment(change.environment, change.id) {
+            None => refuse(ErrorCode::NotFound, "guard.name", change.id, "no such experiment"),
+            Some(own) if own.start_time.is_some() => {
+                let message = "has started; guard its flag with 'featureops guardrail set'";
+                refuse(ErrorCode::WrongState, "guard.name", change.id, message)
+            }
+            Some(_) => check_rules(
+                change.state,
+                change.environment,
+                "guard.rules",
+                change.new.map_or(&[], |own| &own.rules),
+            ),
+        }
+    }
+}
+
+impl Resource for GateSums {
+    const COLLECTION: &'static str = "gate-sums";
+    const LEVEL: u32 = LEVEL;
+    const MAX_RECORDS: usize = 1_000;
+    const MAX_BYTES: usize = 1 << 20;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const RETENTION_MS: Option<i64> = Some(DAY_MS);
+}
+
+impl State {
+    /// With their secrets.
+    #[must_use]
+    pub fn guard_settings(&self, environment: &str) -> GuardSettings {
+        self.stored(environment, ID).map(|stored| stored.value).unwrap_or_default()
+    }
+
+    /// Those of a discarded draft with the same id do not count.
+    pub(super) fn experiment_guard(&self, record: &ExperimentRecord) -> Vec<GuardRule> {
+        let stored = self.stored::<ExperimentGuard>(&record.environment, &record.experiment);
+        stored.filter(|own| own.update_ms >= record.create_ms).map(|own| own.value.rules).unwrap_or_default()
+    }
+}

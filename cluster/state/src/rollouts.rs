@@ -1,0 +1,152 @@
+//! A flag's rollout: its stored plan, its stages, and the rule that it writes.
+
+use featureops_proto::log::{FlagRecord, Refusal};
+use featureops_proto::v1::rollout::{Stage, State as Phase};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Flag, GuardStage, Rollout, Rule, Split, WeightedVariant};
+use featureops_proto::{ErrorCode, check_id, unix_ms};
+
+use crate::State;
+use crate::allocation::BUCKETS;
+use crate::apply::refuse;
+use crate::guards::shares;
+use crate::state::key;
+
+/// The feature level of rollouts, the gate, and guardrails by route or on a query.
+pub const LEVEL: u32 = 6;
+pub const COLLECTION: &str = "rollouts";
+/// In basis points.
+pub const DEFAULT_STAGES: [u32; 5] = [100, 500, 2_500, 5_000, BUCKETS];
+
+/// The environment and flag in a rollout's name.
+///
+/// # Errors
+/// It is no such name.
+pub fn parse_name(name: &str) -> Result<(&str, &str), Refusal> {
+    match *name.splitn(5, '/').collect::<Vec<_>>() {
+        ["environments", environment, COLLECTION, flag]
+            if check_id(environment).and(check_id(flag)).is_ok() =>
+        {
+            Ok((environment, flag))
+        }
+        _ => refuse(
+            ErrorCode::InvalidArgument,
+            "name",
+            name,
+            "must be environments/{environment}/rollouts/{flag}",
+        ),
+    }
+}
+
+#[must_use]
+pub fn name(environment: &str, flag: &str) -> String {
+    format!("environments/{environment}/{COLLECTION}/{flag}")
+}
+
+/// The rollout that has not ended.
+pub(crate) fn active(record: &FlagRecord) -> Option<&Rollout> {
+    record.rollout.as_ref().filter(|rollout| rollout.end_time.is_none())
+}
+
+/// The first stage above the present share.
+#[must_use]
+pub fn next_stage(rollout: &Rollout) -> Option<&Stage> {
+    rollout.stages.iter().find(|stage| stage.basis_points > rollout.basis_points)
+}
+
+/// The share that the rollout's rule gives its variant. `None` if the rule is gone, or serves other users or variants.
+pub(crate) fn served_share(flag: &Flag, rollout: &Rollout) -> Option<u32> {
+    let rule =
+        flag.rules.iter().find(|rule| rule.id == rollout.rule && rule.conditions == rollout.conditions)?;
+    let is_own = |variant: &String| *variant == rollout.variant || *variant == rollout.control;
+    match rule.serve.as_ref()? {
+        Serve::Variant(variant) if is_own(variant) => Some(BUCKETS * u32::from(*variant == rollout.variant)),
+        Serve::Split(split)
+            if split.attribute == rollout.attribute
+                && split.variants.iter().all(|own| is_own(&own.variant)) =>
+        {
+            Some(shares::share(&split.variants, &rollout.variant))
+        }
+        _ => None,
+    }
+}
+
+/// The flag with the rollout's variant at a share. A growing share loses no user.
+///
+/// # Errors
+/// The rule's buckets cannot be assigned.
+pub fn at_share(flag: &Flag, rollout: &Rollout, basis_points: u32) -> Result<Flag, Refusal> {
+    let weighted = |(variant, weight_basis_points): (&String, u32)| WeightedVariant {
+        variant: variant.clone(),
+        weight_basis_points,
+    };
+    let serve = match BUCKETS.saturating_sub(basis_points) {
+        0 => Serve::Variant(rollout.variant.clone()),
+        rest => Serve::Split(Split {
+            variants: [(&rollout.variant, basis_points), (&rollout.control, rest)].map(weighted).into(),
+            sticky: true,
+            runs: Vec::new(),
+            attribute: rollout.attribute.clone(),
+        }),
+    };
+    let mut after = flag.clone();
+    if let Some(rule) = after.rules.iter_mut().find(|rule| rule.id == rollout.rule) {
+        rule.serve = Some(serve);
+    }
+    crate::sticky::settle(&mut after, Some(flag))?;
+    Ok(after)
+}
+
+/// The flag as before the rollout, or with the lower share that a guardrail has left.
+pub(crate) fn taken_back(flag: &Flag, rollout: &Rollout) -> Result<Flag, Refusal> {
+    let share = rollout.start_basis_points.min(rollout.basis_points);
+    let mut after = at_share(flag, rollout, share)?;
+    let is_own = |rule: &Rule| rule.id == rollout.rule;
+    if share == 0 && after.rules.last().is_some_and(is_own) && after.default_variant() == rollout.control {
+        after.rules.pop();
+    }
+    Ok(after)
+}
+
+impl State {
+    /// A flag's present or last rollout.
+    #[must_use]
+    pub fn rollout(&self, environment: &str, flag: &str) -> Option<Rollout> {
+        let record = self.flag_record(environment, flag)?;
+        let mut rollout = record.rollout.clone()?;
+        if rollout.end_time.is_none() && record.trip.is_some() {
+            rollout.set_state(Phase::RolledBack);
+        }
+        Some(rollout)
+    }
+
+    /// The flag as its rollout would leave it, if it has one.
+    #[must_use]
+    pub fn at_rollout_end(&self, environment: &str, flag: &str) -> Option<Flag> {
+        let rollout = active(self.flag_record(environment, flag)?)?;
+        at_share(&self.flag(environment, flag)?, rollout, rollout.stages.last()?.basis_points).ok()
+    }
+
+    /// Where the flag's rollout stands, until it has ended.
+    #[must_use]
+    pub fn rollout_stage(&self, environment: &str, flag: &str) -> Option<GuardStage> {
+        let rollout = active(self.flag_record(environment, flag)?)?;
+        let reached = rollout.stages.iter().rfind(|stage| stage.basis_points <= rollout.basis_points);
+        let seconds = reached.or(rollout.stages.first()).map_or(0, |stage| stage.seconds);
+        Some(GuardStage {
+            variant: rollout.variant.clone(),
+            basis_points: rollout.basis_points,
+            next_basis_points: next_stage(rollout).map_or(0, |stage| stage.basis_points),
+            due_ms: rollout.stage_time.as_ref().map_or(0, unix_ms) + i64::from(seconds) * 1_000,
+            waits: rollout.state() == Phase::Paused
+                || self.frozen_until(environment).is_some()
+                || self.guard_hold_ms(&key(environment, flag)) != 0,
+        })
+    }
+
+    /// When the freeze that the environment is in ends.
+    #[must_use]
+    pub fn freeze_end_ms(&self, environment: &str) -> Option<i64> {
+        self.frozen_until(environment)
+    }
+}

@@ -1,0 +1,125 @@
+//! What a rollout waits for. Any node computes it from the same data as the flag's owner.
+
+use featureops_core::Core;
+use featureops_guard::{protect, text, wording};
+use featureops_proto::timestamp;
+use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::rollout::State as Phase;
+use featureops_proto::v1::rollout_status::Wait;
+use featureops_proto::v1::{GuardAction, GuardStatus, Rollout, RolloutStatus};
+use featureops_state::State;
+use featureops_state::guards::GuardPlan;
+
+use super::inputs::Assessed;
+use super::read::Window;
+use super::{health, status};
+
+/// What it waits for, the same in words, and until when.
+type Waiting = (Wait, String, Option<i64>);
+
+fn by_hand(flag: &str) -> String {
+    format!("To go on anyway: featureops rollout advance {flag}")
+}
+
+fn for_person(rollout: &Rollout, plan: &GuardPlan) -> Option<String> {
+    let flag = &plan.flag;
+    match rollout.state() {
+        Phase::RolledBack => Some(format!(
+            "After the fix, start again from the first stage: featureops resume {flag} --reason TEXT"
+        )),
+        Phase::Paused => {
+            Some(format!("It is paused ({}). To go on: featureops rollout resume {flag}", rollout.note))
+        }
+        _ if plan.progress.action() > GuardAction::Hold => Some(format!(
+            "A guardrail has lowered its share, by decision {}. {}",
+            plan.progress.last_decision,
+            by_hand(flag)
+        )),
+        _ => None,
+    }
+}
+
+fn for_guardrails(
+    flag: &str,
+    guard: &GuardStatus,
+    Assessed { inputs, assessment, .. }: &Assessed,
+) -> Option<Waiting> {
+    if inputs.proposal_pending {
+        return Some((Wait::Person, guard.next_step.clone(), None));
+    }
+    if let Some(harm) = protect::harm(assessment) {
+        return Some((
+            Wait::Guardrail,
+            format!("It is held while this lasts: {}", wording::finding(harm)),
+            None,
+        ));
+    }
+    let Some(obstacle) = protect::obstacle(inputs) else {
+        let text = "It goes on once its guardrails show neither harm nor a rising trend";
+        return inputs
+            .progress
+            .as_ref()
+            .is_some_and(protect::is_held)
+            .then(|| (Wait::Guardrail, text.to_owned(), None));
+    };
+    let problem = format!("{}. {}", text::problem(obstacle), by_hand(flag));
+    Some(match obstacle.problem() {
+        Problem::Unproven => {
+            let name = obstacle.rule.as_ref().map(wording::name).unwrap_or_default();
+            let periods = inputs.gate.first().and_then(|check| check.periods_needed);
+            let until_ms =
+                periods.map(|periods| inputs.log_time_ms + periods.ceil() as i64 * inputs.period_ms);
+            (
+                Wait::Evidence,
+                format!("It needs more data on the {name}: {}. {}", obstacle.detail, by_hand(flag)),
+                until_ms,
+            )
+        }
+        Problem::DominantUser | Problem::Undecided => (Wait::Person, problem, None),
+        Problem::NoData | Problem::SampleMismatch => (Wait::Guardrail, problem, None),
+        _ => (Wait::Evidence, format!("It waits for data: {}", text::problem(obstacle)), None),
+    })
+}
+
+/// Why a rollout cannot go on by itself, as far as that is recorded. `None` also if it is rolled back.
+#[must_use]
+pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
+    let rollout = state
+        .rollout(environment, flag)
+        .filter(|own| matches!(own.state(), Phase::Running | Phase::Paused))?;
+    let plan = state.guard_plan(environment, flag)?;
+    for_person(&rollout, &plan).or_else(|| {
+        let mut health = health::of_flag(state, &plan)?.value;
+        health::name_users(state, (environment, flag), &mut health.problems);
+        health::summary(&health)
+    })
+}
+
+/// `None` if the rollout has ended.
+#[must_use]
+pub fn measure(core: &Core, environment: &str, flag: &str, rollout: &Rollout) -> Option<RolloutStatus> {
+    let (plan, stage, frozen_ms, mut guard) = core.replica.read(|state| {
+        let guard = status::describe(state, environment, flag).and_then(|own| own.status);
+        Some((
+            state.guard_plan(environment, flag)?,
+            state.rollout_stage(environment, flag)?,
+            state.freeze_end_ms(environment),
+            guard,
+        ))
+    })?;
+    let guarded = guard.as_mut().and_then(|guard| {
+        let assessed = status::measure_evidence(&Window::last(core, environment, 0), &plan, guard);
+        for_guardrails(flag, guard, &assessed)
+    });
+    let next = match stage.next_basis_points {
+        0 => "It completes when its watch period has passed".to_owned(),
+        share => format!("It goes to {}% when this stage's time has passed", f64::from(share) / 100.0),
+    };
+    let (wait, next_step, until_ms) = for_person(rollout, &plan)
+        .map(|text| (Wait::Person, text, None))
+        .or(guarded)
+        .or(frozen_ms.map(|end_ms| (Wait::Freeze, "It waits for the freeze to end".to_owned(), Some(end_ms))))
+        .unwrap_or((Wait::Time, next, Some(stage.due_ms)));
+    let expected_time = until_ms.map(|time_ms| timestamp(time_ms.max(stage.due_ms)));
+    Some(RolloutStatus { wait: wait.into(), next_step, expected_time, guard })
+}

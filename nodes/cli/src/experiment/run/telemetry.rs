@@ -1,0 +1,59 @@
+//! Tells an experiment's guardrails on telemetry from those on events, and adds the environment's defaults.
+
+use featureops_api::internal::unary;
+use featureops_guard::suggest::with_defaults;
+use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::{self, GuardRule};
+
+use super::RunArgs;
+use super::metrics::{Catalog, Role};
+use crate::failure::Failure;
+use crate::guardrail::{self, parse_rule};
+use crate::session::Session;
+
+/// Whether the environment has received this series in the last hour.
+async fn is_received(session: &Session, metric: &str) -> bool {
+    let request = v1::GetTelemetryRequest {
+        parent: session.parent(),
+        metric: metric.to_owned(),
+        window_seconds: 3_600,
+        ..Default::default()
+    };
+    let report: Result<v1::TelemetryReport, _> = session.client.read(request, unary).await;
+    report.is_ok_and(|report| report.series.iter().any(|series| series.metric == metric))
+}
+
+/// Adds the guardrails on events to the catalog, and returns the others.
+pub async fn choose(
+    session: &Session,
+    args: &RunArgs,
+    catalog: &mut Catalog,
+) -> Result<Vec<GuardRule>, Failure> {
+    let mut chosen = Vec::new();
+    for text in &args.guardrail {
+        match parse_rule(text) {
+            Ok(arg) if arg.rule.source() == Source::Telemetry || !arg.rule.query.is_empty() => {
+                chosen.push(arg)
+            }
+            Ok(arg)
+                if !(catalog.knows(text) || catalog.knows(&arg.rule.metric))
+                    && (arg.rule.metric.starts_with("server_spans.")
+                        || is_received(session, &arg.rule.metric).await) =>
+            {
+                chosen.push(arg)
+            }
+            Err(error) if text.starts_with("server_spans.") => {
+                return Err(Failure::usage(format!("--guardrail {text}: {error}")));
+            }
+            _ => catalog.choose(text, Role::Guardrail)?,
+        }
+    }
+    let mut defaults = if args.no_default_guardrails {
+        Vec::new()
+    } else {
+        guardrail::settings(session).await?.effective_rules
+    };
+    // An experiment in a browser has no spans, and must still be able to ship.
+    defaults.iter_mut().for_each(|rule| rule.set_on_missing(OnMissing::Ignore));
+    Ok(with_defaults(guardrail::resolved(session, chosen).await?, defaults))
+}

@@ -1,0 +1,116 @@
+//! `guardrail defaults|prometheus`: an environment's default guardrails, and the server that queries go to.
+
+use clap::Args;
+use featureops_api::internal::unary;
+use featureops_proto::v1::guard_settings::{Defaults, Prometheus};
+use featureops_proto::v1::{self, GuardSettings};
+use featureops_state::guards::rules::option_text;
+
+use super::{RuleArg, parse_rule};
+use crate::failure::Failure;
+use crate::page::Tone;
+use crate::session::{Session, WriteArgs, rehearsed};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops guardrail defaults
+  featureops guardrail defaults --metric refund --metric server_spans.duration:limit=50%
+
+Rollouts and experiments that have started keep their guardrails.")]
+pub struct DefaultsArgs {
+    /// A guardrail to add or change, as for 'guardrail set'. Repeatable.
+    #[arg(long, value_name = "METRIC[:OPTIONS]", value_parser = parse_rule)]
+    metric: Vec<RuleArg>,
+    /// Remove the defaults that are not given.
+    #[arg(long, requires = "metric")]
+    replace: bool,
+    /// Go back to the errors, latency and p99 of the requests that the environment reports.
+    #[arg(long, conflicts_with = "metric")]
+    reset: bool,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  featureops guardrail prometheus http://prometheus:9090")]
+pub struct PrometheusArgs {
+    /// The address before /api/v1/query. Naming it takes the role admin.
+    url: Option<String>,
+    /// A request header, as 'Authorization: Bearer KEY'. Repeatable.
+    #[arg(long, value_name = "NAME: VALUE", requires = "url")]
+    header: Vec<String>,
+    /// Stop asking it. Guardrails on a query then have no data.
+    #[arg(long, conflicts_with = "url")]
+    remove: bool,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// Empty if the node predates them.
+pub async fn get(session: &Session) -> Result<GuardSettings, Failure> {
+    if session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level
+        < featureops_state::rollouts::LEVEL
+    {
+        return Ok(GuardSettings::default());
+    }
+    session.client.read(v1::GetGuardSettingsRequest { parent: session.parent() }, unary).await
+}
+
+async fn set(
+    session: &Session,
+    settings: GuardSettings,
+    write: &WriteArgs,
+) -> Result<GuardSettings, Failure> {
+    if settings == GuardSettings::default() {
+        return get(session).await;
+    }
+    let id = write.id()?;
+    let request = v1::SetGuardSettingsRequest {
+        parent: session.parent(),
+        settings: Some(settings),
+        request_id: id.clone(),
+        validate_only: write.dry_run,
+    };
+    session.client.write(&id, request, unary).await
+}
+
+pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failure> {
+    let mut rules = super::resolved(session, args.metric).await?;
+    if !rules.is_empty() && !args.replace {
+        let now = get(session).await?;
+        let others =
+            now.defaults.map(|own| own.rules).or(Some(now.effective_rules).filter(|rules| !rules.is_empty()));
+        rules = featureops_guard::suggest::with_defaults(
+            rules,
+            others.unwrap_or_else(featureops_guard::suggest::requests),
+        );
+    }
+    let defaults = (args.reset || !rules.is_empty()).then_some(Defaults { rules });
+    let settings = set(session, GuardSettings { defaults, ..Default::default() }, &args.write).await?;
+    session.show(&settings, |page| {
+        let environment = &session.settings.environment;
+        let (heading, rules) = match &settings.defaults {
+            Some(own) => (format!("The default guardrails of {environment}:"), &own.rules),
+            None if settings.effective_rules.is_empty() => (format!("{environment} has no default guardrails, because it has received no telemetry of requests in the last day."), &settings.effective_rules),
+            None => (format!("The default guardrails of {environment}, from its telemetry:"), &settings.effective_rules),
+        };
+        page.line(Tone::Plain, heading);
+        rules.iter().for_each(|rule| page.line(Tone::Plain, format!("  {}", option_text(rule))));
+        rehearsed(page, &args.write);
+    })
+}
+
+pub async fn prometheus(session: &Session, args: PrometheusArgs) -> Result<(), Failure> {
+    let headers =
+        args.header.iter().map(|line| crate::webhook::parse_header(line)).collect::<Result<_, _>>()?;
+    let prometheus = args.url.or(args.remove.then(String::new)).map(|url| Prometheus { url, headers });
+    let settings = set(session, GuardSettings { prometheus, ..Default::default() }, &args.write).await?;
+    session.show(&settings, |page| {
+        let server = settings.prometheus.as_ref().map_or("no server", |own| &own.url);
+        page.line(
+            Tone::Plain,
+            format!("guardrails on a query in {} ask {server}", session.settings.environment),
+        );
+        rehearsed(page, &args.write);
+    })
+}

@@ -1,0 +1,176 @@
+//! Fills in a rollout's defaults, and works out the flag at its first stage.
+
+use featureops_core::definition::{self, covers, keep_buckets};
+use featureops_guard::suggest::with_defaults;
+use featureops_proto::internal::flag::on_variant;
+use featureops_proto::log::{self, entry::Command};
+use featureops_proto::v1::edit_flag_request::{Edit, Share};
+use featureops_proto::v1::rollout::Stage;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Condition, Flag, Guard, GuardRule, Rollout, WeightedVariant};
+use featureops_proto::{Collection, ErrorCode, Name};
+use featureops_state::guards::shares;
+use featureops_state::{State, rollouts};
+use tonic::Status;
+
+use super::edit;
+use super::share::{ALL, same_conditions};
+use crate::guard::defaults;
+use crate::refusal;
+
+/// The telemetry periods of a stage, and of one that only time can vouch for: the last, or any without guardrails.
+const STAGE_PERIODS: (i64, i64) = (15, 60);
+
+fn refuse<T>(message: String) -> Result<T, Status> {
+    Err(refusal::coded(ErrorCode::WrongState, message))
+}
+
+/// What an audience gets now. Empty if the flag is off.
+fn served(flag: &Flag, audience: &[Condition], now_ms: i64) -> Vec<WeightedVariant> {
+    let whole =
+        |variant: &str| vec![WeightedVariant { variant: variant.to_owned(), weight_basis_points: ALL }];
+    let mut all = match flag.rules.iter().find(|rule| covers(&rule.conditions, audience)) {
+        _ if flag.disabled => Vec::new(),
+        Some(rule) => match &rule.serve {
+            Some(Serve::Variant(variant)) => whole(variant),
+            _ => shares::weights(flag, rule, "", now_ms),
+        },
+        None => whole(flag.default_variant()),
+    };
+    all.retain(|own| own.weight_basis_points > 0 && !own.variant.is_empty());
+    all
+}
+
+/// The rollout's guardrails, and whether the flag has any with them.
+fn guardrails(
+    state: &State,
+    (environment, flag): (&str, &str),
+    given: &Rollout,
+) -> Result<(Vec<GuardRule>, bool), Status> {
+    let chosen = state
+        .pinned_guard(environment, "", Guard { rules: given.guardrails.clone(), ..Guard::default() })
+        .rules;
+    let wants_defaults = !(given.by_time || given.no_default_guardrails);
+    let rules = with_defaults(
+        chosen,
+        if wants_defaults { defaults::effective(state, environment) } else { Vec::new() },
+    );
+    let is_guarded = !rules.is_empty() || state.stored::<Guard>(environment, flag).is_some();
+    if !(is_guarded || given.by_time) {
+        let cause = if wants_defaults {
+            format!("{environment} has received no telemetry of requests in the last day")
+        } else {
+            "it has no guardrail".to_owned()
+        };
+        return refuse(format!(
+            "nothing could tell whether a rollout of {flag} does harm, because {cause}; send traces, name a metric with --guardrail, \
+             or roll out by time alone with --by-time"
+        ));
+    }
+    Ok((rules, is_guarded))
+}
+
+/// The stages above the present share, with their times.
+pub fn stages(given: &[Stage], present: u32, is_guarded: bool, period_ms: i64) -> Vec<Stage> {
+    let defaults = rollouts::DEFAULT_STAGES.map(|basis_points| Stage { basis_points, seconds: 0 });
+    let mut stages = if given.is_empty() { &defaults } else { given }.to_vec();
+    stages.retain(|stage| present == 0 || stage.basis_points > present);
+    // A rollout begins with a control to compare with.
+    if present > 0 && stages.first().is_some_and(|first| first.basis_points == ALL) {
+        stages.insert(0, Stage { basis_points: present, seconds: 0 });
+    }
+    let last = stages.len().saturating_sub(1);
+    for (at, stage) in stages.iter_mut().enumerate().filter(|(_, stage)| stage.seconds == 0) {
+        let periods = if is_guarded && at < last { STAGE_PERIODS.0 } else { STAGE_PERIODS.1 };
+        stage.seconds = (periods * period_ms / 1_000) as u32;
+    }
+    stages
+}
+
+/// # Errors
+/// The flag cannot have this rollout.
+pub fn start_command(state: &State, given: &Rollout) -> Result<Command, Status> {
+    let (environment, key) = rollouts::parse_name(&given.name).map_err(|error| refusal::refused(&error))?;
+    if state.feature_level() < rollouts::LEVEL {
+        return Err(refusal::coded(
+            ErrorCode::FeatureLevelTooLow,
+            "rollouts need feature level 6; see 'featureops upgrade plan'".to_owned(),
+        ));
+    }
+    // A running rollout is not refused at once, because this request may repeat the one that started it.
+    complete(state, (environment, key), given).map_err(|status| {
+        state.check_no_rollout(environment, key).map_or_else(|error| refusal::refused(&error), |()| status)
+    })
+}
+
+fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) -> Result<Command, Status> {
+    let (name, held) = (Name::format(environment, Collection::Flags, key), state.flag(environment, key));
+    let at = |basis_points: u32| {
+        let Rollout { conditions, variant, attribute, .. } = given.clone();
+        edit::apply(
+            &name,
+            held.as_ref(),
+            &Edit::TurnOn(Share { conditions, variant, attribute, basis_points: Some(basis_points) }),
+        )
+    };
+    // This explains a flag or a variant that cannot have a share.
+    at(1)?;
+    let before = held.clone().unwrap_or_default();
+    let variant = Some(&given.variant)
+        .filter(|own| !own.is_empty())
+        .or(on_variant(&before))
+        .cloned()
+        .unwrap_or_default();
+    let mut others = served(&before, &given.conditions, state.log_time_ms());
+    let present = shares::share(&others, &variant);
+    others.retain(|own| own.variant != variant);
+    if others.len() > 1 {
+        return refuse(format!(
+            "these users are split between several other variants of {key}; give them one first, to compare {variant} with"
+        ));
+    }
+    let (guardrails, is_guarded) = guardrails(state, (environment, key), given)?;
+    let stages = stages(&given.stages, present, is_guarded, state.telemetry_period_ms());
+    let Some(first) = stages.first().map(|first| first.basis_points.clamp(1, ALL - 1)) else {
+        return refuse(format!(
+            "{}% of these users already get {variant} of {key}, so no stage is left",
+            f64::from(present) / 100.0
+        ));
+    };
+    let mut flag = definition::flag(at(first)?);
+    let rule = flag.rules.iter_mut().find(|rule| same_conditions(&rule.conditions, &given.conditions));
+    let Some((id, conditions, Some(Serve::Split(split)))) =
+        rule.map(|rule| (rule.id.clone(), rule.conditions.clone(), &mut rule.serve))
+    else {
+        return Err(Status::internal("the first stage has no split"));
+    };
+    split.variants.retain(|own| own.weight_basis_points > 0);
+    let mut control = String::new();
+    for rest in split.variants.iter_mut().filter(|own| own.variant != variant) {
+        control = others.first().unwrap_or(rest).variant.clone();
+        rest.variant.clone_from(&control);
+    }
+    let rollout = Rollout {
+        name: given.name.clone(),
+        attribute: split.attribute.clone(),
+        by_time: given.by_time,
+        no_default_guardrails: given.no_default_guardrails,
+        rule: id,
+        start_basis_points: present,
+        variant,
+        conditions,
+        stages,
+        guardrails,
+        control,
+        ..Rollout::default()
+    };
+    flag.safe_variant.get_or_insert_with(|| rollout.control.clone());
+    let flag = keep_buckets(flag, &before);
+    featureops_evaluation::check(&flag, &state.environment(environment))
+        .map_err(|error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message))?;
+    Ok(Command::StartRollout(log::StartRollout {
+        rollout: Some(rollout),
+        flag: Some(flag),
+        etag: before.etag,
+    }))
+}

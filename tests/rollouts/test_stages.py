@@ -1,0 +1,164 @@
+"""A rollout from its start to its end: by evidence, by time, by hand, and with approval."""
+
+import time
+from itertools import pairwise
+
+from session import Forms, NodeTest
+
+from world import WorldTest
+
+USERS = [{"targetingKey": f"user-{n}", "country": ("DE", "US")[n % 2]} for n in range(400)]
+
+
+def healthy(count, among=20_000):
+    return lambda world: [world.request(user, world.chance(0.005)) for user, _ in world.users(count, among)]
+
+
+class Guarded(WorldTest):
+    def start(self, world, options="--stage-time 3s --watch 5s"):
+        self.until("telemetry", lambda: "server_spans" in world.run("guardrail defaults"))
+        return world.run(f"rollout start f {options}")
+
+    def test_a_good_change_completes_and_its_guardrails_retire(self):
+        world = self.world("shop", healthy(200))
+        receiver = self.receiver(world, "--event rollout")
+        self.assertIn("on for 1% of users", self.start(world))
+        self.until("the notification", lambda: receiver.of("rollout.completed"))
+        self.assertEqual(
+            [event["type"].split(".")[1] for event in receiver.events], ["started", *["stage"] * 4, "completed"]
+        )
+        self.assertIn("from 25% to 50%: the data exclude gross harm", receiver.of("rollout.stage")[2]["summary"])
+        self.assertEqual((world.rollout()["state"], world.flag()["rules"][0]["variant"]), ("COMPLETED", "on"))
+        self.assertIn("no guarded flags", world.run("guardrail list"))
+        for decision in world.listed("Decision"):
+            self.assertTrue(world.call("DecisionService/ReplayDecision", name=decision["name"])["same"])
+
+    def test_a_bad_change_is_rolled_back_and_resumes_from_the_first_stage(self):
+        world = self.world(
+            "shop", lambda w: [w.request(user, is_on and w.shares["f"] > 0.1) for user, is_on in w.users(60)]
+        )
+        self.start(world)
+        self.until("the rollback", lambda: world.rollout()["state"] == "ROLLED_BACK")
+        self.assertIn("was rolled back at 25%", world.run("rollout status f"))
+        world.run("rollout pause f")
+        world.run("resume f --reason fixed")
+        self.assertEqual(world.rollout()["basisPoints"], 100)
+
+    def test_thin_traffic_waits_at_a_quarter_and_says_for_how_long(self):
+        thin, few = self.world("thin", healthy(4)), self.world("few", healthy(40, among=12))
+        for world in (thin, few):
+            self.start(world, "--stage-time 2s")
+        self.until("25%", lambda: thin.rollout()["basisPoints"] == 2_500)
+        self.until("a person", lambda: few.rollout()["status"]["wait"] == "PERSON")
+        status = thin.rollout()["status"]
+        self.assertEqual(
+            (thin.rollout()["basisPoints"], status["wait"], "expectedTime" in status), (2_500, "EVIDENCE", True)
+        )
+        self.assertIn("not excluded", thin.run("rollout status f"))
+        self.assertIn("on for 50% of users", thin.run("rollout advance f"))
+        self.assertEqual(few.rollout()["basisPoints"], 5_000)
+        self.until("the inbox", lambda: "rollout status f --environment few" in few.run("status"))
+
+    def test_requests_that_do_not_name_the_flag_hold_it(self):
+        world = self.world("shop", lambda w: [w.request(user, tagged=False) for user, _ in w.users(30)])
+        self.start(world)
+        self.until(
+            "the problem",
+            lambda: (
+                "no request has named the flag" in world.run("status").replace("…", "") + world.run("rollout status f")
+            ),
+        )
+        time.sleep(8)
+        self.assertEqual(world.rollout()["basisPoints"], 100)
+
+    def test_an_experiment_gets_the_defaults_and_takes_telemetry(self):
+        def send(world):
+            world.shares["f"] = 0.5
+            for user, is_on in world.users(40):
+                world.request(user, is_on and world.is_broken)
+
+        world = self.world("shop", lambda world: setattr(world, "is_broken", False))
+        world.traffic = send
+        self.until("telemetry", lambda: "server_spans" in world.run("guardrail defaults"))
+        self.assertIn(
+            "server_spans.duration:limit=90%", world.run("guardrail defaults --metric server_spans.duration:limit=90%")
+        )
+        world.run("experiment run f --metric purchase --guardrail server_spans.duration:p95,max=2s")
+        self.assertEqual(len(world.guard()["experimentRules"]), 4)
+        world.is_broken = True
+        self.until("the trip", lambda: world.flag().get("trip"))
+
+
+class ByHand(NodeTest):
+    def setUp(self):
+        super().setUp()
+        self.node.ok("flag create f")
+
+    def having(self, variant="on", key="f"):
+        return {at for at, own in enumerate(self.node.variants(USERS)[key]) if own == variant}
+
+    def test_without_telemetry_it_offers_time_alone_and_one_audience_loses_no_user(self):
+        node = self.node
+        self.assertIn("--by-time", node.refused("rollout start f"))
+        node.ok("flag on f --share 10%")
+        steps = [self.having()]
+        rollout = node.json("""rollout start f --by-time --for 'country = "DE"'""")
+        self.assertEqual([stage["basisPoints"] for stage in rollout["stages"]], [2_500, 5_000, 10_000])
+        self.assertIn("has a rollout", node.refused("rollout start f --by-time"))
+        self.assertIn("Rolling out (25%)", node.ok("flag list"))
+        for _ in range(2):
+            steps.append(self.having())
+            node.ok("rollout advance f")
+        steps.append(self.having())
+        self.assertTrue(all(before < after for before, after in pairwise(steps)))
+        self.assertEqual(steps[-1], steps[0] | set(range(0, len(USERS), 2)))
+        self.assertIn("is completed", node.ok("rollout advance f"))
+
+    def test_time_advances_it_a_pause_stops_it_and_cancelling_takes_it_back(self):
+        node = self.node
+        node.ok("rollout start f --by-time --stages 10:1s,50:3s,100")
+        while node.json("rollout status f")["basisPoints"] < 5_000:
+            time.sleep(0.2)
+        node.ok("rollout pause f --reason lunch")
+        time.sleep(7)
+        self.assertIn("lunch", node.ok("rollout status f"))
+        self.assertEqual(node.json("rollout status f")["basisPoints"], 5_000)
+        node.ok("rollout cancel f")
+        self.assertEqual((self.having(), node.flag("f").get("rules", [])), (set(), []))
+
+    def test_control_is_what_the_audience_had_and_an_edit_ends_it(self):
+        node = self.node
+        node.ok("flag create color --variant red --variant green --variant blue")
+        node.ok("""flag on color --variant green --for 'country = "DE"'""")
+        red = self.having("red", "color")
+        self.assertEqual(
+            node.json("""rollout start color --by-time --variant blue --for 'country = "DE"'""")["control"], "green"
+        )
+        self.assertEqual(self.having("red", "color"), red)
+        node.ok("flag set color --update --description other")
+        self.assertEqual(node.json("rollout status color")["state"], "RUNNING")
+        self.assertIn("This ends the rollout", node.ok("flag off color"))
+        self.assertEqual(node.json("rollout status color")["state"], "CANCELLED")
+
+    def test_one_approval_covers_the_stages_and_the_review_shows_the_last(self):
+        node = self.node
+        node.add_people(anna="edit", ben="approve")
+        node.ok("change policy --require-approval")
+        change = node.json("rollout start f --by-time --stages 5:1s,100:1s --reason launch", "anna")
+        self.assertEqual((change["state"], change["review"]["audiences"][0]["after"]), ("PENDING", {"on": 1}))
+        self.assertEqual(self.having(), set())
+        node.ok(f"change approve {change['name']}", "ben")
+        deadline = time.monotonic() + 60
+        while node.json("rollout status f")["state"] != "COMPLETED":
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.5)
+        self.assertEqual(len(self.having()), len(USERS))
+
+    def test_the_console_starts_and_steers_the_same_rollout(self):
+        node = self.node
+        token = [pair for pair in Forms(node.page("flags/f")).having("rollout_stages") if pair[0] == "csrf"]
+        self.assertIn("--by-time", node.page("flags/f", token, "rollout-start"))
+        node.page("flags/f", [*token, ["rollout_stages", "20, 100"], ["rollout_by_time", "on"]], "rollout-start")
+        self.assertIn("It is paused", node.page("flags/f", token, "rollout-pause"))
+        rollout = node.json("rollout status f")
+        self.assertEqual((rollout["state"], rollout["basisPoints"]), ("PAUSED", 2_000))

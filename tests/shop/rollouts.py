@@ -1,0 +1,75 @@
+"""Rolls out a good and a bad change of the shop, whose two services export their traces to different nodes."""
+
+import argparse
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from deployment import Deployment, deploy, free_addresses
+from traffic import Traffic
+
+GOOD, BAD = "show-stock", "delivery-date"
+TIMEOUT_SECONDS = 600
+
+
+@contextmanager
+def services(deployment: Deployment, **more: str) -> Iterator[None]:
+    address, shared = next(free_addresses()), {"OTEL_BSP_SCHEDULE_DELAY": "200"}
+    settings = {
+        "OTEL_SERVICE_NAME": "warehouse",
+        "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{deployment.nodes['node-2']}",
+        "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
+    }
+    deployment.start_service("warehouse", "warehouse.py", address, settings | shared | more)
+    with deployment.open_shop(SHOP_WAREHOUSE_URL=f"http://{address}", **shared):
+        yield
+    deployment.kill("warehouse")
+
+
+def visit_until(traffic: Traffic, what: str, done: Callable[[], object]) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not done():
+        assert time.monotonic() < deadline, f"waited for {what}"
+        traffic.run_day(len(traffic.visitors), {"coffee": 40})
+
+
+def check(deployment: Deployment) -> None:
+    def state(flag: str) -> str:
+        return str(deployment.read(f"rollout status {flag}")["state"])
+
+    deployment.run("telemetry configure --period 2s")
+    for flag in (GOOD, BAD, "free-shipping", "address-check", "sign-in-first"):
+        deployment.run(f"flag create {flag}")
+    traffic = Traffic(deployment.shop, seed=1, concurrency=1)
+    with services(deployment):
+        visit_until(traffic, "traces", lambda: "server_spans" in deployment.run("guardrail defaults"))
+        for flag, expected in ((BAD, "ROLLED_BACK"), (GOOD, "COMPLETED")):
+            print(deployment.run(f"rollout start {flag}"))
+            visit_until(traffic, f"the end of {flag}", lambda own=flag: state(own) != "RUNNING")  # type: ignore[misc]
+            print(deployment.run(f"rollout status {flag}"))
+            assert state(flag) == expected, deployment.run("decision list")
+    (incident,) = (own for own in deployment.read("incident list")["incidents"] if own.get("flag"))
+    print(incident["summary"])
+    assert incident["flag"] == BAD and "100% of GET /delivery/<item> failed" in incident["summary"]
+
+    decisions = deployment.read("decision list")
+    deployment.restart_on(1)
+    with services(deployment, WAREHOUSE_IS_DOWN="1"):
+        end = time.monotonic() + 60
+        visit_until(traffic, "the outage", lambda: time.monotonic() > end)
+    errors = deployment.read(f"telemetry show --flag {GOOD} --metric server_spans.error")["series"]
+    assert errors[0]["mean"] > 0.1, errors
+    assert deployment.read("decision list") == decisions and "trip" not in deployment.read(f"flag get {GOOD}")
+    print("the outage on the next day led to no decision")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    with deploy(parser.parse_args().binary, 2, balanced=False) as deployment:
+        check(deployment)
+
+
+if __name__ == "__main__":
+    main()
