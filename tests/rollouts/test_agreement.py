@@ -18,13 +18,13 @@ RELEASES = ["always -> split on=30%,off=70%", "always -> split on=5%,off=95%", "
 SHAPES = ["plain", "untagged", "no ids", "second service", "large accounts", "sampled", "thin", "some ids"]
 
 
-def traffic(shape):
+def traffic(shape, failing=0.002):
     def send(world):
         users = world.users(1 if shape == "thin" else 30)
         if shape == "large accounts":
             users += world.users(30, among=10)
         for user, is_on in users:
-            failed = is_on and world.is_broken or world.chance(0.002)
+            failed = is_on and world.is_broken or world.chance(failing)
             if shape == "second service":
                 world.request(user, calls=[(10, failed), (10, False)])
             else:
@@ -54,9 +54,9 @@ class Agreement(WorldTest):
         report = world.call("TelemetryService/GetTelemetry", parent=world.parent, flag="f", metric="server_spans.error")
         shown = {own["variant"]: (own["count"], own.get("sum", 0)) for own in report.get("series", [])}
         self.assertEqual(shown, {name: (count, world.failures[name]) for name, count in world.requests.items()})
-        for reading in world.guard()["readings"]:
-            if reading["variant"] == "on" and reading["rule"]["metric"] == "server_spans.error":
-                self.assertAlmostEqual(reading["value"], shown["on"][1] / shown["on"][0], msg=world.name)
+        (reading,) = world.guard()["readings"]
+        for variant, value in (("on", reading["value"]), ("off", reading["expected"])):
+            self.assertAlmostEqual(value, shown[variant][1] / shown[variant][0], msg=world.name)
 
     def test_watching_means_it_would_act(self):
         for seed in SEEDS:
@@ -76,24 +76,17 @@ class Agreement(WorldTest):
             self.worlds.clear()
 
     def test_readings_equal_what_was_sent(self):
-        worlds = []
-        for at, shape in enumerate(set(SHAPES) - {"untagged", "thin"}):
-
-            def send(world, shape=shape):
-                world.is_broken = world.chance(0.2)
-                if world.is_guarded:
-                    traffic(shape)(world)
-
-            world = self.world(f"r{at}", lambda world: setattr(world, "is_guarded", False))
-            world.run("guardrail set f --metric server_spans.error:limit=10000%,min-change=0.99")
+        worlds = {}
+        for at, shape in enumerate(own for own in SHAPES if own not in ("untagged", "thin")):
+            world = worlds[shape] = self.world(f"r{at}", lambda _: None)
+            world.is_broken = False
+            world.run("guardrail set f --metric server_spans.error:min-change=0.9")
             world.serve("always -> split on=40%,off=60%")
-            world.traffic = send
-            worlds.append(world)
         time.sleep(3)
-        for world in worlds:
-            world.is_guarded = True
+        for shape, world in worlds.items():
+            world.traffic = traffic(shape, 0.1)
         time.sleep(8)
         self.worlds.clear()
         time.sleep(4)
-        for world in worlds:
+        for world in worlds.values():
             self.check_readings(world)

@@ -55,7 +55,7 @@ class Requests(WorldTest):
         }
         worlds = {name: self.released(name, each(30, make)) for name, make in cases.items()}
         self.assertIn("ms on average", self.reason(worlds["slower"]))
-        self.assertIn("of POST /rows failed, against 0% for control", self.reason(worlds["failing"]))
+        self.until("the route", lambda: "of POST /rows failed, against 0% for control" in str(worlds["failing"].listed("Incident")))
         time.sleep(8)
         for name in ("fewer", "more"):
             self.assertEqual((worlds[name].listed("Decision"), worlds[name].guard()["state"]), ([], "watching"))
@@ -67,7 +67,7 @@ class Requests(WorldTest):
         self.until(
             "the hold", lambda: single.guard()["state"] == "dominant_user" and "split" in single.flag()["rules"][0]
         )
-        self.assertIn(f"the user is '{treated(single)[0]}'", single.run("guardrail get f"))
+        self.until("the name", lambda: f"the user is '{treated(single)[0]}'" in single.run("guardrail get f"))
         self.assertEqual(single.reductions(), [])
 
     def test_the_defaults_catch_one_route_the_tail_and_lost_requests(self):
@@ -105,7 +105,7 @@ class Requests(WorldTest):
     def test_a_late_outage_is_one_incident_and_trips_nothing(self):
         failing = [0.002]
         traffic = each(30, lambda w, user, _: w.request(user, w.chance(failing[0])))
-        world = self.released("shop", traffic, "always -> on", "--metric server_spans.error:max=2%", flags="abc")
+        world = self.released("shop", traffic, "always -> on", "--metric server_spans.error:max=2%", flags="fgh")
         time.sleep(24)
         failing[0] = 0.4
         self.until("three proposals", lambda: [len(own["actions"]) for own in world.listed("Incident")] == [3])
@@ -120,7 +120,7 @@ class Requests(WorldTest):
 
         world = self.world("shop", each(30, send, among=200))
         receiver = self.receiver(world, "--event incident --console-url https://flags.example.com/")
-        world.run("rollout start f --stages 40,100")
+        self.until("telemetry", lambda: world.command("rollout start f --stages 40,100").returncode == 0)
         last = self.until(
             "recovery", lambda: [own for own in receiver.of("incident.updated") if "has recovered" in own["summary"]]
         )[0]

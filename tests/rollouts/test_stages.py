@@ -157,7 +157,7 @@ class ByHand(NodeTest):
     def test_the_console_starts_and_steers_the_same_rollout(self):
         node = self.node
         token = [pair for pair in Forms(node.page("flags/f")).having("rollout_stages") if pair[0] == "csrf"]
-        self.assertIn("--by-time", node.page("flags/f", token, "rollout-start"))
+        self.assertIn("by time alone", node.page("flags/f", token, "rollout-start"))
         node.page("flags/f", [*token, ["rollout_stages", "20, 100"], ["rollout_by_time", "on"]], "rollout-start")
         self.assertIn("It is paused", node.page("flags/f", token, "rollout-pause"))
         rollout = node.json("rollout status f")

@@ -106,7 +106,8 @@ pub(crate) fn play(mut situation: Situation, metrics: &[Observed], periods: i64,
             inputs.totals.extend(evidence.totals.filter(|_| situation.randomized.is_empty()));
             inputs.coverage.push(evidence.coverage);
         }
-        crate::gate::apply(&mut inputs, None);
+        let share = inputs.arms.iter().skip(1).map(|arm| arm.basis_points + 1).max();
+        crate::gate::apply(&mut inputs, share);
         inputs.log_time_ms = (period + 1) * PERIOD_MS;
         let mut assessment = protect::assess(&inputs);
         backtest.risks.push(assessment.breach_probability().unwrap_or(f64::NAN));

@@ -25,7 +25,14 @@ pub struct Bucket {
 }
 
 fn total(clusters: &[[f64; 2]]) -> [f64; 2] {
-    clusters.iter().fold([0.0; 2], |[n, sum], [more, value]| [n + more, sum + value])
+    let add = |[n, sum]: [f64; 2], [more, value]: [f64; 2]| [n + more, sum + value];
+    // Sums of four do not wait for each other.
+    let (fours, rest) = clusters.as_chunks::<4>();
+    fours
+        .iter()
+        .map(|&[a, b, c, d]| add(add(a, b), add(c, d)))
+        .chain(rest.iter().copied())
+        .fold([0.0; 2], add)
 }
 
 fn add(into: &mut Vec<[f64; 2]>, from: &[[f64; 2]]) {

@@ -28,6 +28,8 @@ const MIN_EXPECTED_EVENTS: f64 = 50.0;
 const FAST_GROWTH: u32 = 1_000;
 /// Over the window, these odds are enough to count as missing events: if users are known, and if they are not.
 const DEFICIT_FACTOR: (f64, f64) = (0.7, 0.6);
+/// Events are back once the last periods have these odds.
+const RECOVERED_FACTOR: f64 = 0.75;
 /// The standard errors by which events must be missing, and must still be while the guard waits for them.
 const DEFICIT_Z: (f64, f64) = (4.0, 2.5);
 /// Without user ids, a smaller share may simply lack the large users.
@@ -118,9 +120,15 @@ pub struct Deficit {
 }
 
 impl Deficit {
-    pub fn of(variant: &str, peers: &[&str], sides: [&Side; 2], situation: &Situation) -> Option<Self> {
+    pub fn of(
+        variant: &str,
+        peers: &[&str],
+        sides: [&Side; 2],
+        situation: &Situation,
+        from: i64,
+    ) -> Option<Self> {
         let ([reference, treated], first) =
-            (sides.map(Side::whole), situation.steady_from.max(situation.first));
+            (sides.map(Side::whole), situation.steady_from.max(situation.first).max(from));
         let (mut own, mut all, mut expected, mut equal, mut count) = (0.0, Cell::default(), 0.0, 0, 0);
         for period in (first..=situation.last).filter(|_| situation.checks_ratio) {
             let share = |period: i64| {
@@ -153,8 +161,21 @@ impl Deficit {
         self.knows_users && self.z < if situation.was_blind { DEFICIT_Z.1 } else { DEFICIT_Z.0 }
     }
 
+    /// Whether it could explain too many events.
+    pub fn is_chance_surplus(&self) -> bool {
+        self.knows_users && self.z > -DEFICIT_Z.0
+    }
+
+    fn factor(&self) -> f64 {
+        self.share / (1.0 - self.share) / (self.expected / (1.0 - self.expected))
+    }
+
+    pub fn lasts(&self) -> bool {
+        self.factor() < RECOVERED_FACTOR
+    }
+
     pub fn gap(&self, variant: &str, situation: &Situation) -> Option<Gap> {
-        let factor = self.share / (1.0 - self.share) / (self.expected / (1.0 - self.expected));
+        let factor = self.factor();
         let is_large = if self.knows_users {
             factor < DEFICIT_FACTOR.0
         } else {

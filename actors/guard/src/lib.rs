@@ -21,7 +21,8 @@ pub mod policy;
 pub mod protect;
 #[doc(hidden)]
 pub mod query;
-mod routes;
+#[doc(hidden)]
+pub mod routes;
 mod shift;
 pub mod sources;
 pub mod suggest;

@@ -1,6 +1,11 @@
-//! A quick look at one route, which spares the full tests for the many that show nothing.
+//! Quick looks at single routes: which of them need the full tests, and which explains harm to all requests.
 
-use crate::compare::excess;
+use std::ops::RangeInclusive;
+
+use featureops_proto::v1::GuardReading;
+
+use crate::Cell;
+use crate::compare::{excess, sign};
 use crate::measure::limit;
 use crate::sources::{Observed, Situation};
 
@@ -8,6 +13,9 @@ use crate::sources::{Observed, Situation};
 const SPANS: [i64; 3] = [3, 10, 25];
 /// The tests need more than this many standard errors, and events or failures.
 const LEAST: (f64, f64) = (2.0, 3.0);
+
+/// A route explains harm if it has this part of it. A slow call counts for two services, so it is under a half.
+const EXPLAINS: f64 = 0.4;
 
 /// Events, weighted events, sum and sum of squares over each span and the window.
 fn sums(observed: &Observed, situation: &Situation, is_own: impl Fn(&str) -> bool) -> [[f64; 4]; 4] {
@@ -27,7 +35,7 @@ fn sums(observed: &Observed, situation: &Situation, is_own: impl Fn(&str) -> boo
 }
 
 /// Whether the variant looks worse than tolerated on this route.
-pub fn is_suspect(observed: &Observed, situation: &Situation, variant: &str) -> bool {
+pub(crate) fn is_suspect(observed: &Observed, situation: &Situation, variant: &str) -> bool {
     let rule = &observed.rule;
     let [treated, others] =
         [true, false].map(|is_own| sums(observed, situation, |name| (name == variant) == is_own));
@@ -41,4 +49,39 @@ pub fn is_suspect(observed: &Observed, situation: &Situation, variant: &str) -> 
             && excess(rule, limit(rule), value, expected) > 0.0
             && (value - expected).abs() > LEAST.0 * error
     })
+}
+
+/// A finding about all requests, for the route that has most of its harm. `None` if it is spread over many.
+#[must_use]
+pub fn worst(
+    routes: &[Observed],
+    finding: &GuardReading,
+    during: &RangeInclusive<i64>,
+) -> Option<GuardReading> {
+    let compare = |observed: &Observed| {
+        let [own, others] = [true, false].map(|is_own| {
+            let all =
+                [&observed.split, &observed.other].into_iter().flat_map(|traffic| &traffic.measured.values);
+            let cells = all
+                .filter(|(name, _)| (**name == finding.variant) == is_own)
+                .flat_map(|(_, cells)| cells.range(during.clone()));
+            Cell::pooled(cells.map(|(_, cell)| cell))
+        });
+        let (rule, value) = (&observed.rule, own.mean());
+        let expected =
+            rule.bound.unwrap_or(if others.events > 0.0 { others.mean() } else { finding.expected });
+        let reading = GuardReading {
+            rule: Some(rule.clone()),
+            value,
+            expected,
+            events: own.events,
+            left_out_users: 0,
+            ..finding.clone()
+        };
+        (own.total()[0] * (sign(rule) * (value - expected)).max(0.0), reading)
+    };
+    let all: Vec<(f64, GuardReading)> = routes.iter().map(compare).collect();
+    let total: f64 = all.iter().map(|(harm, _)| harm).sum();
+    let (harm, reading) = all.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
+    (harm > EXPLAINS * total && reading.events >= LEAST.1).then_some(reading)
 }

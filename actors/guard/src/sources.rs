@@ -65,11 +65,25 @@ pub struct Situation {
 }
 
 impl Situation {
+    pub(crate) fn place(&self, variant: &str) -> usize {
+        self.arms.iter().position(|arm| arm.variant == variant).unwrap_or(usize::MAX)
+    }
+
+    /// The shares of the arms in these places.
+    pub(crate) fn shares_at<const N: usize>(&self, places: [usize; N], period: i64) -> [u32; N] {
+        let known = self.shares.get(&period);
+        places.map(|at| {
+            known
+                .and_then(|shares| shares.get(at))
+                .or(self.arms.get(at).map(|arm| &arm.basis_points))
+                .copied()
+                .unwrap_or(0)
+        })
+    }
+
     pub(crate) fn share(&self, variant: &str, period: i64) -> u32 {
-        let Some((at, arm)) = self.arms.iter().enumerate().find(|(_, arm)| arm.variant == variant) else {
-            return 0;
-        };
-        self.shares.get(&period).and_then(|shares| shares.get(at)).copied().unwrap_or(arm.basis_points)
+        let [share] = self.shares_at([self.place(variant)], period);
+        share
     }
 
     /// The served variants that are compared with control.
@@ -353,14 +367,20 @@ impl Assembler<'_> {
         let recent = coverage::sample_ratio(variant, peers, sides, situation);
         // The weights of outcomes undo their shares.
         let is_weighted = self.rule.source() == Source::Outcomes;
-        let Some(deficit) = Deficit::of(variant, peers, sides, situation).filter(|_| !is_weighted) else {
+        let Some(deficit) =
+            Deficit::of(variant, peers, sides, situation, situation.first).filter(|_| !is_weighted)
+        else {
             return recent;
         };
         // Events may also have stopped only now, which the whole window hides.
         let has_stopped = || coverage::has_dropped(variant, sides, situation);
-        let recent = recent
-            .filter(|(_, is_missing)| !is_missing || !deficit.may_be_chance(situation) || has_stopped());
-        recent.or_else(|| Some((deficit.gap(variant, situation)?, true)))
+        let latest = || Deficit::of(variant, peers, sides, situation, situation.last - GRACE_PERIODS + 1);
+        let recent = recent.filter(|(_, is_missing)| match is_missing {
+            true => !deficit.may_be_chance(situation) || has_stopped(),
+            false => !latest().is_some_and(|own| own.is_chance_surplus()),
+        });
+        let lasts = || latest().is_none_or(|own| own.lasts());
+        recent.or_else(|| Some((deficit.gap(variant, situation).filter(|_| lasts())?, true)))
     }
 
     /// Adds a variant's comparisons, and returns what is missing.

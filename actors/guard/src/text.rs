@@ -1,5 +1,6 @@
 //! Reasons, summaries and next actions, rendered from numbers.
 
+use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::incident::{Recovery, State};
 use featureops_proto::v1::{
     GuardAction, GuardCoverage, GuardEvidence, GuardReading, GuardRule, Incident, IncidentSegment,
@@ -59,10 +60,15 @@ pub const fn evidence(evidence: GuardEvidence) -> &'static str {
 /// Why a guardrail cannot judge, as in `mean latency cannot be judged: variant 'on' has no events`.
 #[must_use]
 pub fn problem(coverage: &GuardCoverage) -> String {
-    let name = coverage.rule.as_ref().map(rule).unwrap_or_default();
+    let named = |name: fn(&GuardRule) -> String| coverage.rule.as_ref().map(name).unwrap_or_default();
     let user =
         if coverage.user.is_empty() { String::new() } else { format!(" (the user is '{}')", coverage.user) };
-    format!("{name} cannot be judged: {}{user}", coverage.detail)
+    match coverage.problem() {
+        Problem::Unproven | Problem::Undecided => {
+            format!("gross harm to the {} is not excluded: {}", named(crate::wording::name), coverage.detail)
+        }
+        _ => format!("{} cannot be judged: {}{user}", named(rule), coverage.detail),
+    }
 }
 
 /// The relative difference, as in `+136%`. Empty if nothing was expected.

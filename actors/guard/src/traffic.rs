@@ -34,16 +34,26 @@ pub(crate) struct Histogram(Vec<Bin>);
 
 impl Histogram {
     pub fn add(&mut self, bins: &[Bin]) {
+        let mut next = 0;
         for bin in bins {
             let order = |own: &Bin| {
                 (own.lower + own.upper)
                     .total_cmp(&(bin.lower + bin.upper))
                     .then(own.lower.total_cmp(&bin.lower))
             };
-            match self.0.binary_search_by(order) {
+            // Bins mostly come in order, so the next few places are tried first.
+            let near = self
+                .0
+                .iter()
+                .skip(next)
+                .take(4)
+                .position(|own| own.lower == bin.lower && own.upper == bin.upper);
+            let at = near.map_or_else(|| self.0.binary_search_by(order), |ahead| Ok(next + ahead));
+            match at {
                 Ok(at) => self.0.get_mut(at).into_iter().for_each(|own| own.count += bin.count),
                 Err(at) => self.0.insert(at, *bin),
             }
+            next = at.unwrap_or_else(|at| at) + 1;
         }
     }
 

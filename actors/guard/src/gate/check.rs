@@ -25,8 +25,8 @@ const MIN_EVENTS: f64 = 20.0;
 const MIN_TAIL: f64 = 0.01;
 /// A user dominates a side with more than this share of at least this many events.
 const DOMINANT: (f64, f64) = (0.5, 50.0);
-/// A route is gated from this many requests a minute, which is a little under one to allow for chance.
-const ROUTE_RATE: f64 = 0.8;
+/// A route is gated from one request a minute. By chance it may have this share of them, or this many standard errors fewer.
+const ROUTE_RATE: (f64, f64) = (0.8, 3.0);
 /// A side has stopped using a route if it has less than this share of the other's events, of which there are this many.
 const UNUSED: (f64, f64) = (0.1, 30.0);
 /// The search for the events that passing takes ends at this multiple.
@@ -193,7 +193,11 @@ pub fn check(
     let (worst, is_excluded) = test.bound(treated.events, 1.0, Z);
     let is_proven =
         matches!(test.bound(treated.events, 1.0, -Z), (Some(_), false)) && treated.cell.events >= 3.0;
-    if is_route && requests < ROUTE_RATE * periods * minutes && !is_proven {
+    let elapsed = periods * minutes;
+    if is_route
+        && requests < (ROUTE_RATE.0 * elapsed).max(elapsed - ROUTE_RATE.1 * elapsed.sqrt())
+        && !is_proven
+    {
         return None;
     }
     check.worst = match test {

@@ -26,14 +26,11 @@ fn add_cell(side: &mut Side, cell: &Cell, weight: f64) {
             (side.groups.iter().step_by(2).sum::<f64>(), side.groups.iter().skip(1).step_by(2).sum::<f64>());
         side.groups = [n / groups as f64, sum / groups as f64].repeat(groups);
     }
-    for (at, [own, total]) in side.groups.as_chunks_mut::<2>().0.iter_mut().enumerate() {
-        let [more, value] = cell
-            .clusters
-            .get(at)
-            .copied()
-            .filter(|_| cell.clusters.len() == groups)
-            .unwrap_or([n / groups as f64, sum / groups as f64]);
-        (*own, *total) = (*own + weight * more, *total + weight * value);
+    let even = Some([n / groups as f64, sum / groups as f64])
+        .filter(|_| cell.clusters.len() != groups)
+        .map(|each| vec![each; groups]);
+    for (own, more) in side.groups.iter_mut().zip(even.as_ref().unwrap_or(&cell.clusters).as_flattened()) {
+        *own += weight * more;
     }
     side.events += cell.events;
     side.squares += weight * cell.squares;
@@ -60,9 +57,8 @@ fn add_side(
     {
         let Some(weight) = weight(*period) else { continue };
         add_cell(side, cell, weight);
-        for bin in by_period.and_then(|all| all.get(period)).into_iter().flatten() {
-            histogram.add(&[Bin::new(bin.lower, bin.upper, weight * bin.count)]);
-        }
+        let bins = by_period.and_then(|all| all.get(period)).into_iter().flatten();
+        histogram.add(&Vec::from_iter(bins.map(|bin| Bin::new(bin.lower, bin.upper, weight * bin.count))));
     }
     side.bins = histogram.bins().iter().flat_map(|bin| [bin.lower, bin.upper, bin.count]).collect();
 }
@@ -78,8 +74,9 @@ pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, peri
     }
     for variant in situation.judged().filter(|name| situation.randomized.iter().any(|own| own == name)) {
         let Some(&reference) = situation.peers(&situation.randomized, variant).first() else { continue };
+        let places = [variant, reference].map(|name| situation.place(name));
         let odds = |period: i64| {
-            let [own, other] = [variant, reference].map(|name| f64::from(situation.share(name, period)));
+            let [own, other] = situation.shares_at(places, period).map(f64::from);
             // Outcomes are already weighted by their shares.
             (own > 0.0 && other > 0.0).then_some(if rule.source() == Source::Outcomes {
                 1.0

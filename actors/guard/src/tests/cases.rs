@@ -79,7 +79,10 @@ fn a_switch_is_judged_by_the_time_before_it() {
         outcome(&switch(latency("mean"), |minute| (0.01, if minute < 2 { 400.0 } else { 50.0 })), 30),
         None
     );
-    assert_eq!(outcome(&switch(errors(), |minute| (if minute < 40 { 0.01 } else { 1.0 }, 50.0)), 50), None);
+    let late = |failing: f64| {
+        outcome(&switch(errors(), move |minute| (if minute < 40 { 0.01 } else { failing }, 50.0)), 50)
+    };
+    assert_eq!([late(0.08), late(1.0)], [None, proposes]);
 }
 
 #[test]

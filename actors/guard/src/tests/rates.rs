@@ -1,6 +1,6 @@
 //! False alarms, detection and delay of `guard/2` over many seeded rollouts. `FEATUREOPS_LONG=1` runs 400 of each kind.
 
-use featureops_proto::v1::GuardAction;
+use featureops_proto::v1::{GuardAction, GuardRule};
 
 use super::world::{Dice, Request, World, errors, first, latency};
 use crate::backtest::Backtest;
@@ -101,7 +101,9 @@ fn at_most_five_percent_of_harmless_rollouts_lose_traffic_or_stall() {
             runs(3).map(|seed| rollout(seed, nuisance, 120, &[60.0, 200.0, 600.0], |_| (0.0, 1.0))).collect();
         let count = |test: &dyn Fn(&Backtest) -> bool| results.iter().filter(|result| test(result)).count();
         let lost = |result: &Backtest| first(result, GuardAction::StepDown).is_some();
-        let bad = count(&|result| lost(result) || result.held_periods > STALL_MINUTES);
+        // A very large user who keeps failing in the variant must hold it, for a person to look.
+        let bad =
+            count(&|result| lost(result) || (nuisance != "bots" && result.held_periods > STALL_MINUTES));
         println!(
             "{nuisance}: of {}, {} lost traffic, {} stalled, {} were held for a while",
             results.len(),
@@ -159,6 +161,27 @@ fn twenty_percent_errors_at_six_requests_a_minute_are_rolled_back_within_eight_m
         );
         assert!(percentile(all, 0.5) <= 8);
     }
+}
+
+#[test]
+fn an_absolute_limit_is_about_as_prompt_as_a_relative_one() {
+    let limit = GuardRule { bound: Some(0.01), limit_basis_points: 0, ..errors() };
+    let [absolute, relative] = [limit, errors()].map(|rule| {
+        let minutes = |seed: u64| {
+            let (mut dice, mut world) =
+                (Dice::new(seed), World::split(0.5, std::slice::from_ref(&rule), true));
+            for minute in 0..40 {
+                world.serve(&mut dice, minute, "off", 30.0, 0.002, 50.0);
+                world.serve(&mut dice, minute, "on", 30.0, 0.04, 50.0);
+            }
+            first(&world.play(40), GuardAction::StepDown).unwrap_or(99)
+        };
+        percentile(runs(41).map(minutes).collect(), 0.5)
+    });
+    println!(
+        "4% errors against 0.2%: a limit of 1% acts after {absolute} minutes, a relative one after {relative}"
+    );
+    assert!(2 * absolute <= 3 * relative);
 }
 
 #[test]

@@ -152,9 +152,9 @@ impl Service {
                     let [lower, upper] =
                         [0, 1].map(|next| f64::from_bits(((ms.to_bits() >> 49) + next) << 49));
                     let bins = slot(&mut traffic.bins, variant).entry(minute).or_default();
-                    match bins.iter_mut().find(|bin| bin.lower == lower) {
-                        Some(bin) => bin.count += 1.0,
-                        None => bins.push(Bin::new(lower, upper, 1.0)),
+                    match bins.binary_search_by(|bin| bin.lower.total_cmp(&lower)) {
+                        Ok(at) => bins[at].count += 1.0,
+                        Err(at) => bins.insert(at, Bin::new(lower, upper, 1.0)),
                     }
                 }
             }
@@ -207,6 +207,10 @@ fn roll_out(seed: u64, rate: f64, fault: Fault, minutes: i64) -> End {
         service.serve(minute, rate, share, (fault, broken));
         set_share(&mut situation, share);
         situation.shares.insert(minute, vec![10_000 - share, share]);
+        // This saves time. While a rollout waits for a person, its sums since the start hardly move.
+        if matches!(problem, Some((Problem::Undecided, _))) && minute % 20 != 0 {
+            continue;
+        }
         (situation.first, situation.last) = ((minute - 59).max(1), minute);
         let grown_ms = (situation.grown + 1) * MINUTE_MS;
         let mut inputs = GuardInputs {

@@ -7,7 +7,7 @@ use featureops_core::Core;
 use featureops_core::request::named_decision;
 use featureops_guard::diagnosis::{self, FlagEvidence, SegmentTotals};
 use featureops_guard::policy::HORIZON;
-use featureops_guard::{ALL_TRAFFIC, Measured, quantile_of, text, wording};
+use featureops_guard::{ALL_TRAFFIC, Measured, quantile_of, routes, text, wording};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;
 use featureops_proto::v1::{
@@ -83,7 +83,9 @@ fn segments(state: &State, window: &Window<'_>, rule: &GuardRule, sides: &Sides<
         }
     }
     let [reference, affected] = &totals;
-    diagnosis::segments(affected, reference)
+    let mut found = diagnosis::segments(affected, reference);
+    found.retain(|own| (own.actual < own.expected) == rule.higher_is_better());
+    found
 }
 
 fn logs(state: &State, window: &Window<'_>, sides: &Sides<'_>) -> Vec<IncidentLog> {
@@ -243,6 +245,11 @@ fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut In
         (&window.core.replica, incident.findings.first().and_then(|first| first.rule.as_ref().map(whole)));
     if let Some(rule) = &rule {
         rank_flags(window, rule, during, incident);
+        let whole = wording::leading(&incident.findings)
+            .filter(|own| own.rule.as_ref() == Some(rule) && !own.variant.is_empty());
+        let route = whole
+            .and_then(|own| routes::worst(&window.observe_routes(&incident.detected_by, rule), own, during));
+        incident.findings.extend(route);
     }
     let (flag, arms) =
         (incident.flag.clone(), replica.read(|state| arms(state, window, incident, &incident.flag)));

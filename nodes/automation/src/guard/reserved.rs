@@ -324,6 +324,8 @@ impl Window<'_> {
             let name = series::name(rule, &rule.metric);
             let points = state.aggregates(&ROUTES, &[self.environment, flag, &name], self.since_ms());
             let knows_users = total(&points, 1) >= KNOWN_USERS * total(&points, 0);
+            let last =
+                if knows_users && rule.metric.ends_with(".error") { i64::MAX } else { self.complete() };
             let mut all = BTreeMap::new();
             for point in &points {
                 let period = point.start_ms / self.period_ms;
@@ -332,7 +334,7 @@ impl Window<'_> {
                 else {
                     continue;
                 };
-                if period > self.complete() || route.is_empty() {
+                if period > last || route.is_empty() {
                     continue;
                 }
                 let observed = all.entry((service, route)).or_insert_with(|| {

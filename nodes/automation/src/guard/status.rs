@@ -207,11 +207,7 @@ pub(super) fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &m
             "The share is too small to judge {} yet.",
             coverage.rule.as_ref().map(text::rule).unwrap_or_default()
         ),
-        Problem::Unproven => format!(
-            "Gross harm is not excluded for {}: {}.",
-            coverage.rule.as_ref().map(wording::name).unwrap_or_default(),
-            coverage.detail
-        ),
+
         Problem::Waiting => format!("No recent data to compare yet: {}", note(coverage)),
         _ => note(coverage),
     };
