@@ -32,7 +32,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 30] = [
+const KINDS: [&str; 31] = [
     "bandit learner",
     "campaign",
     "campaign placement",
@@ -40,6 +40,7 @@ const KINDS: [&str; 30] = [
     "exposures",
     "forecast learner",
     "guardrail placement",
+    "guardrail queries",
     "guardrail sums",
     "guardrails",
     "history upkeep",

@@ -77,6 +77,9 @@ class Queries(WorldTest):
             self.until(hint, lambda world=world, hint=hint: hint in world.run("rollout status f"))
             self.until("no data", lambda world=world: world.guard()["state"] == "no_data")
             self.assertEqual((world.rollout()["basisPoints"], world.reductions()), (1_000, []))
-        self.values["on"] = 0.2
+        shared = self.guarded("shared", 'vector(0.5) + 0 * scalar(max(errors{variant="{{variant}}"}))')
+        self.until("an incident", lambda: "also crossed without flag f" in str(shared.listed("Incident")))
+        self.assertEqual((shared.rollout()["basisPoints"], shared.reductions()), (1_000, []))
+        self.values = {"on": 0.2, "off": 0.011}
         self.until("the rollback", lambda: good.rollout()["state"] == "ROLLED_BACK")
         self.assertIn("errors was 0.2, against a limit of 0.01 (variant 'on')", good.reductions()[0]["reason"])

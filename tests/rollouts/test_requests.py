@@ -55,7 +55,10 @@ class Requests(WorldTest):
         }
         worlds = {name: self.released(name, each(30, make)) for name, make in cases.items()}
         self.assertIn("ms on average", self.reason(worlds["slower"]))
-        self.until("the route", lambda: "of POST /rows failed, against 0% for control" in str(worlds["failing"].listed("Incident")))
+        self.until(
+            "the route",
+            lambda: "of POST /rows failed, against 0% for control" in str(worlds["failing"].listed("Incident")),
+        )
         time.sleep(8)
         for name in ("fewer", "more"):
             self.assertEqual((worlds[name].listed("Decision"), worlds[name].guard()["state"]), ([], "watching"))

@@ -71,6 +71,38 @@ class Guarded(WorldTest):
         time.sleep(8)
         self.assertEqual(world.rollout()["basisPoints"], 100)
 
+    def audience(self, name, ms, otherwise="off", has_reason=True):
+        """The rollout reaches the even users. `ms(world, is_reached, is_on)` is a request's duration."""
+        world = self.world(
+            name, lambda w: [w.request(user, ms=ms(w, w.is_reached(user), on)) for user, on in w.users(100)]
+        )
+        world.is_reached, world.otherwise, world.has_reason = lambda user: int(user[-1]) % 2 == 0, otherwise, has_reason
+        world.run(f"flag {otherwise} f --for 'parity = 1'")
+        self.start(world, "--stages 50,100 --stage-time 8s --watch 25s")
+        return world
+
+    def test_users_of_other_rules_are_no_control(self):
+        slower = self.audience("slower", lambda _, is_reached, on: 300 if is_reached else 100)
+        beta = self.audience("beta", lambda _, is_reached, on: 100 if is_reached else 300, "on")
+        unknown = self.audience("unknown", lambda _, is_reached, on: 100 if is_reached else 300, "on", False)
+        hidden = self.audience(
+            "hidden", lambda w, is_reached, on: (300 if w.shares["f"] == 1 else 100) if is_reached else 400
+        )
+        self.until("the rollback", lambda: hidden.rollout()["state"] == "ROLLED_BACK")
+        for world in (slower, beta):
+            self.until(f"the end of {world.name}", lambda world=world: world.rollout()["state"] == "COMPLETED")
+        self.assertIn("send feature_flag.result.reason", unknown.run("rollout status f"))
+        self.assertEqual([world.reductions() for world in (slower, beta, unknown)], [[]] * 3)
+
+    def test_harm_that_may_only_be_recorded_stops_it(self):
+        world = self.world("shop", lambda w: [w.request(user, on and w.chance(0.4)) for user, on in w.users(60)])
+        world.run("autonomy set f --protection A1")
+        self.start(world, "--stages 5,10,20,100 --stage-time 10s")
+        self.until("a record", world.reductions)
+        share = world.rollout()["basisPoints"]
+        time.sleep(15)
+        self.assertEqual((world.rollout()["basisPoints"], world.guard()["state"] != "watching"), (share, True))
+
     def test_an_experiment_gets_the_defaults_and_takes_telemetry(self):
         def send(world):
             world.shares["f"] = 0.5
@@ -139,6 +171,36 @@ class ByHand(NodeTest):
         self.assertEqual(node.json("rollout status color")["state"], "RUNNING")
         self.assertIn("This ends the rollout", node.ok("flag off color"))
         self.assertEqual(node.json("rollout status color")["state"], "CANCELLED")
+
+    def test_cancelling_restores_the_flag_as_it_was(self):
+        node, germany = self.node, """--for 'country = "DE"'"""
+        cases = [
+            (["on {} --share 40%"], germany),
+            (["on {} --share 40%"], ""),
+            ([f"on {{}} --share 20% {germany}"], ""),
+            ([f"on {{}} {germany}", "off {}"], ""),
+        ]
+        for at, (edits, options) in enumerate(cases):
+            for edit in ["create {}", *edits]:
+                node.ok("flag " + edit.format(f"k{at}"))
+            fields = ("rules", "defaultVariant", "disabled", "disabledServesSafe")
+            before = [node.flag(f"k{at}").get(field) for field in fields]
+            started = node.command(f"rollout start k{at} --by-time --stages 60,80,100 {options}")
+            self.assertEqual("does not reach the users" in started.stderr, at == 2)
+            node.ok(f"rollout advance k{at}")
+            node.ok(f"rollout cancel k{at}")
+            self.assertEqual([node.flag(f"k{at}").get(field) for field in fields], before, edits)
+
+    def test_what_would_move_users_or_confuse_the_evidence_is_refused(self):
+        node = self.node
+        node.ok("flag on f --at +1h")
+        self.assertIn("schedule cancel", node.refused("rollout start f --by-time"))
+        node.ok("flag create g")
+        node.ok("flag on g --share 30%")
+        self.assertIn("would take on from users", node.refused("rollout start g --by-time --by accountId"))
+        self.assertIn(
+            "also splits users", node.refused("rollout start g --guardrail server_spans.error --for 'seats > 5'")
+        )
 
     def test_one_approval_covers_the_stages_and_the_review_shows_the_last(self):
         node = self.node

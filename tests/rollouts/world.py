@@ -39,6 +39,8 @@ class World:
         self.cluster, self.name, self.traffic, self.rng = cluster, name, traffic, random.Random(f"{name}/{seed}")
         self.parent, self.shares, self.sent, self.end = f"environments/{name}", dict.fromkeys(flags, 0.0), 0, 0
         # Spans by service and node, and what the application itself has counted by variant.
+        # Whether a user is in the last rule's audience, what all others get, and whether the hook reports its reason.
+        self.is_reached, self.otherwise, self.has_reason = lambda _: True, "off", True
         self.spans, self.requests, self.failures = defaultdict(list), Counter(), Counter()
         for key in flags:
             flag = {"name": f"{self.parent}/flags/{key}", **BOOLEAN, "defaultVariant": "off", "safeVariant": "off"}
@@ -79,6 +81,8 @@ class World:
         return [own for own in self.listed("Decision") if own["guard"].get("action", harmless[0]) not in harmless]
 
     def variant(self, user, flag="f"):
+        if not self.is_reached(user):
+            return self.otherwise
         bucket = int(hashlib.md5(f"{flag}/{user}".encode()).hexdigest()[:8], 16) / 2**32
         return "on" if bucket < self.shares[flag] else "off"
 
@@ -103,6 +107,8 @@ class World:
         def event(flag):
             labels = {"feature_flag.key": flag, "feature_flag.result.variant": self.variant(user, flag)}
             labels |= {"feature_flag.context.id": user} if named else {}
+            is_split = self.is_reached(user) and 0 < self.shares[flag] < 1
+            labels |= {"feature_flag.result.reason": "split" if is_split else "static"} if self.has_reason else {}
             return {"name": "feature_flag.evaluation", "attributes": pairs(labels)}
 
         events = [event(flag) for flag in self.shares if tagged]

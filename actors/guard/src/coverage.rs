@@ -187,7 +187,7 @@ impl Deficit {
 
 fn mismatch(variant: &str, share: f64, expected: f64) -> Gap {
     let detail = format!(
-        "variant '{variant}' has {:.1}% of the events, but {:.1}% of the split; check that every service reports every variant",
+        "variant '{variant}' has {:.1}% of the events, but {:.1}% of the split; check that every service reports every variant, unless one large account explains it",
         100.0 * share,
         100.0 * expected
     );

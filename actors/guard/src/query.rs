@@ -83,8 +83,12 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
             own,
             situation.first + i64::from(rule.warm_up_seconds) * 1_000 / situation.period_ms.max(1),
         );
-        series.shared_breach =
-            control.or_else(before).is_some_and(|value| excess(rule, 0.0, value, bound) > 0.0);
+        series.shared_breach = control.or_else(before).is_some_and(|value| {
+            let margin = if rule.higher_is_better() { 0.5 } else { 1.0 };
+            // A variant that is twice as bad as that has a fault of its own.
+            excess(rule, 0.0, value, bound) > 0.0
+                && recent(variant).is_some_and(|own| excess(rule, margin, own, value) <= 0.0)
+        });
         if control.is_none() && !situation.is_recent() {
             NO_CONTROL.clone_into(&mut series.caveat);
         }
@@ -103,7 +107,10 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
             variant => format!("its query has no recent value for variant '{variant}'"),
         };
     } else if found.series.len() < judged.len()
-        || found.series.iter().any(|series| series.periods.last().is_some_and(|row| row.harm > 1.0))
+        || found
+            .series
+            .iter()
+            .any(|series| series.periods.last().is_some_and(|row| row.harm > 1.0) && onset(series).is_none())
     {
         // Nothing grows between the first value beyond the limit and the third.
         found.coverage.set_problem(Problem::WarmingUp);

@@ -168,7 +168,8 @@ fn caveat(inputs: &GuardInputs, totals: &GuardTotals, reading: &GuardReading, on
     }
 }
 
-/// The clearest shift that began with the flag's change or growth. Later, gross failures are only proposed.
+/// The clearest shift that began with the flag's change or growth. Later, gross failures, and any gross harm during a
+/// rollout, are only proposed.
 pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
     let (rule, points, period_ms) = (totals.rule.as_ref()?, points(totals), inputs.period_ms.max(1));
     if *totals.periods.last()? < inputs.log_time_ms / period_ms - HORIZON {
@@ -193,7 +194,9 @@ pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
     let onset_ms = reading.onset_time.as_ref().map_or(0, featureops_proto::unix_ms);
     let latest_ms = change_ms(inputs).max(inputs.grown_ms);
     if onset_ms > latest_ms && !follows(inputs, totals, latest_ms, onset_ms) {
-        let is_outage = totals.is_rate && is_gross(rule, true, limit(rule), reading.value, reading.expected);
+        let is_watched = totals.is_rate || inputs.stage.is_some();
+        let is_outage =
+            is_watched && is_gross(rule, totals.is_rate, limit(rule), reading.value, reading.expected);
         return (is_outage && inputs.version >= 3)
             .then(|| Harm::rollback(reading, NO_CONTROL, totals.untrusted));
     }

@@ -62,6 +62,8 @@ pub struct Situation {
     pub grown: i64,
     /// The evidence is for `guard/2`, which nodes below feature level 6 can read.
     pub is_legacy: bool,
+    /// The flag has a rollout. The users of its other rules are no control for that.
+    pub is_rollout: bool,
 }
 
 impl Situation {
@@ -94,6 +96,11 @@ impl Situation {
     /// Whether harm that is found now may have begun with the flag's change or growth.
     pub(crate) fn is_recent(&self) -> bool {
         self.last <= self.change.max(self.grown) + HORIZON + GRACE_PERIODS
+    }
+
+    /// Whether a rollout has reached all of its audience, which leaves only their past to compare with.
+    fn is_watched(&self) -> bool {
+        self.is_rollout && self.randomized.is_empty()
     }
 
     pub(crate) fn control(&self) -> &str {
@@ -436,10 +443,16 @@ impl Assembler<'_> {
         let own: &[&Traffic] = if is_split { &[other] } else { &[split, other] };
         let sides = [&self.side(&[split, other], &peers), &self.side(own, &[variant])];
         let series = self.tagged(variant, &peers, sides);
-        found.extend(series.map(|series| GuardSeries { gross_only: is_split, ..series }));
+        found.extend(
+            series.map(|series| GuardSeries { gross_only: is_split || situation.is_rollout, ..series }),
+        );
         let [_, treated] = sides;
         if is_split {
             gap
+        } else if situation.is_rollout && is_randomized && treated.events(self.first..) > 0.0 {
+            let detail = "no event shows that the rollout chose its variant, and not another rule; check that its audience has \
+                          traffic, and send feature_flag.result.reason or the attributes that the rules read";
+            Some((Problem::NoData, detail.to_owned()))
         } else if is_randomized || coverage::presence(self.rule, &name, treated, situation).is_some() {
             present(&peers, sides, share)
         } else {
@@ -475,11 +488,27 @@ impl Assembler<'_> {
         Some(series)
     }
 
+    /// The users of a rollout's last stage, now and while they were split, with all others who have its variant.
+    fn audience(&self) -> Option<Side> {
+        let Observed { split, other, .. } = self.observed;
+        let first = split.measured.values.values().filter_map(|cells| cells.keys().next()).min()?;
+        let (mut all, control) = (Traffic::new(self.rule), self.situation.control());
+        all.merge(split, |_| ALL_TRAFFIC);
+        all.merge(other, |variant| if variant == control { variant } else { ALL_TRAFFIC });
+        let mut side = self.side(&[&all], &[ALL_TRAFFIC]);
+        side.cells.retain(|period, _| period > first);
+        Some(side)
+    }
+
     /// The totals of the flag's own traffic if that has a past, otherwise those of all traffic.
     fn totals(&self, all: &dyn Fn() -> Traffic) -> (Option<GuardTotals>, Option<Gap>) {
         let (rule, situation) = (self.rule, self.situation);
-        let has_past = |side: &Side| side.cells.range(..situation.change).count() >= shift::MIN_PAST_PERIODS;
-        let mut side = self.side(&[&self.observed.merged(|_| ALL_TRAFFIC)], &[ALL_TRAFFIC]);
+        let change =
+            if situation.is_watched() { situation.change.max(situation.grown) } else { situation.change };
+        let has_past = |side: &Side| side.cells.range(..change).count() >= shift::MIN_PAST_PERIODS;
+        let audience = situation.is_watched().then(|| self.audience()).flatten().filter(has_past);
+        let mut side =
+            audience.unwrap_or_else(|| self.side(&[&self.observed.merged(|_| ALL_TRAFFIC)], &[ALL_TRAFFIC]));
         let mut is_count = self.is_count;
         // Outcomes are all attributed, and weighted by variant.
         if rule.source() == Source::Outcomes
@@ -606,6 +635,7 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
             if is_tagged && situation.served.len() > 1 {
                 gaps.extend(judged.map(|variant| (variant, assembler.judge(variant, &mut found.series))));
             }
+            gaps.retain(|_| !situation.is_watched());
             let best = found.series.iter().map(GuardSeries::evidence).min();
             evidence = best.unwrap_or(if split.has_events(first) && !gaps.is_empty() {
                 GuardEvidence::Split

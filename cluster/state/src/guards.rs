@@ -22,6 +22,7 @@ use featureops_proto::v1::{
 
 pub use plan::{GuardPlan, serves_alike};
 pub use shape::GuardShape;
+pub(crate) use shape::named;
 
 use crate::State;
 use crate::apply::refuse;

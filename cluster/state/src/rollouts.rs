@@ -99,11 +99,38 @@ pub fn at_share(flag: &Flag, rollout: &Rollout, basis_points: u32) -> Result<Fla
 
 /// The flag as before the rollout, or with the lower share that a guardrail has left.
 pub(crate) fn taken_back(flag: &Flag, rollout: &Rollout) -> Result<Flag, Refusal> {
-    let share = rollout.start_basis_points.min(rollout.basis_points);
-    let mut after = at_share(flag, rollout, share)?;
-    let is_own = |rule: &Rule| rule.id == rollout.rule;
-    if share == 0 && after.rules.last().is_some_and(is_own) && after.default_variant() == rollout.control {
-        after.rules.pop();
+    let before = rollout.before.clone().unwrap_or_default();
+    let is_own = |rule: &Rule| rule.id == rollout.rule && rule.conditions == rollout.conditions;
+    let is_unedited = flag.rules.iter().all(|rule| is_own(rule) || before.rules.contains(rule));
+    let mut after = flag.clone();
+    if before.disabled && is_unedited && flag.safe_variant() == rollout.control {
+        let Flag { rules, default_variant, disabled, disabled_serves_safe, .. } = before;
+        let restored = Flag { rules, default_variant, disabled, disabled_serves_safe, ..after.clone() };
+        if crate::guards::named(&Flag { disabled: false, ..restored.clone() })
+            .iter()
+            .all(|own| flag.variants.contains_key(own))
+        {
+            return Ok(restored);
+        }
+        return at_share(flag, rollout, 0);
+    }
+    // Whatever else would serve the audience now could give it more than it had. So could a ramp, which has grown since.
+    let is_exact = !before.disabled
+        && rollout.basis_points >= rollout.start_basis_points
+        && before.rules.iter().all(|rule| !matches!(rule.serve, Some(Serve::Ramp(_))));
+    match before.rules.iter().find(|rule| is_own(rule)) {
+        Some(old) if is_exact => after
+            .rules
+            .iter_mut()
+            .filter(|rule| is_own(rule))
+            .for_each(|rule| rule.serve.clone_from(&old.serve)),
+        None if is_exact
+            && flag.default_variant == before.default_variant
+            && flag.rules.iter().filter(|rule| !is_own(rule)).eq(&before.rules) =>
+        {
+            after.rules.retain(|rule| !is_own(rule));
+        }
+        _ => return at_share(flag, rollout, rollout.start_basis_points.min(rollout.basis_points)),
     }
     Ok(after)
 }
@@ -113,7 +140,12 @@ impl State {
     #[must_use]
     pub fn rollout(&self, environment: &str, flag: &str) -> Option<Rollout> {
         let record = self.flag_record(environment, flag)?;
-        let mut rollout = record.rollout.clone()?;
+        let mut rollout = Rollout { before: None, ..record.rollout.clone()? };
+        let earlier =
+            record.definition.iter().flat_map(|flag| &flag.rules).take_while(|rule| rule.id != rollout.rule);
+        let withholds =
+            |rule: &&Rule| !matches!(&rule.serve, Some(Serve::Variant(own)) if *own == rollout.variant);
+        rollout.earlier_rules = earlier.filter(withholds).map(|rule| rule.id.clone()).collect();
         if rollout.end_time.is_none() && record.trip.is_some() {
             rollout.set_state(Phase::RolledBack);
         }

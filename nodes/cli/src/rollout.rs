@@ -230,7 +230,11 @@ fn served(rollout: &Rollout) -> String {
     } else {
         format!(" where {}", words::conditions(&rollout.conditions))
     };
-    format!("{} for {} of users{audience}", rollout.variant, words::basis_points(rollout.basis_points))
+    let apart = match rollout.earlier_rules.as_slice() {
+        [] => String::new(),
+        rules => format!(", apart from those of {}", rules.join(", ")),
+    };
+    format!("{} for {} of users{audience}{apart}", rollout.variant, words::basis_points(rollout.basis_points))
 }
 
 fn guardrails(rollout: &Rollout) -> String {

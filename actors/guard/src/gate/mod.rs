@@ -116,8 +116,22 @@ pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
     };
     let needs_users =
         open().any(|own| own.few_users) && !open().any(|own| looks_gross(own) && !is_route(own));
-    let is_blocked = next.is_some_and(|next| next > if needs_users { UNJUDGED.1 } else { UNJUDGED.0 });
-    let gated = open().next().filter(|_| is_blocked).map(|check| {
+    let is_failing = |own: &&GateCheck| {
+        own.periods_needed.is_none()
+            && !own.few_users
+            && looks_gross(own)
+            && own.rule.as_ref().is_some_and(|rule| rule.metric.ends_with(".error"))
+    };
+    let failing = open().find(is_failing);
+    let unjudged = if failing.is_some() {
+        0
+    } else if needs_users {
+        UNJUDGED.1
+    } else {
+        UNJUDGED.0
+    };
+    let is_blocked = next.is_some_and(|next| next > unjudged);
+    let gated = failing.or(open().next()).filter(|_| is_blocked).map(|check| {
         let problem = match check.periods_needed {
             _ if !check.dominant_variant.is_empty() => Problem::DominantUser,
             None if check.few_users || looks_gross(check) => Problem::Undecided,

@@ -66,7 +66,11 @@ fn add_side(
 /// Adds one guardrail's or route's events of some periods, for each variant that a split compares with control.
 pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, periods: RangeInclusive<i64>) {
     let rule = &observed.rule;
-    let traffic = if observed.split.has_events(i64::MIN) { &observed.split } else { &observed.other };
+    let traffic = if situation.is_rollout || observed.split.has_events(i64::MIN) {
+        &observed.split
+    } else {
+        &observed.other
+    };
     let periods = observed.comparable_from.max(*periods.start())..=*periods.end();
     if periods.is_empty() || !rule.query.is_empty() || (rule.route.is_empty() && traffic.measured.is_count())
     {

@@ -197,8 +197,13 @@ fn roll_out(seed: u64, rate: f64, fault: Fault, minutes: i64) -> End {
     let busy = (0..30).filter(|at| rate * service.by_route[0] / f64::from(at + 1) >= 1.0).count();
     let broken = (service.dice.uniform() * busy as f64) as usize;
     let rules: Vec<GuardRule> = service.observed[..3].iter().map(|own| own.rule.clone()).collect();
-    let mut situation =
-        Situation { period_ms: MINUTE_MS, steady_from: 1, checks_ratio: true, ..Situation::default() };
+    let mut situation = Situation {
+        period_ms: MINUTE_MS,
+        steady_from: 1,
+        checks_ratio: true,
+        is_rollout: true,
+        ..Situation::default()
+    };
     let (mut stage, mut progress, mut stored, mut is_proposed, mut problem) =
         (0, GuardProgress::default(), None::<GateSums>, false, None);
     (-PAST_PERIODS..=0).for_each(|minute| service.serve(minute, rate, 0, (fault, broken)));

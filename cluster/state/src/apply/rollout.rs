@@ -41,7 +41,7 @@ fn check_plan(rollout: &Rollout) -> Result<(), Refusal> {
     let shares: Vec<u32> = rollout.stages.iter().map(|stage| stage.basis_points).collect();
     let is_rising = shares.is_sorted_by(|a, b| a < b) && shares.last() <= Some(&BUCKETS);
     let problem = if !is_rising || !shares.first().is_some_and(|first| (1..BUCKETS).contains(first)) {
-        "must rise, from a share between 0 and 100% to at most 100%"
+        "must rise to at most 100%, and begin below it, so that there is a control to compare with"
     } else if shares.len() > MAX_STAGES {
         "must be at most 20"
     } else if rollout.stages.iter().any(|stage| !(1..=MAX_STAGE_SECONDS).contains(&stage.seconds)) {
@@ -127,6 +127,8 @@ impl State {
                 "does not serve the first stage",
             );
         }
+        let Flag { rules, default_variant, disabled, disabled_serves_safe, .. } = definition.clone();
+        let before = Flag { rules, default_variant, disabled, disabled_serves_safe, ..Flag::default() };
         for (path, _) in FIELDS.iter().filter(|(_, kind)| *kind == Kind::Serving) {
             copy(&mut definition, &first, path);
         }
@@ -144,6 +146,8 @@ impl State {
                 author: Some(ctx.principal.clone()),
                 note: String::new(),
                 status: None,
+                earlier_rules: Vec::new(),
+                before: Some(before),
                 ..given
             });
         }
@@ -193,6 +197,7 @@ impl State {
         if let Some(rollout) = self.rollout_mut(flag) {
             (rollout.state, rollout.end_time, rollout.note) =
                 (phase.into(), Some(timestamp(ctx.now_ms)), note);
+            rollout.before = None;
         }
         if self.guard_plan(&flag.0, &flag.1).is_some_and(|plan| plan.rules.is_empty()) {
             self.reset_guard(ctx, flag);

@@ -85,7 +85,7 @@ impl GuardShape {
 }
 
 /// The variants that a definition may serve.
-fn named(flag: &Flag) -> BTreeSet<String> {
+pub(crate) fn named(flag: &Flag) -> BTreeSet<String> {
     let own = |rule: &Rule| match &rule.serve {
         Some(Serve::Variant(variant)) => vec![variant.clone()],
         Some(Serve::Ramp(ramp)) => vec![ramp.variant.clone(), ramp.otherwise.clone()],

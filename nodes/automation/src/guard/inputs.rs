@@ -224,16 +224,23 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
     let (shape, situation, next) = core.replica.read(|state| {
         let mut shape = state.guard_shape(plan);
         shape.expected_ms = shape.expected_ms.max(resumed_ms);
-        let mut decisions = state
-            .flag_decisions(&plan.environment, &plan.flag)
-            .filter(|old| old.status() == Status::Proposed);
+        // Harm that the flag's autonomy only lets it record stops growth too.
+        let since_ms = inputs.change_ms.max(plan.reset_ms).max(state.log_time_ms() - HOUR_MS);
+        let is_open = |old: &&Decision| {
+            old.status() == Status::Proposed
+                || (old.status() == Status::Shadow
+                    && plan.autonomy < AutonomyLevel::A2Recommend
+                    && millis(old.time) >= since_ms)
+        };
+        let mut decisions = state.flag_decisions(&plan.environment, &plan.flag).filter(is_open);
         inputs.proposal_pending =
             decisions.any(|old| old.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold));
         inputs.rejected = rejected(state, plan, inputs.change_ms);
         inputs.calibration = forecasts::calibration(state, &plan.environment);
         inputs.stage = state.rollout_stage(&plan.environment, &plan.flag);
         let next = state.guard_next_share(plan);
-        let situation = situation(state, &window, plan, &shape, inputs.change_ms, next.is_some());
+        let mut situation = situation(state, &window, plan, &shape, inputs.change_ms, next.is_some());
+        situation.is_rollout = inputs.stage.is_some();
         (shape, situation, next)
     });
     inputs.version = if situation.is_legacy { 0 } else { protect::LATEST_VERSION };

@@ -45,7 +45,14 @@ fn for_guardrails(
     Assessed { inputs, assessment, .. }: &Assessed,
 ) -> Option<Waiting> {
     if inputs.proposal_pending {
-        return Some((Wait::Person, guard.next_step.clone(), None));
+        let recorded = format!(
+            "A guardrail has found harm, and may only record it; see 'featureops decision list --flag {flag}'"
+        );
+        return Some((
+            Wait::Person,
+            if guard.state == "observing" { recorded } else { guard.next_step.clone() },
+            None,
+        ));
     }
     if let Some(harm) = protect::harm(assessment) {
         return Some((

@@ -102,7 +102,8 @@ pub fn add(
         let is_comparable =
             old.trip.is_none() && old.allocation == new.allocation && !old.archived && !new.archived;
         if is_edited && is_comparable && drafts.len() < MAX_IMPACTS {
-            drafts.push(definition::without_log(new));
+            let end = after.at_rollout_end(environment, key).filter(|_| old.rollout_basis_points.is_none());
+            drafts.push(definition::without_log(end.unwrap_or(new)));
         }
     }
     review.dependent_flags = dependents.into_iter().take(MAX_FLAGS).collect();

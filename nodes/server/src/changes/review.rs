@@ -9,7 +9,8 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
-    AudienceShare, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, Rollout, Schedule, schedule,
+    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, Rollout,
+    Rule, Schedule, schedule,
 };
 use featureops_state::store::Resource as _;
 use featureops_state::{Shards, State};
@@ -105,6 +106,7 @@ pub fn of(
         );
         if let Some(end) = &end {
             add_audiences(&mut review, key, &old, end);
+            review.warnings.extend(rollout_warnings(environment, (&old, after), end));
         } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag { trip: None, ..flag.clone() });
             add_audiences(&mut review, key, &old, &new);
@@ -128,6 +130,39 @@ pub fn of(
         ));
     }
     review
+}
+
+/// What keeps a new rollout from reaching its whole audience, or from protecting it.
+fn rollout_warnings(environment: &str, (old, state): (&Flag, &State), flag: &Flag) -> Vec<String> {
+    let key = key_of(&flag.name);
+    let (rollout, plan) = (
+        state.rollout(environment, key).unwrap_or_default(),
+        state.guard_plan(environment, key).unwrap_or_default(),
+    );
+    let earlier = flag.rules.iter().filter(|rule| rollout.earlier_rules.contains(&rule.id)).take(5);
+    let mut warnings: Vec<String> = earlier
+        .map(|rule| {
+            format!(
+                "{key}: the rollout does not reach the users of this earlier rule: {}.",
+                featureops_text::rule::describe_rule(rule)
+            )
+        })
+        .collect();
+    let is_dropped = |rule: &&Rule| {
+        old.disabled && flag.rules.iter().all(|own| own.id != rule.id || own.conditions != rule.conditions)
+    };
+    warnings.extend(old.rules.iter().filter(is_dropped).take(5).map(|rule| {
+        format!(
+            "{key} is off, so this rule is removed; cancelling the rollout restores it: {}.",
+            featureops_text::rule::describe_rule(rule)
+        )
+    }));
+    if !plan.rules.is_empty() && plan.autonomy < AutonomyLevel::A3Guarded {
+        warnings.push(format!(
+            "{key}: its protection level is below A3, so its guardrails cannot roll it back by themselves."
+        ));
+    }
+    warnings
 }
 
 /// A kill switch needs no approval, so a flag that requires another one's safe variant can reach everyone by itself.

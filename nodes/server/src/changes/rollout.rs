@@ -5,9 +5,12 @@ use featureops_guard::suggest::with_defaults;
 use featureops_proto::internal::flag::on_variant;
 use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::edit_flag_request::{Edit, Share};
+use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::rollout::Stage;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, Guard, GuardRule, Rollout, WeightedVariant};
+use featureops_proto::v1::{
+    Condition, Flag, Guard, GuardRule, Rollout, Rule, Schedule, WeightedVariant, schedule,
+};
 use featureops_proto::{Collection, ErrorCode, Name};
 use featureops_state::guards::shares;
 use featureops_state::{State, rollouts};
@@ -70,6 +73,50 @@ fn guardrails(
     Ok((rules, is_guarded))
 }
 
+/// Refuses what would get in the rollout's way.
+fn check_alone(
+    state: &State,
+    (environment, key): (&str, &str),
+    flag: &Flag,
+    given: &Rollout,
+    guardrails: &[GuardRule],
+) -> Result<(), Status> {
+    let writes_default = |schedule: &Schedule| match &schedule.action {
+        Some(schedule::Action::Change(change)) => {
+            change.update_mask.iter().any(|mask| mask.paths == ["default_variant"])
+        }
+        _ => false,
+    };
+    if let Some(pending) =
+        state.schedules(environment, "", usize::MAX, key, false).into_iter().find(writes_default)
+    {
+        let id = featureops_text::format::key_of(&pending.name);
+        return refuse(format!(
+            "{key} has a scheduled change of its default, which the rollout would override; first run 'featureops schedule cancel {id}'"
+        ));
+    }
+    let compares_spans =
+        guardrails.iter().any(|rule| rule.source() == Source::Telemetry && rule.bound.is_none());
+    let mut others = flag
+        .rules
+        .iter()
+        .filter(|rule| !flag.disabled && !same_conditions(&rule.conditions, &given.conditions));
+    let is_split = |rule: &&Rule| {
+        shares::weights(flag, rule, "", state.log_time_ms())
+            .iter()
+            .filter(|own| own.weight_basis_points > 0)
+            .count()
+            > 1
+    };
+    match others.find(is_split).filter(|_| compares_spans) {
+        Some(rule) => refuse(format!(
+            "the rule {} of {key} also splits users, and telemetry cannot tell them from the rollout's; give that rule one variant, roll out to its users, or use --by-time",
+            rule.id
+        )),
+        None => Ok(()),
+    }
+}
+
 /// The stages above the present share, with their times.
 pub fn stages(given: &[Stage], present: u32, is_guarded: bool, period_ms: i64) -> Vec<Stage> {
     let defaults = rollouts::DEFAULT_STAGES.map(|basis_points| Stage { basis_points, seconds: 0 });
@@ -130,6 +177,7 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
         ));
     }
     let (guardrails, is_guarded) = guardrails(state, (environment, key), given)?;
+    check_alone(state, (environment, key), &before, given, &guardrails)?;
     let stages = stages(&given.stages, present, is_guarded, state.telemetry_period_ms());
     let Some(first) = stages.first().map(|first| first.basis_points.clamp(1, ALL - 1)) else {
         return refuse(format!(
@@ -149,6 +197,19 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
     for rest in split.variants.iter_mut().filter(|own| own.variant != variant) {
         control = others.first().unwrap_or(rest).variant.clone();
         rest.variant.clone_from(&control);
+    }
+    let old = before
+        .rules
+        .iter()
+        .find(|rule| covers(&rule.conditions, &conditions))
+        .and_then(|rule| rule.serve.as_ref());
+    let old = if let Some(Serve::Split(old)) = old { old.attribute.as_str() } else { "" };
+    if present > 0 && old != split.attribute {
+        let old = if old.is_empty() { "the targeting key" } else { old };
+        return refuse(format!(
+            "{key} is split by {old} now, so a split by {} would take {variant} from users who have it; leave out --by, or turn the flag off first",
+            split.attribute
+        ));
     }
     let rollout = Rollout {
         name: given.name.clone(),

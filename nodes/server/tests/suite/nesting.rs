@@ -132,6 +132,9 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
             "name": name("metrics"), "kind": "COUNT", "direction": "HIGHER_IS_BETTER", "filter": conditions,
         } }),
         "CreateSchedule" => json!({ "schedule": schedule }),
+        "StartRollout" => {
+            json!({ "rollout": { "name": name("rollouts"), "variant": "on", "byTime": true, "conditions": conditions } })
+        }
         "CreateExperiment" | "UpdateExperiment" => json!({ "experiment": {
             "name": name("experiments"), "flag": id, "primaryMetric": "revenue",
             "arms": [{ "variant": "off" }, { "variant": "on" }],

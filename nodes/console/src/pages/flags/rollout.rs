@@ -79,6 +79,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                 (fact("Serves", html! {
                     (ui::chip(&rollout.variant)) " to " (text::share(rollout.basis_points)) " of users"
                     @if !rollout.conditions.is_empty() { " where " (words::conditions(&rollout.conditions)) }
+                @if !rollout.earlier_rules.is_empty() { ", apart from those of earlier rules" }
                 }))
                 (fact("Stages", html! { @for own in &rollout.stages { (stage(own)) " " } }))
                 (fact("Next", ui::verbatim(&status.next_step)))

@@ -458,7 +458,12 @@ impl Planner<'_> {
             rule.serve = Some(Serve::Split(v1::Split { variants, ..Default::default() }));
         }
         self.write_if_changed("Hold the ramp at its current share".to_owned(), flag);
-        self.change_rollout(v1::rollout::State::Running, v1::rollout::State::Paused);
+        if self.change_rollout(v1::rollout::State::Running, v1::rollout::State::Paused) {
+            let key = &self.intent.flag;
+            self.notes.push(format!(
+                "Users keep the variant. To take it back, run `featureops rollout cancel {key}`."
+            ));
+        }
         if self.steps.is_empty() {
             return Err(format!(
                 "{0} has no scheduled stage or ramp to pause. Did you mean \"kill {0}\"?",
