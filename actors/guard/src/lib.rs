@@ -24,6 +24,7 @@ pub mod query;
 #[doc(hidden)]
 pub mod routes;
 mod shift;
+mod situation;
 pub mod sources;
 pub mod suggest;
 mod sums;

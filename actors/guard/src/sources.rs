@@ -1,16 +1,16 @@
 //! Chooses the best evidence that a guardrail has: a randomized split, tagged variants, totals, or an absolute limit.
 
-use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{GuardArm, GuardCoverage, GuardEvidence, GuardRule, GuardSeries, GuardTotals};
+use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardRule, GuardSeries, GuardTotals};
 
 use crate::compare::{at_limit, compare, excess, sign};
 use crate::coverage::{self, Deficit, GRACE_PERIODS, Gap};
 use crate::measure::limit;
 use crate::policy::HORIZON;
+pub use crate::situation::Situation;
 use crate::traffic::Side;
 use crate::{ALL_TRAFFIC, Cell, Series, Traffic, heavy, quantile_of, query, routes, shift};
 
@@ -27,93 +27,6 @@ const SHARED_BREACH_BASIS_POINTS: (u32, u32) = (10_000, 5_000);
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
 pub(crate) const NO_CONTROL: &str =
     "no control shows that the flag is the cause, and it has not changed recently";
-
-/// What a flag serves, and which periods count.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Situation {
-    /// Control first.
-    pub arms: Vec<GuardArm>,
-    /// The variants that some users get now.
-    pub served: Vec<String>,
-    /// Those of them that are assigned at random.
-    pub randomized: Vec<String>,
-    /// A variant that is served on purpose and is not judged.
-    pub holdout: String,
-    /// The first period of the window, and the last complete one.
-    pub first: i64,
-    pub last: i64,
-    pub period_ms: i64,
-    /// The period in which the flag last changed or was resumed.
-    pub change: i64,
-    /// The period from which data could be expected.
-    pub expected_from: i64,
-    /// The first period whose shares are known.
-    pub steady_from: i64,
-    /// The arms' shares by period, while they change.
-    pub shares: BTreeMap<i64, Vec<u32>>,
-    /// All randomized users have the same shares, so events should too.
-    pub checks_ratio: bool,
-    /// Periods with harm that the guard has already acted on. They are no past to compare with.
-    pub explained: Vec<RangeInclusive<i64>>,
-    /// A guardrail lacked data at the last check.
-    pub was_blind: bool,
-    /// The period in which a ramp or a rollout last grew.
-    pub grown: i64,
-    /// The evidence is for `guard/2`, which nodes below feature level 6 can read.
-    pub is_legacy: bool,
-    /// The flag has a rollout. The users of its other rules are no control for that.
-    pub is_rollout: bool,
-}
-
-impl Situation {
-    pub(crate) fn place(&self, variant: &str) -> usize {
-        self.arms.iter().position(|arm| arm.variant == variant).unwrap_or(usize::MAX)
-    }
-
-    /// The shares of the arms in these places.
-    pub(crate) fn shares_at<const N: usize>(&self, places: [usize; N], period: i64) -> [u32; N] {
-        let known = self.shares.get(&period);
-        places.map(|at| {
-            known
-                .and_then(|shares| shares.get(at))
-                .or(self.arms.get(at).map(|arm| &arm.basis_points))
-                .copied()
-                .unwrap_or(0)
-        })
-    }
-
-    pub(crate) fn share(&self, variant: &str, period: i64) -> u32 {
-        let [share] = self.shares_at([self.place(variant)], period);
-        share
-    }
-
-    /// The served variants that are compared with control.
-    pub(crate) fn judged(&self) -> impl Iterator<Item = &str> {
-        self.served.iter().map(String::as_str).filter(|name| *name != self.control() && *name != self.holdout)
-    }
-
-    /// Whether harm that is found now may have begun with the flag's change or growth.
-    pub(crate) fn is_recent(&self) -> bool {
-        self.last <= self.change.max(self.grown) + HORIZON + GRACE_PERIODS
-    }
-
-    /// Whether a rollout has reached all of its audience, which leaves only their past to compare with.
-    fn is_watched(&self) -> bool {
-        self.is_rollout && self.randomized.is_empty()
-    }
-
-    pub(crate) fn control(&self) -> &str {
-        self.arms.first().map_or("", |arm| &arm.variant)
-    }
-
-    /// Control if it is among the variants, otherwise all but `variant`.
-    pub(crate) fn peers<'a>(&self, among: &'a [String], variant: &str) -> Vec<&'a str> {
-        let has_control = among.iter().any(|name| name == self.control());
-        let is_peer = |name: &&str| if has_control { *name == self.control() } else { *name != variant };
-        among.iter().map(String::as_str).filter(is_peer).collect()
-    }
-}
 
 /// A guardrail's events that name a variant of the flag.
 #[derive(Debug, Clone, Default)]

@@ -251,13 +251,6 @@ fn roll_out(seed: u64, rate: f64, fault: Fault, minutes: i64) -> End {
         situation.was_blind = inputs.coverage.iter().any(protect::is_blind);
         problem = protect::obstacle(&inputs).map(|own| (own.problem(), own.user_group));
         let decisions = protect::decide(&inputs, &protect::assess(&inputs));
-        if std::env::var("TRACE").is_ok() && (minute % 200 == 0 || !decisions.is_empty()) {
-            println!(
-                "  {seed} m{minute} {share}: {:?} | {:?}",
-                decisions.iter().map(|d| &d.reason).collect::<Vec<_>>(),
-                protect::obstacle(&inputs).map(crate::text::problem)
-            );
-        } // TRACE
         for guard in decisions.into_iter().filter_map(|decision| decision.guard) {
             match guard.action() {
                 _ if guard.needs_approval => is_proposed = true,
@@ -278,22 +271,8 @@ fn roll_out(seed: u64, rate: f64, fault: Fault, minutes: i64) -> End {
 
 /// The gate's constants were chosen on seeds below 2,000.
 fn ends(rate: f64, fault: Fault, short: u64) -> Vec<End> {
-    let number = |name: &str| std::env::var(name).ok().and_then(|own| own.parse::<u64>().ok()); // TRACE
-    if number("RATE").is_some_and(|own| own as f64 != rate) {
-        return vec![End::Completed(0)];
-    } // TRACE
     let seeds = 2_000..2_000 + if featureops_testkit::long() { 400 } else { short };
-    let seeds = number("FROM").zip(number("TO")).map_or(seeds, |(a, b)| a..b); // TRACE
-    seeds
-        .map(|seed| roll_out(seed, rate, fault, DEADLINE_MINUTES))
-        .enumerate()
-        .map(|(at, end)| {
-            if matches!(end, End::Completed(_)) != (fault == Fault::None) {
-                println!("  {rate} {fault:?} +{at}: {end:?}");
-            }
-            end
-        }) // TRACE
-        .collect()
+    seeds.map(|seed| roll_out(seed, rate, fault, DEADLINE_MINUTES)).collect()
 }
 
 fn sorted(ends: &[End], minutes: impl Fn(&End) -> Option<i64>) -> Vec<i64> {
