@@ -49,7 +49,9 @@ class LocalCluster:
         self.nodes: dict[int, tuple[str, subprocess.Popen[bytes]]] = {}
         join = ""
         for node in range(1, size + 1):
-            address, peer = free_address(), free_address()
+            # Both are held at once, so that they differ.
+            with socket.create_server(("127.0.0.1", 0)) as held:
+                address, peer = f"127.0.0.1:{held.getsockname()[1]}", free_address()
             line = f"serve --data {node} --node {node} --listen {address} --peer-listen {peer} {join}"
             command = [self.binary, *line.split(), "--set", "log_filter=error"]
             self.nodes[node] = (address, spawn(stack, command, self.folder))

@@ -73,10 +73,13 @@ class Guarded(WorldTest):
 
     def audience(self, name, ms, otherwise="off", has_reason=True):
         """The rollout reaches the even users. `ms(world, is_reached, is_on)` is a request's duration."""
-        world = self.world(
-            name, lambda w: [w.request(user, ms=ms(w, w.is_reached(user), on)) for user, on in w.users(100)]
-        )
-        world.is_reached, world.otherwise, world.has_reason = lambda user: int(user[-1]) % 2 == 0, otherwise, has_reason
+
+        def traffic(w):
+            w.is_reached, w.otherwise, w.has_reason = lambda user: int(user[-1]) % 2 == 0, otherwise, has_reason
+            for user, on in w.users(100):
+                w.request(user, ms=ms(w, w.is_reached(user), on))
+
+        world = self.world(name, traffic)
         world.run(f"flag {otherwise} f --for 'parity = 1'")
         self.start(world, "--stages 50,100 --stage-time 8s --watch 25s")
         return world
