@@ -79,12 +79,12 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                 (fact("Serves", html! {
                     (ui::chip(&rollout.variant)) " to " (text::share(rollout.basis_points)) " of users"
                     @if !rollout.conditions.is_empty() { " where " (words::conditions(&rollout.conditions)) }
-                @if !rollout.earlier_rules.is_empty() { ", apart from those of earlier rules" }
+                    @if !rollout.earlier_rules.is_empty() { ", apart from those of earlier rules" }
                 }))
                 (fact("Stages", html! { @for own in &rollout.stages { (stage(own)) " " } }))
-                (fact("Next", ui::verbatim(&status.next_step)))
                 @if status.expected_time.is_some() { (fact("Stage ends", text::utc(status.expected_time))) }
             }
+            p { (ui::verbatim(&status.next_step)) }
             (table(&["Measure", "#Events", "#Variant", "#Control", "Gross harm"], checks, ""))
             (buttons(cx, &rollout))
         },
