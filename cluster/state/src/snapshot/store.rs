@@ -44,6 +44,14 @@ impl Store {
         all
     }
 
+    /// About the periods' encoded size, and no less.
+    pub(super) fn period_bytes(&self) -> usize {
+        let size = |labels: &[String]| labels.iter().map(|label| label.len() + 3).sum::<usize>();
+        let points =
+            self.aggregates.values().flat_map(|periods| periods.values()).flat_map(|own| &own.series);
+        points.map(|(labels, values)| size(labels) + 8 * values.len() + 8).sum()
+    }
+
     pub(super) fn period_section(&self, name: &str, kind: &str, start_ms: i64) -> Option<Section> {
         let period = self.aggregates.get(kind)?.get(&start_ms)?;
         let points = period.series.iter().map(|(labels, values)| AggregatePoint {

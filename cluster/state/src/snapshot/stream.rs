@@ -45,8 +45,9 @@ impl SectionStream {
     #[must_use]
     pub fn of(state: &State) -> Self {
         let others = state.sections_beside_shards();
+        let other_bytes: usize = others.iter().map(|own| own.bytes.len()).sum();
         Self {
-            size_hint: state.size_hint() + others.iter().map(|own| own.bytes.len()).sum::<usize>(),
+            size_hint: state.size_hint() + state.store.period_bytes() + other_bytes,
             others: others.into_iter().peekable(),
             periods: state.store.period_sections().into_iter().peekable(),
             shard: shard_from(state, 0, 0),
