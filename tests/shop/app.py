@@ -37,7 +37,7 @@ app = Flask(__name__)
 app.secret_key = os.environ["SHOP_SECRET_KEY"]
 
 url, token = os.environ.get("SHOP_FLAGS_URL", "http://localhost:7400"), os.environ.get("FEATUREOPS_TOKEN")
-api.set_provider_and_wait(FeatureOpsProvider(url, token=token))
+api.set_provider_and_wait(FeatureOpsProvider(url, token=token, in_process="SHOP_IN_PROCESS" in os.environ))
 api.add_hooks([TracingHook()])  # Adds each flag's variant to the request's span.
 flags = api.get_client()
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # A normal exit sends the queued events and spans.

@@ -173,7 +173,9 @@ pub(crate) fn needs_strict_level(command: &C) -> bool {
     let of_flag = |flag: &Flag| {
         let by_attribute =
             |serve: &Serve| matches!(serve, Serve::Split(split) if !split.attribute.is_empty());
-        flag.rules.iter().any(|rule| !rule.name.is_empty() || rule.serve.iter().any(by_attribute))
+        flag.for_clients
+            || flag.float_variants
+            || flag.rules.iter().any(|rule| !rule.name.is_empty() || rule.serve.iter().any(by_attribute))
     };
     match command {
         C::SetFlag(set) => set.flag.iter().any(of_flag),
@@ -183,7 +185,9 @@ pub(crate) fn needs_strict_level(command: &C) -> bool {
             _ => false,
         }),
         C::ExecuteSchedule(execute) => !execute.together.is_empty(),
-        C::CreateToken(create) => create.token.iter().any(|token| !token.environment_roles.is_empty()),
+        C::CreateToken(create) => {
+            create.token.iter().any(|token| !token.environment_roles.is_empty() || token.client_flags_only)
+        }
         _ => false,
     }
 }

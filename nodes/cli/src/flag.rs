@@ -260,6 +260,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
             if flag.stale_after_seconds > 0 { span_text(flag.stale_after_seconds) } else { String::new() },
         ),
         ("purpose", word_of(purpose, "PURPOSE_")),
+        ("for clients", if flag.for_clients { "browsers and apps may see it" } else { "" }.to_owned()),
         ("metadata", flag.metadata.as_ref().map(metadata_text).unwrap_or_default()),
         (
             "imported",

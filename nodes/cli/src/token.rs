@@ -93,6 +93,7 @@ impl RoleName {
   featureops token create anna --role edit --role approve
   featureops token create ben --role view --role edit@staging         # edits staging, and views the rest
   featureops token create shop --role evaluate --role track --in production --expires +90d
+  featureops token create site --role browser --client-flags --in production
   featureops token create tuner --role agent --in staging --flags checkout-
   featureops token create node-4 --role join --expires +1h -o json | jq -r .secret > join.token
   featureops token create ci --role edit --in staging -o json | jq -r .secret > ci.token
@@ -106,6 +107,9 @@ pub struct CreateArgs {
     /// Restrict to flags with this key prefix [default: all].
     #[arg(long = "flags", value_name = "PREFIX", default_value = "", hide_default_value = true)]
     flag_prefix: String,
+    /// Restrict a browser token to the flags that are marked with --client.
+    #[arg(long)]
+    client_flags: bool,
     /// Expiry: RFC 3339, Unix seconds or milliseconds, or a duration such as 90d [default: never].
     #[arg(long, value_name = "TIME", value_parser = moment)]
     expires: Option<Timestamp>,
@@ -219,6 +223,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     let request = v1::CreateTokenRequest {
         token: Some(v1::Token {
             flag_prefix: args.flag_prefix,
+            client_flags_only: args.client_flags,
             expire_time: args.expires,
             description: args.note,
             ..args.rights.token(&args.id)?
@@ -228,6 +233,15 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     };
     let answer = session.client.write(&request_id, request, unary).await?;
     let token = answer.token.clone().unwrap_or_default();
+    if token.roles().any(|role| role == Role::Browser)
+        && !token.client_flags_only
+        && token.flag_prefix.is_empty()
+    {
+        crate::session::progress(
+            "warning: every visitor can read the values of all flags with this token, backend flags too; create it with \
+             --client-flags, and mark flags with 'flag set KEY --update --client'",
+        );
+    }
     session.show(&answer, |page| {
         let verb = verb(args.write.dry_run, "created", "would create");
         page.line(Tone::Good, format!("{verb} {}: {}", id_of(&token), what(&token)));
@@ -306,6 +320,9 @@ fn what(token: &v1::Token) -> String {
     }
     if !token.flag_prefix.is_empty() {
         text.push_str(&format!(" of {}*", token.flag_prefix));
+    }
+    if token.client_flags_only {
+        text.push_str(", client flags only");
     }
     text
 }

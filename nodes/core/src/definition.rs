@@ -165,6 +165,7 @@ pub fn token(token: Token) -> Token {
         environment_roles: token.environment_roles,
         environments: token.environments,
         flag_prefix: token.flag_prefix,
+        client_flags_only: token.client_flags_only,
         expire_time: token.expire_time,
         description: token.description,
         ..Token::default()

@@ -87,6 +87,8 @@ pub fn compile(flag: &v1::Flag, environment: &v1::Environment) -> Result<Compile
         held_variants: crate::holdout::held_variants(flag, &variants)?,
         stale_after_ms: stale_after_ms(flag)?,
         state: state(flag),
+        for_clients: flag.for_clients,
+        float_variants: flag.float_variants,
         metadata: metadata(flag, environment),
         default,
         safe,

@@ -51,6 +51,8 @@ pub struct CompiledFlag {
     pub(crate) held_variants: Box<[crate::holdout::HeldVariant]>,
     pub(crate) stale_after_ms: Option<i64>,
     pub(crate) state: State,
+    pub(crate) for_clients: bool,
+    pub(crate) float_variants: bool,
     /// Boxed: most flags have none.
     pub(crate) metadata: Option<Box<Struct>>,
 }
@@ -183,6 +185,8 @@ impl CompiledFlag {
             held_variants: Box::default(),
             stale_after_ms: None,
             state: State::Unusable,
+            for_clients: false,
+            float_variants: false,
             metadata: None,
         }
     }
@@ -286,12 +290,20 @@ impl CompiledFlag {
         find(&self.variants, name).is_some()
     }
 
-    /// Whether any variant is a number that is not whole. Clients then expect all of them to be floats.
+    /// Whether browsers and apps may see it.
+    #[must_use]
+    pub const fn is_for_clients(&self) -> bool {
+        self.for_clients
+    }
+
+    /// Whether any variant is a number with a fraction or a decimal point. Clients then expect all of them to be floats.
     #[must_use]
     pub fn has_fractions(&self) -> bool {
-        self.variants
-            .iter()
-            .any(|variant| crate::as_float(&variant.value).is_some_and(|number| number.fract() != 0.0))
+        self.float_variants
+            || self
+                .variants
+                .iter()
+                .any(|variant| crate::as_float(&variant.value).is_some_and(|number| number.fract() != 0.0))
     }
 
     /// Archived flags evaluate as unknown ones.

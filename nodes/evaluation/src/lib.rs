@@ -26,6 +26,7 @@ mod identity;
 mod inputs;
 pub mod limits;
 pub mod lint;
+mod local;
 pub mod logic;
 pub mod minute;
 mod murmur;
@@ -68,4 +69,5 @@ pub use unit::UnitKey;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::holdout::{met_after_ship, shipped_experiments, slots_to_remember};
+    pub use crate::local::{LocalLimits, local_limits};
 }

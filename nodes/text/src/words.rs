@@ -158,6 +158,8 @@ pub fn flag(flag: &Flag) -> String {
     for (name, value) in &flag.variants {
         lines.add(&format!("Variant {name}"), &value_text(value));
     }
+    lines.add("Whole numbers", if flag.float_variants { "are floats" } else { "" });
+    lines.add("Browsers and apps", if flag.for_clients { "may see it" } else { "" });
     lines.add("Safe variant", flag.safe_variant());
     let off = if flag.disabled_serves_safe {
         "off, serving the safe variant"

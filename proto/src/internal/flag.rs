@@ -14,6 +14,9 @@ macro_rules! fields {
                 $($name => into.$field.clone_from(&from.$field),)*
                 _ => return false,
             }
+            if path == "variants" {
+                into.float_variants = from.float_variants;
+            }
             true
         }
 
@@ -49,6 +52,8 @@ fields! {
     purpose "purpose" Label,
     prerequisites "prerequisites" Serving,
     forced "forced" Serving,
+    for_clients "for_clients" Serving,
+    float_variants "float_variants" Serving,
 }
 
 fn only(flag: &Flag, is_wanted: impl Fn(Kind) -> bool) -> Flag {
@@ -120,6 +125,12 @@ pub const fn serves_safe(flag: &Flag) -> bool {
 #[must_use]
 pub const fn uses_safe(flag: &Flag) -> bool {
     serves_safe(flag) || flag.stale_after_seconds > 0
+}
+
+/// The value of `float_variants` for a flag whose variants were typed as these texts. A fraction makes all of them floats anyway.
+pub fn has_whole_floats<'t>(mut typed: impl Iterator<Item = &'t str>, flag: &Flag) -> bool {
+    let is_whole = |value: &prost_types::Value| matches!(value.kind, Some(prost_types::value::Kind::NumberValue(number)) if number.fract() == 0.0);
+    flag.variants.values().all(is_whole) && typed.any(|text| text.contains('.'))
 }
 
 /// The variant that has this value.

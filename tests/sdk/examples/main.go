@@ -1,4 +1,4 @@
-// Evaluates a flag and reports a purchase for each user, with the standard library only.
+// Evaluates a flag and reports a purchase for each user from a background queue, with the standard library only.
 //
 // Usage: FLAG_NODES=http://a:7400,http://b:7400 FEATUREOPS_TOKEN=... go run main.go USER...
 package main
@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"math"
 	"net/http"
 	"net/url"
 	"os"
@@ -21,13 +22,21 @@ import (
 
 type object = map[string]any
 
+const (
+	maxQueue = 10_000
+	maxBatch = 1_000
+)
+
 // A Client is safe for concurrent use. Keep one for the life of the process.
 type Client struct {
 	nodes    []string
 	token    string
 	http     http.Client
 	producer string
-	sequence atomic.Uint64
+	queue    chan object
+	done     chan struct{}
+	// Dropped counts the events that were lost or not counted. Each cause is logged.
+	Dropped atomic.Uint64
 }
 
 func NewClient(nodes []string, token string) (*Client, error) {
@@ -35,7 +44,10 @@ func NewClient(nodes []string, token string) (*Client, error) {
 	if _, err := rand.Read(id); err != nil {
 		return nil, err
 	}
-	return &Client{nodes: nodes, token: token, http: http.Client{Timeout: 5 * time.Second}, producer: hex.EncodeToString(id)}, nil
+	client := &Client{nodes: nodes, token: token, http: http.Client{Timeout: 5 * time.Second}, producer: hex.EncodeToString(id)}
+	client.queue, client.done = make(chan object, maxQueue), make(chan struct{})
+	go client.run()
+	return client, nil
 }
 
 // Bool evaluates a flag, which records the exposure. OpenFeature's OFREP provider sends the same request.
@@ -49,23 +61,58 @@ func (c *Client) Bool(flag, user string, fallback bool) (bool, error) {
 	return answer.Value, nil
 }
 
-// Track reports an event. Its retries have the same producer and sequence, so it counts once.
-func (c *Client) Track(event, user string, value float64) error {
-	outcome := object{"metric": event, "unit": user, "value": value, "eventTime": time.Now().UTC()}
-	request := object{"environment": "production", "producer": c.producer, "sequence": c.sequence.Add(1), "outcomes": []object{outcome}}
+// Track queues an event and never waits. Do not call it after Close.
+func (c *Client) Track(event, user string, value float64) {
+	if math.IsNaN(value) || math.IsInf(value, 0) {
+		c.drop(1, "the value is not finite")
+		return
+	}
+	select {
+	case c.queue <- object{"metric": event, "unit": user, "value": value, "eventTime": time.Now().UTC()}:
+	default:
+		c.drop(1, "the queue is full")
+	}
+}
+
+// Close waits until the queued events are sent or given up.
+func (c *Client) Close() {
+	close(c.queue)
+	<-c.done
+}
+
+func (c *Client) run() {
+	defer close(c.done)
+	sequence := 0
+	for first := range c.queue {
+		batch := []object{first}
+		for len(batch) < maxBatch && len(c.queue) > 0 {
+			batch = append(batch, <-c.queue)
+		}
+		sequence++
+		c.report(batch, sequence)
+	}
+}
+
+// report's retries have the same producer and sequence, so the batch counts once.
+func (c *Client) report(batch []object, sequence int) {
+	request := object{"environment": "production", "producer": c.producer, "sequence": sequence, "outcomes": batch}
 	var answer struct {
 		Verdicts []struct{ Verdict, Detail string }
 	}
 	if err := c.post("/featureops.v1.FactService/ReportOutcomes", request, &answer, 5); err != nil {
-		return err
+		c.drop(len(batch), err.Error())
 	}
 	for _, one := range answer.Verdicts {
 		// These two are ordinary: the user has no exposure yet, or no experiment uses the metric.
 		if one.Verdict != "WAITING" && one.Verdict != "UNUSED" {
-			return fmt.Errorf("%s was not counted: %s %s", event, one.Verdict, one.Detail)
+			c.drop(1, one.Verdict+" "+one.Detail)
 		}
 	}
-	return nil
+}
+
+func (c *Client) drop(events int, cause string) {
+	c.Dropped.Add(uint64(events))
+	log.Printf("dropped %d events: %s", events, cause)
 }
 
 // post tries the nodes in turn, for so many rounds.
@@ -121,8 +168,7 @@ func main() {
 			log.Print(err)
 		}
 		fmt.Println(user, enabled)
-		if err := client.Track("purchase", user, 19.9); err != nil {
-			log.Fatal(err)
-		}
+		client.Track("purchase", user, 19.9)
 	}
+	client.Close()
 }

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, Literal
 
+import requests
 from featureops import FeatureOpsProvider
 from openfeature import api
 from openfeature.client import OpenFeatureClient
@@ -83,6 +84,7 @@ class NodeTest(unittest.TestCase):
     """The tests of a class share a node with access control, which by default takes no request without a token."""
 
     anonymous = "none"
+    options = ""
     port: ClassVar[int]
     url: ClassVar[str]
     admin: ClassVar[str]
@@ -93,6 +95,7 @@ class NodeTest(unittest.TestCase):
         cls.port, cls.admin = free_port(), ""
         cls.url = f"http://127.0.0.1:{cls.port}"
         line = f"serve --data data --listen 127.0.0.1:{cls.port} --anonymous-evaluation {cls.anonymous}"
+        line += f" {cls.options}"
         folder = cls.enterClassContext(tempfile.TemporaryDirectory())
         command = [BINARY, *line.split(), "--set", "log_filter=error"]
         process = subprocess.Popen(command, cwd=folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL)
@@ -114,6 +117,11 @@ class NodeTest(unittest.TestCase):
         ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
         assert ended.returncode == 0, f"{line}: {ended.stderr}"
         return json.loads(ended.stdout)
+
+    def post(self, path: str, body: object, token: str = "") -> Any:
+        response = requests.post(self.url + path, json=body, headers={"authorization": f"Bearer {token or self.admin}"})
+        assert response.ok, response.text
+        return response.json()
 
     def experiment(self, flag: str) -> str:
         self.cli(f"flag set {flag} --type string --variant a=a --variant b=b --default a --safe a")

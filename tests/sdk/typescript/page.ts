@@ -17,6 +17,8 @@ const shop = {
   },
   become: (context: EvaluationContext) => OpenFeature.setContext(context),
   read: (flag: string) => client.getStringValue(flag, "fallback"),
+  details: (flags: string[]) =>
+    Object.fromEntries(flags.map((flag) => client.getStringDetails(flag, "")).map(({ flagKey, variant, reason }) => [flagKey, [variant ?? null, reason]])),
   buy: () => client.track("orders"),
   flush: () => provider.flush(),
   restart: () => OpenFeature.close().then(() => OpenFeature.setProviderAndWait(provider)),

@@ -127,6 +127,23 @@ describe("the browser provider", { concurrency: 3 }, async () => {
     await node.expectCounts(flag, { eve: variant });
   });
 
+  test("starts from a returning user's stored flags while the node hangs, and then refreshes", async (t) => {
+    const relay = await node.relay();
+    await node.cli("flag set returning --type string --variant old=old --variant new=new --default old");
+    const { call, visit } = await device(t, { url: relay.url, startFromCache: true, pollInterval: 200, timeoutMs: 3_000 });
+    await visit({ targetingKey: "gus" });
+    await node.cli("flag set returning --update --default new");
+    await eventually(() => call("read", "returning"), "new");
+    relay.set("hung");
+    await node.cli("flag set returning --update --default old");
+    assert.equal(await visit({ targetingKey: "gus" }), true);
+    assert.deepEqual(await call("details", ["returning"]), { returning: ["new", "STATIC"] });
+    relay.set("up");
+    await eventually(() => call("read", "returning"), "old");
+    relay.set("down");
+    assert.equal(await visit({ targetingKey: "hal" }), false);
+  });
+
   test("fails over with numeric keys, and reports only the flags that were read, as the page closes", async (t) => {
     const [flag, unread, served]: [string, string, Served] = [await node.experiment("leaving"), await node.experiment("unread"), {}];
     const { page, call, visit } = await device(t, { url: [await unusedUrl(), node.url] });

@@ -349,6 +349,7 @@ fn completed(given: &Flag, present: Option<&Flag>) -> Flag {
     if flag.tags.is_empty() {
         flag.tags.clone_from(&present.tags);
     }
+    flag.for_clients |= present.for_clients;
     if flag.purpose == 0 {
         flag.purpose = present.purpose;
     }

@@ -235,6 +235,10 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         let message = "a browser token is public and cannot have other roles; create a separate token";
         return bad("roles", told(given), message.to_owned());
     }
+    if given.client_flags_only && !has(Role::Browser) {
+        let message = "only a token with the role browser can be limited to client flags";
+        return bad("roles", told(given), message.to_owned());
+    }
     if has(Role::Join) {
         if roles.len() > 1 || !given.environments.is_empty() || !given.flag_prefix.is_empty() {
             let message = "join lets nodes into the cluster and does nothing else: no other role, no environment, no flags";
@@ -303,6 +307,7 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         expire_time: given.expire_time,
         description: given.description.clone(),
         single_sign_on: given.single_sign_on,
+        client_flags_only: given.client_flags_only,
         environment_roles: given.environment_roles.clone(),
         ..Token::default()
     })
@@ -320,6 +325,9 @@ fn told(token: &Token) -> String {
     }
     if !token.flag_prefix.is_empty() {
         text.push_str(&format!(", flags {}*", token.flag_prefix));
+    }
+    if token.client_flags_only {
+        text.push_str(", client flags");
     }
     if let Some(time) = &token.expire_time {
         text.push_str(&format!(", until {time}"));

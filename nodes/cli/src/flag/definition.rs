@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
+use featureops_proto::internal::flag::has_whole_floats;
 use featureops_proto::v1;
 
 use super::show_written;
@@ -72,7 +73,7 @@ pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input.
     /// Targeting can be inline JSON or a JSON string.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "update"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "client", "update"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
@@ -127,6 +128,9 @@ pub struct Fields {
     /// What the flag is for.
     #[arg(long, value_enum)]
     purpose: Option<Purpose>,
+    /// Let browsers and apps see it with a token for client flags. Undo it with --update --client=false.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    client: Option<bool>,
     /// Disable the flag. Enable it again with --update --disabled=false.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     disabled: Option<bool>,
@@ -214,6 +218,12 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
         if flag.variants.insert(variant.clone(), value).is_some() {
             return Err(Failure::usage(format!("--variant {variant} is given twice")));
         }
+    }
+    flag.float_variants =
+        has_whole_floats(args.variant.iter().filter_map(|text| Some(text.split_once('=')?.1)), &flag);
+    if let Some(client) = args.client {
+        flag.for_clients = client;
+        named("for_clients");
     }
     if let Some(default) = &args.default {
         flag.default_variant = Some(default.clone());

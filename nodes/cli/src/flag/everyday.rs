@@ -36,6 +36,9 @@ pub struct CreateArgs {
     /// The person or team to ask about it.
     #[arg(long, default_value = "", hide_default_value = true)]
     owner: String,
+    /// Let browsers and apps see it with a token for client flags.
+    #[arg(long)]
+    client: bool,
     /// Create it only in the current environment [default: in all that you may edit].
     #[arg(long)]
     here: bool,
@@ -167,8 +170,12 @@ fn describe(page: &mut Page, change: &ChangeRequest, environment: &str, when: &W
 
 fn new_flag(args: &CreateArgs) -> Result<v1::Flag, Failure> {
     let boolean = ["off=false", "on=true"].map(str::to_owned);
-    let mut flag =
-        v1::Flag { description: args.description.clone(), owner: args.owner.clone(), ..Default::default() };
+    let mut flag = v1::Flag {
+        description: args.description.clone(),
+        owner: args.owner.clone(),
+        for_clients: args.client,
+        ..Default::default()
+    };
     for text in if args.variants.is_empty() { boolean.as_slice() } else { &args.variants } {
         let (name, value) = match text.split_once('=') {
             Some((name, value)) => {
@@ -189,6 +196,8 @@ fn new_flag(args: &CreateArgs) -> Result<v1::Flag, Failure> {
             });
         }
     }
+    let typed = args.variants.iter().filter_map(|text| Some(text.split_once('=')?.1));
+    flag.float_variants = featureops_proto::internal::flag::has_whole_floats(typed, &flag);
     Ok(flag)
 }
 

@@ -12,7 +12,7 @@ const ROLES: [(Role, &str); 9] = [
     (Role::Admin, "do all of this, manage people and tokens, and require approvals"),
     (Role::Evaluate, "get flag values, for a server"),
     (Role::Track, "send events, for a server"),
-    (Role::Browser, "get values and send events without seeing rules; combines with no other role"),
+    (Role::Browser, "get the flags for browsers and apps, and send events; combines with no other role"),
     (Role::Agent, "read and edit as an AI agent, which can never approve"),
 ];
 /// The first of [`ROLES`].
@@ -106,7 +106,7 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
         },
         ui::titled(
             environments,
-            html! { @if !token.flag_prefix.is_empty() { "Flags " (token.flag_prefix) "*" } }
+            html! { @if !token.flag_prefix.is_empty() { "Flags " (token.flag_prefix) "* " } @if token.client_flags_only { "Client flags only" } }
         ),
         html! { @if token.expired { (ui::state("expired")) } @else if token.expire_time.is_some() { (cx.time(token.expire_time)) } @else { "Never" } },
         html! { (update_dialog(cx, token)) (cx.confirm("revoke", "Revoke", "danger", revoke)) },
@@ -181,6 +181,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let roles: Vec<Role> = rights.roles().collect();
     let token = v1::Token {
         flag_prefix: cx.form.text("prefix"),
+
         expire_time: cx
             .form
             .number("days")?
@@ -198,6 +199,7 @@ pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Ou
         .map_err(|_| invalid("name", "Use letters without accents, digits and . _ - @ only."))?;
     let token = v1::Token {
         name: format!("tokens/{id}"),
+        client_flags_only: roles == [Role::Browser] && cx.caller.feature_level >= 6,
         roles: roles.iter().copied().map(i32::from).collect(),
         ..token
     };

@@ -28,6 +28,7 @@ pub struct Grant {
     environments: Option<Vec<String>>,
     environment_roles: Vec<EnvironmentRole>,
     flag_prefix: String,
+    client_flags_only: bool,
     expire_ms: Option<i64>,
     key_id: String,
     /// Log time, to the minute; 0 if it was never used on this node.
@@ -69,6 +70,7 @@ impl Grant {
             environments: (!environments.is_empty()).then(|| environments.clone()),
             environment_roles: definition.environment_roles.clone(),
             flag_prefix: definition.flag_prefix.clone(),
+            client_flags_only: definition.client_flags_only,
             expire_ms: token_expire_ms(definition),
             key_id: record.key_id.clone(),
             last_use_ms: AtomicI64::new(0),
@@ -85,6 +87,7 @@ impl Grant {
             roles: vec![Role::Evaluate],
             environments: Some(environments),
             environment_roles: Vec::new(),
+            client_flags_only: false,
             flag_prefix: String::new(),
             expire_ms: None,
             key_id: String::new(),
@@ -179,6 +182,18 @@ impl Grant {
     #[must_use]
     pub fn flag_prefix(&self) -> &str {
         &self.flag_prefix
+    }
+
+    /// Whether it sees only the flags that are marked for clients.
+    #[must_use]
+    pub const fn client_flags_only(&self) -> bool {
+        self.client_flags_only
+    }
+
+    /// Whether a flag is hidden from it for not being marked for clients. Such a flag looks like one that does not exist.
+    #[must_use]
+    pub fn hides(&self, flag: &featureops_evaluation::CompiledFlag) -> bool {
+        self.client_flags_only && !flag.is_for_clients()
     }
 
     /// Whether an environment, given by id or as `environments/{id}`, is in scope.

@@ -47,6 +47,14 @@ pub fn hidden_clients(state: &State, environment: &str) -> bool {
     [BULK, IN_PROCESS].iter().any(|kind| !state.aggregates(&TRAFFIC, &[environment, kind], 0).is_empty())
 }
 
+/// Whether clients have asked for all flags since a time, but none for this flag.
+#[doc(hidden)]
+pub fn is_read_only_in_bulk(state: &State, environment: &str, flag: &str, since_ms: i64) -> bool {
+    let is_recent = |values: &[f64]| values.get(1).is_some_and(|last_ms| *last_ms as i64 >= since_ms);
+    state.aggregates(&TRAFFIC, &[environment, BULK], 0).iter().any(|point| is_recent(point.values))
+        && !state.aggregates(&USAGE, &[environment, flag], 0).iter().any(|point| is_recent(point.values))
+}
+
 /// The first day from which a missing count means zero.
 pub fn tracked_since_day(state: &State) -> i64 {
     let periods = state.aggregate_periods(&USAGE);

@@ -119,6 +119,15 @@ impl<'e> SyncForm<'e> {
         &self.segments
     }
 
+    /// Whether flagd's dialect can say what the flag's own rules say, apart from segment lists.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn says_rules(&self, flag: &v1::Flag) -> bool {
+        let inlining = self.segments.inlining();
+        rules::targeting(flag, &inlining);
+        serves_safe(flag) || inlining.is_exact.get()
+    }
+
     /// What selectors call `source`.
     #[must_use]
     pub const fn source(&self) -> &'e str {
@@ -238,7 +247,12 @@ fn rule_of(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> Option<O
 
 /// The flag's entry in a document. `None` for an archived flag.
 pub(super) fn entry_of(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> Option<Json> {
-    Some(definition(flag, rule_of(flag, form, others)?))
+    let mut entry = definition(flag, rule_of(flag, form, others)?);
+    let variants = entry.get_mut("variants").and_then(Json::as_object_mut).filter(|_| flag.float_variants);
+    for value in variants.into_iter().flat_map(Map::values_mut) {
+        *value = value.as_f64().map_or_else(|| value.take(), Json::from);
+    }
+    Some(entry)
 }
 
 fn own_rule(flag: &v1::Flag, form: &SyncForm<'_>) -> Option<Json> {

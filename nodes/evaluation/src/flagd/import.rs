@@ -214,7 +214,12 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
         let own = path.key(&part);
         match part.as_str() {
             "state" => state = Some(given),
-            "variants" => flag.variants = variants(given, own, warnings)?,
+            "variants" => {
+                let typed = given.as_object().into_iter().flatten().any(|(_, value)| value.is_f64());
+                flag.variants = variants(given, own, warnings)?;
+                flag.float_variants =
+                    typed && flag.variants.values().all(|value| crate::as_integer(value).is_some());
+            }
             "defaultVariant" => default = given,
             "targeting" => flag.targeting = targeting(given, own, warnings)?,
             "metadata" => flag.metadata = metadata(given, own, warnings)?,

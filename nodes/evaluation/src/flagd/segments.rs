@@ -41,7 +41,7 @@ impl<'s> Segments<'s> {
 
     /// For one flag.
     pub(super) const fn inlining(&self) -> Inlining<'_, 's> {
-        Inlining { segments: self, room: Cell::new(MAX_BYTES) }
+        Inlining { segments: self, room: Cell::new(MAX_BYTES), is_exact: Cell::new(true) }
     }
 }
 
@@ -53,6 +53,8 @@ fn id(segment: &v1::Segment) -> Option<&str> {
 pub(super) struct Inlining<'i, 's> {
     segments: &'i Segments<'s>,
     room: Cell<usize>,
+    /// False once a condition or a split could not be written.
+    pub(super) is_exact: Cell<bool>,
 }
 
 impl Inlining<'_, '_> {
@@ -60,6 +62,7 @@ impl Inlining<'_, '_> {
     pub(super) fn condition(&self, given: &v1::Condition) -> Option<Json> {
         let contained = self.asked(given, 0)?;
         let fits = deep(&contained, 0) <= MAX_DEPTH;
+        self.is_exact.set(self.is_exact.get() && fits);
         Some(signed(given, if fits { contained } else { Json::Bool(false) }))
     }
 
@@ -89,7 +92,10 @@ impl Inlining<'_, '_> {
                         let condition = rules::condition(given, self)?;
                         match self.room.get().checked_sub(condition.to_string().len()) {
                             Some(room) => self.room.set(room),
-                            None => return Some(Json::Bool(false)),
+                            None => {
+                                self.is_exact.set(false);
+                                return Some(Json::Bool(false));
+                            }
                         }
                         condition
                     }

@@ -1,4 +1,4 @@
-"""Evaluates with flagd's own evaluator, on rules that follow a node's sync stream.
+"""Keeps the rules for in-process evaluation current, by following a node's sync stream.
 
 The stream is read over HTTP: flagd's gRPC client sends no token, knows one address, and does not survive a fork.
 """
@@ -11,15 +11,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from openfeature.contrib.tools.flagd.core import FlagdCore
-from openfeature.evaluation_context import EvaluationContext
-from openfeature.exception import OpenFeatureError, ProviderNotReadyError
-from openfeature.flag_evaluation import FlagResolutionDetails
+from openfeature.exception import ProviderNotReadyError
 from requests import Response
 
 from .nodes import FAILURES, Nodes, Unavailable, pauses
 from .process import is_uwsgi_loader
-from .remote import Kind
+from .rules import Rules
 from .status import Status
 
 PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags"
@@ -54,9 +51,7 @@ def _messages(response: Response) -> Iterator[dict[str, Any]]:
 class InProcess:
     def __init__(self, nodes: Nodes, status: Status, timeout: float) -> None:
         self._nodes, self._status, self._timeout = nodes, status, timeout
-        self._core = FlagdCore()
-        self._rules = ""
-        self._incomplete: set[str] = set()
+        self._rules: Rules | None = None
         self._context: dict[str, Any] = {}
         self._problem = "the provider is not initialized"
         self._loaded = threading.Event()
@@ -65,11 +60,7 @@ class InProcess:
 
     @property
     def has_rules(self) -> bool:
-        return bool(self._rules)
-
-    def needs_node(self, flag: str) -> bool:
-        """Whether the flag's rules lack something that only a node has, such as a segment's list."""
-        return flag in self._incomplete
+        return self._rules is not None
 
     def start(self) -> None:
         if self._stop is None:
@@ -91,9 +82,6 @@ class InProcess:
 
     def after_fork(self) -> None:
         self._nodes.reset()
-        # Another thread may have held the evaluator's lock.
-        self._core = FlagdCore()
-        self._core.set_flags(self._rules or "{}")
         if self._stop:
             self.restart()
 
@@ -111,13 +99,11 @@ class InProcess:
         if (remaining := self._catch_up_until - time.monotonic()) > 0:
             self._loaded.wait(remaining)
 
-    def resolve(self, kind: Kind, flag: str, default: object, fields: dict[str, Any]) -> FlagResolutionDetails[Any]:
-        if not self.has_rules:
-            raise ProviderNotReadyError(f"the flags are not loaded yet ({self._problem})")
-        fields = fields | self._context
-        context = EvaluationContext(fields.get("targetingKey"), fields)
-        details: FlagResolutionDetails[Any] = getattr(self._core, f"resolve_{kind}_value")(flag, default, context)
-        return details
+    def answer(self, flag: str, fields: dict[str, Any], *, approximate: bool = False) -> dict[str, Any] | None:
+        """None if it takes a node."""
+        if self._rules is None:
+            return {"errorCode": "PROVIDER_NOT_READY", "errorDetails": f"the flags are not loaded yet ({self._problem})"}
+        return self._rules.answer(flag, fields | self._context, approximate=approximate)
 
     def _run(self, stop: threading.Event, *, follow: bool = True) -> None:
         waits = pauses()
@@ -155,13 +141,8 @@ class InProcess:
 
     def _apply(self, message: dict[str, Any]) -> None:
         rules, self._context = message["flagConfiguration"], message.get("syncContext") or {}
-        if rules != self._rules:
-            flags = json.loads(rules).get("flags", {})
-            self._incomplete = {key for key, own in flags.items() if own.get("metadata", {}).get("featureopsIncomplete")}
-            try:
-                changed = self._core.set_flags_and_get_changed_keys(rules)
-            except OpenFeatureError as error:
-                raise ValueError(error) from error
-            had_rules, self._rules = self.has_rules, rules
-            if had_rules and changed:
+        earlier = self._rules
+        if earlier is None or rules != earlier.text:
+            self._rules = Rules(rules)
+            if earlier and (changed := self._rules.changed_since(earlier)):
                 self._status.flags_changed(changed)

@@ -60,6 +60,10 @@ class Nodes:
         for scheme in ("http://", "https://"):
             self._session.mount(scheme, HTTPAdapter(pool_maxsize=CONNECTIONS))
 
+    def selector(self, term: str) -> str:
+        """The selector that requests carry, narrowed by one more term."""
+        return ",".join(filter(None, [self._headers.get("flagd-selector"), term]))
+
     def send(self, url: str, body: bytes, timeout: float, headers: Mapping[str, str]) -> requests.Response:
         return self._session.post(url, body, headers={**self._headers, **headers}, timeout=timeout, stream=True)
 

@@ -24,7 +24,7 @@ from openfeature.track import TrackingEventDetails
 from .context import flatten, with_text_keys
 from .nodes import CONNECTIONS, Nodes, parse_urls
 from .process import Runtime, WorkerExit
-from .remote import Kind, Remote
+from .remote import Kind, Remote, details_of
 from .reporter import Reporter
 from .status import Status, renew_lock
 
@@ -126,6 +126,16 @@ class FeatureOpsProvider(AbstractProvider):
     async def flush_async(self, timeout: float = 5) -> bool:
         """`flush` without blocking the event loop."""
         return await asyncio.to_thread(self.flush, timeout)
+
+    def bootstrap(self, context: EvaluationContext) -> dict[str, Any]:
+        """A user's flags that are marked for clients, as JSON for `bootstrapClient` in the page.
+
+        The page can read the whole context too.
+        """
+        self._open()
+        fields = flatten(context)
+        flags = self._remote.client_flags(fields)
+        return {"context": fields} | ({} if flags is None else {"flags": flags})
 
     def track(
         self,
@@ -271,17 +281,31 @@ class FeatureOpsProvider(AbstractProvider):
     def _resolve(
         self, kind: Kind, flag: str, default: T, context: EvaluationContext | None, queued_at: float | None = None
     ) -> FlagResolutionDetails[T]:
+        if details := self._resolve_here(kind, flag, default, context):
+            return details
+        fields, rules = flatten(context), self._in_process
+        deadline = (queued_at or time.monotonic()) + self._timeout
+        return self._remote.resolve(
+            kind, flag, default, fields, deadline, lambda: rules.answer(flag, fields, approximate=True) if rules else None
+        )
+
+    def _resolve_here(
+        self, kind: Kind, flag: str, default: T, context: EvaluationContext | None
+    ) -> FlagResolutionDetails[T] | None:
+        """None if it takes a node."""
         self._open()
-        fields, local = flatten(context), self._local
-        if self._in_process and not _in_asyncio():
-            self._in_process.catch_up()
-        if self._in_process.needs_node(flag) if self._in_process else not local:
-            return self._remote.resolve(kind, flag, default, fields, (queued_at or time.monotonic()) + self._timeout)
-        variant = None
+        rules, local = self._in_process, self._local
+        if not rules and not local:
+            return None
+        if rules and not _in_asyncio():
+            rules.catch_up()
+        fields, answer, variant = flatten(context), None, None
+        if rules and (rules.has_rules or not local) and (answer := rules.answer(flag, fields)) is None:
+            return None
         try:
             details: FlagResolutionDetails[T]
-            if self._in_process and (self._in_process.has_rules or not local):
-                details = self._in_process.resolve(kind, flag, default, fields)
+            if answer:
+                details = details_of(kind, default, answer)
             else:
                 details = getattr(local, f"resolve_{kind}_details")(flag, default, with_text_keys(context, fields))
             variant = None if details.error_code else details.variant
@@ -294,8 +318,10 @@ class FeatureOpsProvider(AbstractProvider):
     ) -> FlagResolutionDetails[T]:
         """Requests wait in a pool of their own, so that a node that hangs cannot exhaust the loop's default one."""
         self._adopt()
-        if (self._in_process and not self._in_process.needs_node(flag)) or not _in_asyncio():
+        if not _in_asyncio():
             return self._resolve(kind, flag, default, context)
+        if self._in_process and (details := self._resolve_here(kind, flag, default, context)):
+            return details
         call = partial(self._resolve, kind, flag, default, context, time.monotonic())
         return await asyncio.get_running_loop().run_in_executor(self._pool, copy_context().run, call)
 

@@ -4,8 +4,9 @@ import json
 import threading
 import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -28,6 +29,8 @@ TYPES: dict[Kind, tuple[type, ...]] = {
     "float": (float,),
     "object": (dict, list),
 }
+# Answers while no node does, for a context without a last known value.
+Approximate = Callable[[], dict[str, Any] | None]
 PATH = "/ofrep/v1/evaluate/flags/"
 # A node that dies loses the exposures in its queue. Those of its last seconds are reported again.
 REPLAY_SECONDS = 10
@@ -47,7 +50,7 @@ def _read(response: Response) -> tuple[dict[str, Any], bytes]:
     return answer, response.content
 
 
-def _details(kind: Kind, default: object, answer: Mapping[str, Any]) -> FlagResolutionDetails[Any]:
+def details_of(kind: Kind, default: object, answer: Mapping[str, Any]) -> FlagResolutionDetails[Any]:
     if "errorDetails" in answer:
         code = ErrorCode.__members__.get(answer.get("errorCode", ""), ErrorCode.GENERAL)
         raise OpenFeatureError(code, answer["errorDetails"])
@@ -97,42 +100,59 @@ class Remote:
                 self._stop_probe.set()
             self._outage = self._stop_probe = None
 
+    def client_flags(self, fields: dict[str, Any]) -> list[dict[str, Any]] | None:
+        """The flags that are marked for clients. None while no node answers."""
+        if self._outage and self._outage.busy:
+            return None
+        body, headers = encode({"context": fields}).encode(), {"flagd-selector": self._nodes.selector("audience=clients")}
+        try:
+            flags: list[dict[str, Any]] | None = self._nodes.post(
+                PATH, lambda: body, lambda response: response.json().get("flags"), self._timeout, headers, repeatable=True
+            )
+        except Unavailable as error:
+            self._failed(error)
+            return None
+        return flags
+
     def resolve(
-        self, kind: Kind, flag: str, default: object, fields: dict[str, Any], deadline: float
+        self, kind: Kind, flag: str, default: object, fields: dict[str, Any], deadline: float, approximate: Approximate
     ) -> FlagResolutionDetails[Any]:
         flag = text(flag)
         if flag in UNROUTABLE_KEYS or len(flag) > MAX_KEY_LENGTH:
             raise FlagNotFoundError(f"flag {flag[:100]!r} does not exist")
         body, path = encode({"context": fields}).encode(), PATH + quote(flag, safe="")
+        recall = partial(self._recall, kind, flag, default, fields, body, approximate)
         if (outage := self._outage) and outage.busy and time.monotonic() < self._next_attempt:
-            return self._recall(kind, flag, default, fields, body, outage)
+            return recall(outage)
         self._next_attempt = time.monotonic() + self._timeout + ATTEMPT_SECONDS
         started, remaining = time.time(), deadline - time.monotonic()
         if remaining <= 0:
-            return self._recall(kind, flag, default, fields, body, Unavailable("too many evaluations are waiting"))
+            return recall(Unavailable("too many evaluations are waiting"))
         try:
             answer, content = self._nodes.post(
                 path, lambda: body, _read, remaining, on_failure=self._replay, repeatable=True
             )
         except Unavailable as error:
             self._failed(error)
-            return self._recall(kind, flag, default, fields, body, error)
+            return recall(error)
         self._succeeded()
         self._last_known.put(flag, body, answer, content)
-        details = _details(kind, default, answer)
+        details = details_of(kind, default, answer)
         if receipt := details.flag_metadata.get(RECEIPT):
             self._exposures.append((started, flag, answer["variant"], fields, str(receipt)))
         return details
 
     def _recall(
-        self, kind: Kind, flag: str, default: object, fields: dict[str, Any], body: bytes, outage: Unavailable
+        self, kind: Kind, flag: str, default: object, fields: dict[str, Any], body: bytes, approximate: Approximate, outage: Unavailable
     ) -> FlagResolutionDetails[Any]:
         content = self._last_known.get(flag, body)
-        if content is None:
+        answer = json.loads(content) if content else approximate()
+        if answer is None:
             raise GeneralError(f"no node answers, and this context has no last known value ({outage})")
-        details = _details(kind, default, json.loads(content))
+        details = details_of(kind, default, answer)
         details.reason = Reason.STALE
-        self._reporter.evaluated(flag, details.variant, fields, receipt=str(details.flag_metadata.get(RECEIPT, "")))
+        receipt = str(details.flag_metadata.get(RECEIPT, "")) if content else None
+        self._reporter.evaluated(flag, details.variant, fields, receipt=receipt)
         return details
 
     def _replay(self) -> None:

@@ -5,11 +5,15 @@ import { type Answer, PATH } from "./ofrep.js";
 import { type Options, timeout } from "./options.js";
 import type { Variants } from "./sign-in.js";
 import type { Status } from "./status.js";
-import { digest, Stored } from "./storage.js";
+import { digest, type Storage, Stored } from "./storage.js";
 
 export interface WebOptions extends Options {
   /** Milliseconds between refreshes; 0 for none. Default: 30,000. */
   pollInterval?: number;
+  /** Be ready at once with a returning user's stored flags, and refresh them in the background. Default: wait for a node. */
+  startFromCache?: boolean;
+  /** Keeps flags and the visitor's id between visits. Default: `localStorage`, if there is one. */
+  storage?: Storage;
 }
 
 type Flags = Record<string, Answer>;
@@ -26,6 +30,10 @@ function hasSwitched(flags: Flags, expected: Variants): boolean {
     const answer: Answer | undefined = flags[flag];
     return answer?.variant !== variant && Boolean(answer?.metadata?.[RECEIPT] || answer?.reason === "DEFAULT");
   });
+}
+
+function byKey(answers: Answer[]): Flags {
+  return Object.fromEntries(answers.map((answer) => [answer.key, answer]));
 }
 
 function changes(before: Flags = {}, after: Flags = {}): string[] {
@@ -70,16 +78,25 @@ export class Bulk {
   /** Keeps the latest user's values for the next visit. */
   storeFor(domain: string | undefined): void {
     const { token, environment } = this.options;
-    this.stored = new Stored(`featureops:flags:${digest([this.nodes.urls, token, environment, domain])}`);
+    this.stored = new Stored(`featureops:flags:${digest([this.nodes.urls, token, environment, domain])}`, this.options.storage);
   }
 
   /** Fetches once `after` settles. Rejects if there are no values for this user, from a node or from earlier. Loading goes on. */
   async load(fields: Fields, expected: Variants, after?: Promise<unknown>): Promise<void> {
-    [this.fields, this.expected, this.after] = [fields, expected, after];
-    this.owners = [digest(fields.targetingKey ?? fields), ...(fields.anonymousId ? [digest(fields.anonymousId)] : [])];
+    this.enter(fields);
+    [this.expected, this.after] = [expected, after];
     const error = await this.refresh(true);
     if (error && !this.values) throw error;
     if (error) setTimeout(() => this.status.repeat());
+  }
+
+  /** Starts with these answers, or else the user's stored ones, and refreshes in the background. False if there are none. */
+  start(fields: Fields, expected: Variants, answers?: Answer[]): boolean {
+    this.enter(fields);
+    this.values = answers ? { owner: this.owners[0], flags: byKey(answers), at: Date.now() } : this.lastKnown();
+    this.expected = expected;
+    if (this.values) void this.refresh();
+    return this.values !== undefined;
   }
 
   /** Replaces a refresh that is under way. Resolves to the error, if there is one. */
@@ -93,6 +110,11 @@ export class Bulk {
     clearTimeout(this.timer);
     this.request?.abort();
     this.latest = undefined;
+  }
+
+  private enter(fields: Fields): void {
+    this.fields = fields;
+    this.owners = [digest(fields.targetingKey ?? fields), ...(fields.anonymousId ? [digest(fields.anonymousId)] : [])];
   }
 
   private async update(signal: AbortSignal, isNewContext: boolean): Promise<Unavailable | undefined> {
@@ -136,7 +158,7 @@ export class Bulk {
       const { flags, errorDetails }: { flags?: Answer[]; errorDetails?: string } = await response.json();
       if (!flags) throw new Error(errorDetails ?? "not an OFREP answer");
       const etag = response.headers.get("etag") ?? undefined;
-      return { owner, flags: Object.fromEntries(flags.map((one) => [one.key, one])), etag, at: Date.now() };
+      return { owner, flags: byKey(flags), etag, at: Date.now() };
     };
     const headers = known?.etag ? { "if-none-match": known.etag } : undefined;
     const body = (): string => JSON.stringify({ context: this.fields });

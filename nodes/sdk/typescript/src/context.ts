@@ -16,7 +16,7 @@ export function bytes(text: string): number {
 
 /** A node would reject a whole batch for one lone surrogate. */
 export function text(value: unknown): string {
-  return String(value).replace(/\p{Cs}/gu, "?");
+  return String(value).replace(/[\ud800-\udbff][\udc00-\udfff]|[\ud800-\udfff]/g, (found) => (found.length === 2 ? found : "?"));
 }
 
 /** 42, 42n and "42" are one user. Null, NaN and a plain object are nobody, or all such users would be one. */

@@ -1,10 +1,9 @@
-// Evaluates with flagd's own evaluator, on rules that follow a node's sync stream.
+// Keeps the rules for in-process evaluation current, by following a node's sync stream.
 // The stream is read over HTTP, because flagd's gRPC client sends no token and knows one address.
-import { FlagdCore } from "@openfeature/flagd-core";
-import type { EvaluationContext, FlagValue, FlagValueType, Logger, ResolutionDetails } from "@openfeature/server-sdk";
 import type { Fields } from "./context.js";
 import { type Call, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
-import { failure } from "./ofrep.js";
+import type { Answer } from "./ofrep.js";
+import { Rules } from "./rules.js";
 import type { Status } from "./status.js";
 
 type Message = { flagConfiguration?: string; syncContext?: Fields };
@@ -38,8 +37,7 @@ async function* messages(response: Response): AsyncGenerator<Message> {
 }
 
 export class InProcess {
-  private readonly core = new FlagdCore();
-  private rules = "";
+  private rules?: Rules;
   private context: Fields = {};
   private problem = "no answer yet";
   private loaded = Promise.resolve();
@@ -74,14 +72,10 @@ export class InProcess {
     this.running = undefined;
   }
 
-  /** Whether the flag's rules lack something that only a node has, such as a segment's list. */
-  needsNode(flag: string): boolean {
-    return this.core.getFlag(flag)?.metadata.featureopsIncomplete === true;
-  }
-
-  resolve<T extends FlagValue>(type: FlagValueType, flag: string, fallback: T, fields: Fields, logger: Logger): ResolutionDetails<T> {
-    if (!this.rules) return failure(fallback, "PROVIDER_NOT_READY", `the flags are not loaded yet (${this.problem})`);
-    return this.core.resolve(type, flag, fallback, { ...fields, ...this.context } as EvaluationContext, logger);
+  /** Undefined if it takes a node. */
+  answer(key: string, fields: Fields, approximate = false): Answer | undefined {
+    if (!this.rules) return { key, errorCode: "PROVIDER_NOT_READY", errorDetails: `the flags are not loaded yet (${this.problem})` };
+    return this.rules.answer(key, { ...fields, ...this.context }, approximate);
   }
 
   private async run(signal: AbortSignal, onLoad: () => void): Promise<void> {
@@ -100,7 +94,7 @@ export class InProcess {
       } catch (error) {
         if (signal.aborted) return;
         this.problem = (error as Unavailable).message;
-        this.status.failed(error as Unavailable, this.rules !== "");
+        this.status.failed(error as Unavailable, this.rules !== undefined);
       }
       await sleep(pause(failures));
     }
@@ -109,10 +103,10 @@ export class InProcess {
   private async read(response: Response, count = Infinity): Promise<void> {
     for await (const { flagConfiguration: rules, syncContext = {} } of messages(response)) {
       if (rules === undefined) break;
-      const changed = rules === this.rules ? [] : this.core.setConfigurations(rules);
-      const hadRules = this.rules !== "";
-      [this.rules, this.context] = [rules, syncContext];
-      if (hadRules && changed.length > 0) this.onChange(changed);
+      const earlier = this.rules;
+      [this.rules, this.context] = [rules === earlier?.text ? earlier : new Rules(rules), syncContext];
+      const changed = earlier && earlier !== this.rules ? this.rules.changedSince(earlier) : [];
+      if (changed.length > 0) this.onChange(changed);
       if (--count === 0) return;
     }
     throw new Error("the sync stream ended");

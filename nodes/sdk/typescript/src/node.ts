@@ -15,10 +15,13 @@ import { flatten, withTextKeys } from "./context.js";
 import { InProcess } from "./in-process.js";
 import { LastKnown } from "./last-known.js";
 import { Nodes } from "./nodes.js";
+import { type Bootstrap, details } from "./ofrep.js";
 import { Log, type Options, timeout } from "./options.js";
 import { Remote } from "./remote.js";
 import { Reporter } from "./reporter.js";
 import { Status } from "./status.js";
+
+export type { Bootstrap };
 
 export interface NodeOptions extends Options {
   /** Evaluate here, on rules that follow the nodes. Evaluations are reported as usage and exposures. */
@@ -82,6 +85,14 @@ export class FeatureOpsProvider implements Provider {
     return this.reporter.flush(timeoutMs);
   }
 
+  /** A user's flags that are marked for clients, for `bootstrapClient` in the page. The page can read the whole context too. */
+  async bootstrap(context: EvaluationContext): Promise<Bootstrap> {
+    this.open();
+    const fields = flatten(context, this.log);
+    const flags = await this.remote.clientFlags(fields);
+    return { context: fields as EvaluationContext, ...(flags && { flags }) };
+  }
+
   track(metric: string, context?: EvaluationContext, details?: TrackingEventDetails): void {
     this.open();
     this.reporter.track(metric, context, details);
@@ -114,16 +125,16 @@ export class FeatureOpsProvider implements Provider {
     const [flag, fallback, context = {}, logger] = call;
     this.open();
     const fields = flatten(context, this.log);
-    if (this.inProcess ? this.inProcess.needsNode(flag) : !this.local) return this.remote.resolve(flag, fallback, fields);
-    let details: ResolutionDetails<T> | undefined;
+    const { inProcess, local } = this;
+    const answer = inProcess?.answer(flag, fields);
+    if (!answer && !local) return this.remote.resolve(flag, fallback, fields, () => inProcess?.answer(flag, fields, true));
+    let resolved: ResolutionDetails<T> | undefined;
     try {
-      const resolveLocally = this.local?.[METHODS[type]] as unknown as (...call: Call<T>) => Promise<ResolutionDetails<T>>;
-      details = this.inProcess
-        ? this.inProcess.resolve(type, flag, fallback, fields, logger)
-        : await resolveLocally.call(this.local, flag, fallback, withTextKeys(context), logger);
-      return details;
+      const resolveLocally = local?.[METHODS[type]] as unknown as (...call: Call<T>) => Promise<ResolutionDetails<T>>;
+      resolved = answer ? details(answer, fallback) : await resolveLocally.call(local, flag, fallback, withTextKeys(context), logger);
+      return resolved;
     } finally {
-      this.reporter.evaluated(flag, details?.errorCode ? undefined : details?.variant, fields);
+      this.reporter.evaluated(flag, resolved?.errorCode ? undefined : resolved?.variant, fields);
     }
   }
 

@@ -58,6 +58,11 @@ export class Nodes {
     if (environment) this.headers["flagd-selector"] = `source=${environment}`;
   }
 
+  /** The selector that requests carry, narrowed by one more term. */
+  selector(term: string): string {
+    return [this.headers["flagd-selector"], term].filter(Boolean).join(",");
+  }
+
   /** Tries each node once. The nodes share the timeout, so that one that hangs leaves time for the others. */
   async post<T>(call: Call<T>): Promise<T> {
     const [deadline, first] = [performance.now() + call.timeoutMs, this.urls.indexOf(this.current)];

@@ -1,5 +1,5 @@
 // OFREP's answer for one flag, and what it means to OpenFeature.
-import type { ErrorCode, FlagMetadata, ResolutionDetails } from "@openfeature/core";
+import type { ErrorCode, EvaluationContext, FlagMetadata, ResolutionDetails } from "@openfeature/core";
 
 export const PATH = "/ofrep/v1/evaluate/flags";
 
@@ -12,6 +12,12 @@ export interface Answer {
   metadata?: FlagMetadata;
   errorCode?: string;
   errorDetails?: string;
+}
+
+/** What a server hands to a page, as plain JSON: the user's context, and their flags unless no node answered. */
+export interface Bootstrap {
+  context: EvaluationContext;
+  flags?: Answer[];
 }
 
 export function failure<T>(fallback: T, code: string, errorMessage: string): ResolutionDetails<T> {

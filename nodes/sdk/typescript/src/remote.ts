@@ -46,13 +46,25 @@ export class Remote {
     this.outage = this.probing = undefined;
   }
 
-  async resolve<T>(flag: string, fallback: T, fields: Fields): Promise<ResolutionDetails<T>> {
+  /** The flags that are marked for clients. Undefined while no node answers. */
+  async clientFlags(fields: Fields): Promise<Answer[] | undefined> {
+    if (this.outage?.busy) return undefined;
+    const readAll = async (response: Response): Promise<Answer[] | undefined> => (await response.json()).flags;
+    const body = (): string => JSON.stringify({ context: fields });
+    const headers = { "flagd-selector": this.nodes.selector("audience=clients") };
+    return this.nodes
+      .post({ path: PATH, body, read: readAll, timeoutMs: this.timeoutMs, headers, repeatable: true })
+      .catch((error: Unavailable) => void this.failed(error));
+  }
+
+  /** `approximate` answers while no node does, for a context without a last known value. */
+  async resolve<T>(flag: string, fallback: T, fields: Fields, approximate?: () => Answer | undefined): Promise<ResolutionDetails<T>> {
     const key = text(flag);
     if (UNROUTABLE_KEYS.includes(key) || key.length > MAX_KEY_LENGTH) {
       return failure(fallback, "FLAG_NOT_FOUND", `flag '${key.slice(0, 100)}' does not exist`);
     }
     const [at, body] = [Date.now(), JSON.stringify({ context: fields })];
-    if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(flag, fallback, fields, body);
+    if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(flag, fallback, fields, body, approximate);
     this.nextAttempt = performance.now() + this.timeoutMs + ATTEMPT_MS;
     let answer: Answer;
     try {
@@ -61,7 +73,7 @@ export class Remote {
       answer = await this.nodes.post({ path, body: () => body, read, timeoutMs: this.timeoutMs, onFailure, repeatable: true });
     } catch (error) {
       this.failed(error as Unavailable);
-      return this.recall(flag, fallback, fields, body);
+      return this.recall(flag, fallback, fields, body, approximate);
     }
     this.succeeded();
     this.lastKnown.put(flag, body, answer);
@@ -72,13 +84,14 @@ export class Remote {
     return resolved;
   }
 
-  private recall<T>(flag: string, fallback: T, fields: Fields, body: string): ResolutionDetails<T> {
-    const answer = this.lastKnown.get(flag, body);
+  private recall<T>(flag: string, fallback: T, fields: Fields, body: string, approximate?: () => Answer | undefined): ResolutionDetails<T> {
+    const known = this.lastKnown.get(flag, body);
+    const answer = known ?? approximate?.();
     if (!answer) {
       return failure(fallback, "GENERAL", `no node answers, and this context has no last known value (${this.outage?.message})`);
     }
     const resolved = details(answer, fallback, true);
-    this.reporter.evaluated(flag, resolved.variant, fields, { receipt: resolved.flagMetadata?.[RECEIPT] });
+    this.reporter.evaluated(flag, resolved.variant, fields, known && { receipt: resolved.flagMetadata?.[RECEIPT] });
     return resolved;
   }
 

@@ -18,6 +18,12 @@ function stamped({ fields }: Batch): string {
   return JSON.stringify({ ...fields, sendTime: new Date().toISOString() });
 }
 
+/** React Native has no `crypto`, and pages without TLS no `randomUUID`. The time keeps weak generators apart. */
+function randomId(): string {
+  const weak = (): number[] => [Date.now(), Math.random(), Math.random()];
+  return (globalThis.crypto?.getRandomValues?.(new Uint32Array(4)) ?? weak()).join("-").padEnd(16, "-");
+}
+
 export class Reporter {
   dropped = 0;
   private readonly queue = new Map<string | number, Event>();
@@ -133,8 +139,7 @@ export class Reporter {
       size += bytes(body);
       if (size >= this.batchBytes) break;
     }
-    // `randomUUID` is missing on pages served without TLS.
-    const batchId = crypto.getRandomValues(new Uint32Array(4)).join("-").padEnd(16, "-");
+    const batchId = randomId();
     return {
       fields: { environment: this.options.environment ?? "production", batchId, ...events },
       events: events.evaluations.length + events.outcomes.length,

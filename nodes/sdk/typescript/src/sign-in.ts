@@ -3,7 +3,7 @@
 // A new targeting key alone may also be a sign-out or another person, so only a context with `anonymous: true` counts as
 // a visitor. The first user who follows takes the visitor's id, and nobody else does.
 import type { Fields } from "./context.js";
-import { digest, Stored } from "./storage.js";
+import { digest, type Storage, Stored } from "./storage.js";
 
 /** The key changed, and neither context says who is a visitor. */
 export function mayBeUnlinkedSignIn(previous: Fields, next: Fields): boolean {
@@ -13,7 +13,11 @@ export function mayBeUnlinkedSignIn(previous: Fields, next: Fields): boolean {
 
 export class SignIn {
   /** Stored, because a sign-in often loads a new page. */
-  private readonly device = new Stored<{ visitor: string; user?: string }>("featureops:visitor");
+  private readonly device: Stored<{ visitor: string; user?: string }>;
+
+  constructor(storage?: Storage) {
+    this.device = new Stored("featureops:visitor", storage);
+  }
 
   /** Notes that the page has this context now, and adds `anonymousId` if it belongs to the visitor's user. */
   enter(fields: Fields): Fields {
@@ -34,9 +38,13 @@ const RECENT_MS = 30_000;
 
 /** The variants that experiments just showed to the page's user. Stored, because a sign-in often loads a new page. */
 export class RecentExposures {
-  private readonly stored = new Stored<{ owner: string; variants: Variants; at: number }>("featureops:exposures");
+  private readonly stored: Stored<{ owner: string; variants: Variants; at: number }>;
   /** What this page has noted for its latest key, so that repeated reads do not touch the storage. */
   private noted?: { key: string; variants: Variants };
+
+  constructor(storage?: Storage) {
+    this.stored = new Stored("featureops:exposures", storage);
+  }
 
   note(key: string, flag: string, variant: string): void {
     if (this.noted?.key !== key) this.noted = { key, variants: {} };

@@ -9,14 +9,24 @@ export function digest(value: unknown): string {
   return hash.toString(16);
 }
 
+/** The part of `localStorage` that the provider uses. Its methods must not be asynchronous. */
+export interface Storage {
+  getItem(key: string): string | null | undefined;
+  setItem(key: string, value: string): void;
+  removeItem(key: string): void;
+}
+
 export class Stored<T> {
   private unsaved?: T;
 
-  constructor(private readonly key: string) {}
+  constructor(
+    private readonly key: string,
+    private readonly storage?: Storage,
+  ) {}
 
   get(): T | undefined {
     try {
-      return this.unsaved ?? JSON.parse(localStorage.getItem(this.key) ?? "null") ?? undefined;
+      return this.unsaved ?? JSON.parse((this.storage ?? localStorage).getItem(this.key) ?? "null") ?? undefined;
     } catch {
       return undefined;
     }
@@ -25,8 +35,9 @@ export class Stored<T> {
   set(value: T | undefined): void {
     try {
       // If the write fails, the old value must not remain.
-      localStorage.removeItem(this.key);
-      if (value !== undefined) localStorage.setItem(this.key, JSON.stringify(value));
+      const storage = this.storage ?? localStorage;
+      storage.removeItem(this.key);
+      if (value !== undefined) storage.setItem(this.key, JSON.stringify(value));
       this.unsaved = undefined;
     } catch {
       this.unsaved = value;

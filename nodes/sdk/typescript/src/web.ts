@@ -1,8 +1,10 @@
 // The provider for browsers: serves the flags that were fetched for the page's context, and reports which are read.
 import {
+  type Client,
   type EvaluationContext,
   type Hook,
   type JsonValue,
+  OpenFeature,
   OpenFeatureEventEmitter,
   type Provider,
   ProviderEvents,
@@ -10,15 +12,26 @@ import {
   type TrackingEventDetails,
 } from "@openfeature/web-sdk";
 import { Bulk, type WebOptions } from "./bulk.js";
-import { flatten, RECEIPT, withTextKeys } from "./context.js";
+import { type Fields, flatten, RECEIPT, withTextKeys } from "./context.js";
 import { Nodes } from "./nodes.js";
-import { type Answer, details, failure } from "./ofrep.js";
+import { type Answer, type Bootstrap, details, failure } from "./ofrep.js";
 import { Log } from "./options.js";
+import { renderingClient } from "./rendering.js";
 import { Reporter } from "./reporter.js";
 import { mayBeUnlinkedSignIn, RecentExposures, SignIn } from "./sign-in.js";
 import { Status } from "./status.js";
 
-export type { WebOptions };
+export type { Bootstrap, WebOptions };
+
+/**
+ * Sets the default provider, and returns a client that has the flags from a server provider's `bootstrap` at once.
+ * On a server, the client serves only this request and sets no default.
+ */
+export function bootstrapClient(bootstrap: Bootstrap, options: WebOptions): Client {
+  if (typeof window === "undefined") return renderingClient(bootstrap.flags ?? []);
+  OpenFeature.setProvider(new FeatureOpsProvider(options, bootstrap), bootstrap.context);
+  return OpenFeature.getClient();
+}
 
 export class FeatureOpsProvider implements Provider {
   readonly runsOn = "client";
@@ -39,14 +52,18 @@ export class FeatureOpsProvider implements Provider {
   private readonly health: Status;
   private readonly bulk: Bulk;
   private readonly reporter: Reporter;
-  private readonly signIn = new SignIn();
-  private readonly recent = new RecentExposures();
+  private readonly signIn: SignIn;
+  private readonly recent: RecentExposures;
+  private readonly startsFromCache: boolean;
   private listeners?: AbortController;
   private isClosed = false;
   /** The key that was last exposed to an experiment. */
   private exposed?: string;
 
-  constructor(options: WebOptions) {
+  /** Pass `bootstrap` through `bootstrapClient`, which also sets its context. */
+  constructor(options: WebOptions, bootstrap?: Bootstrap) {
+    [this.signIn, this.recent] = [new SignIn(options.storage), new RecentExposures(options.storage)];
+    this.startsFromCache = options.startFromCache ?? false;
     this.log = new Log(options);
     this.health = new Status((state, message) => this.events.emit(ProviderEvents[state], { message }), this.log);
     // Shared, because a closing page has one attempt, which should go to a node that answered.
@@ -54,6 +71,12 @@ export class FeatureOpsProvider implements Provider {
     this.bulk = new Bulk(options, nodes, this.health, (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }));
     // A closing page may send 64 KiB in all.
     this.reporter = new Reporter(options, nodes, this.log, 14_000);
+    if (bootstrap?.flags) {
+      const fields = this.enter(bootstrap.context);
+      this.bulk.start(fields, this.recent.of(fields.anonymousId), bootstrap.flags);
+      // OpenFeature takes a provider without this method for ready, with no wait that a first render could fall into.
+      Object.assign(this, { initialize: undefined });
+    }
   }
 
   /** Events lost to a full queue, invalid input or a rejection. */
@@ -79,11 +102,9 @@ export class FeatureOpsProvider implements Provider {
   }
 
   async initialize(context: EvaluationContext = {}, domain?: string): Promise<void> {
-    this.bulk.storeFor(domain);
-    this.health.assume("Ready");
-    this.open();
-    const fields = this.signIn.enter(flatten(context, this.log));
-    await this.bulk.load(fields, this.recent.of(fields.anonymousId));
+    const fields = this.enter(context, domain);
+    const expected = this.recent.of(fields.anonymousId);
+    if (!(this.startsFromCache && this.bulk.start(fields, expected))) await this.bulk.load(fields, expected);
   }
 
   /** Until this settles, the application still reads the previous context's values. */
@@ -127,6 +148,13 @@ export class FeatureOpsProvider implements Provider {
     if (!flags) return failure(fallback, "PROVIDER_NOT_READY", "the flags are not loaded yet");
     if (!Object.hasOwn(flags, flag)) return failure(fallback, "FLAG_NOT_FOUND", `flag '${flag}' does not exist`);
     return details(flags[flag], fallback, isStale);
+  }
+
+  private enter(context: EvaluationContext, domain?: string): Fields {
+    this.bulk.storeFor(domain);
+    this.health.assume("Ready");
+    this.open();
+    return this.signIn.enter(flatten(context, this.log));
   }
 
   /** OpenFeature does not initialize a provider that is set again after `close`. */

@@ -105,6 +105,15 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
             format!("warning: a client syncs {flag}, which has an experiment; {}", in_process::WARNING);
         findings.push(Finding::new("in-process clients", false, None, detail, ""));
     }
+    for (flag, warning) in in_process::mismatches(host).into_iter().take(3) {
+        findings.push(Finding::new(
+            "reported variants",
+            false,
+            None,
+            format!("warning: {flag}: {warning}"),
+            "",
+        ));
+    }
     if erasures.count > 0 {
         findings.push(erasure_finding(&erasures, &health));
     }

@@ -304,7 +304,8 @@ fn taken_in(
     let again = flagd::again(&read.flags, &flags, present, &segments);
     let left_out = flagd::left_out_of(&flags, present, &segments);
     let mut replaced = BTreeSet::new();
-    let keeps_origins = replica.read(State::feature_level) >= ORIGIN_LEVEL;
+    let level = replica.read(State::feature_level);
+    let keeps_origins = level >= ORIGIN_LEVEL;
     if !keeps_origins && read.flags.iter().any(|flag| flag.origin.is_some()) {
         let message = format!(
             "the flags' dates need feature level {ORIGIN_LEVEL}; import again after 'featureops upgrade plan'"
@@ -320,6 +321,7 @@ fn taken_in(
             flag.set_purpose(Purpose::Unspecified);
         }
         flag.origin.take_if(|_| !keeps_origins);
+        flag.float_variants &= level >= featureops_state::changes::STRICT_LEVEL;
         let (Some(held), again) = (held, again.get(&flag.name)) else {
             replaced.insert(flag.name.clone());
             continue;

@@ -147,6 +147,8 @@ impl Flags {
             flag = merge(held, flag, &mask.paths)?;
         }
         let mut flag = definition(flag);
+        flag.float_variants &=
+            self.0.replica.read(State::feature_level) >= featureops_state::changes::STRICT_LEVEL;
         if let Some(held) = self.0.replica.read(|state| state.flag(name.environment, name.id)) {
             flag = featureops_core::definition::keep_buckets(flag, &held);
         }

@@ -55,7 +55,10 @@ impl ScheduleService for Schedules {
         }
         if let Some(Action::Change(change)) = &mut schedule.action {
             let written = change.flag.take().unwrap_or_default();
-            change.flag = Some(Flag { name: flag, ..definition(written) });
+            let is_known =
+                self.0.replica.read(State::feature_level) >= featureops_state::changes::STRICT_LEVEL;
+            let float_variants = written.float_variants && is_known;
+            change.flag = Some(Flag { name: flag, float_variants, ..definition(written) });
             change.base = None;
         }
         let command = entry::Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) });

@@ -110,6 +110,10 @@ pub fn degraded<'c>(host: &Host, environment: &str, key: &str, context: &Context
         .then_some(status.as_str())
 }
 
+pub(crate) fn provides(host: &Host, attribute: &str) -> bool {
+    host.connectors.features.as_ref().is_some_and(|store| store.provides(attribute))
+}
+
 pub(crate) fn is_configured(host: &Host) -> bool {
     host.connectors.features.is_some()
 }

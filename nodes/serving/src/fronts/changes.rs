@@ -89,6 +89,7 @@ impl Follower {
         environments
             .flat_map(|environment| self.told.snapshot.changed_since(&nothing, environment))
             .filter(recent)
+            .filter(|flag| selection.reaches(flag))
             .map(|flag| {
                 let there = selection.find(flag.key()).is_some();
                 (flag.key().to_owned(), if there { Change::Update } else { Change::Delete })

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::usage::read::keyless_evaluations;
+use featureops_core::usage::read::{is_read_only_in_bulk, keyless_evaluations};
 use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
 use featureops_proto::{Collection, Name};
 use featureops_text::format::plural;
@@ -12,8 +12,8 @@ use crate::fronts::selector::Scope;
 use crate::host::Host;
 
 pub const WARNING: &str = "in-process clients record no exposures, and assign other arms if their \
-    `fractional` version differs from the environment's; use the provider's rpc resolver, or wrap it in the \
-    featureops SDK, which reports exposures, and check `environment set --fractional`";
+    `fractional` version differs from the environment's; use the provider's rpc resolver, or the \
+    featureops SDK's in-process option, which reports exposures and hashes as the nodes do";
 
 /// Open sync streams by scope.
 #[derive(Default)]
@@ -80,6 +80,12 @@ pub fn synced_experiments(host: &Host) -> BTreeSet<String> {
     scopes(host).iter().flat_map(|scope| experiment_flags(host, scope)).collect()
 }
 
+/// Warnings, by flag name, about in-process clients that report other variants than this node gives.
+#[doc(hidden)]
+pub fn mismatches(host: &Host) -> BTreeMap<String, String> {
+    host.fronts.documents.mismatches.warnings(host.clock.unix_ms())
+}
+
 /// Adds warnings about clients to an experiment's status: some sync its flag, or send no key.
 pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
     let live = status.experiment.as_ref().filter(|experiment| experiment.end_time.is_none());
@@ -94,6 +100,22 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
             plural(count, "evaluation")
         );
         status.hygiene.push(HygieneFinding { id: "missing_targeting_key".to_owned(), text, blocks: false });
+    }
+    if let Some(text) = name.as_ref().and_then(|name| mismatches(host).remove(name)) {
+        status.hygiene.push(HygieneFinding { id: "variant_mismatch".to_owned(), text, blocks: false });
+    }
+    let start_ms = live.and_then(|own| own.start_time.as_ref()).map(featureops_proto::unix_ms);
+    if let Some((experiment, start_ms)) = live.zip(start_ms)
+        && status.arms.iter().all(|arm| arm.units == 0)
+        && host.replica.read(|state| is_read_only_in_bulk(state, environment, &experiment.flag, start_ms))
+    {
+        let text = "no user is enrolled: clients ask for all flags at once, which does not tell who saw this one. Report \
+                    an exposure when the app shows the variant, or use the featureops web provider, which does that";
+        status.hygiene.push(HygieneFinding {
+            id: "bulk_only".to_owned(),
+            text: text.to_owned(),
+            blocks: false,
+        });
     }
     if name.is_some_and(|name| synced_experiments(host).contains(&name)) {
         let text = format!("a client syncs this flag: {WARNING}");

@@ -19,6 +19,7 @@ pub mod evaluation_v2;
 pub mod events;
 pub mod in_process;
 pub use featureops_text::json;
+mod mismatches;
 pub mod ofrep;
 pub mod outcome;
 pub mod selector;

@@ -7,6 +7,7 @@
 //!   else       ──> the view: flagd_environments, in order
 //!   selector   ──> source=x    the reachable environments whose source (else id) is x
 //!                  flagSetId=x of those, the flags with this metadata; if empty, those without it
+//!                  audience=clients  of those, the flags that are marked for clients
 //! ```
 //!
 //! For equal keys, the later environment's flag wins. `flagSetId` searches only the view, so a set with the
@@ -31,12 +32,15 @@ use crate::fronts::settings::Settings;
 pub const HEADER: &str = "flagd-selector";
 const SOURCE: &str = "source";
 const FLAG_SET_ID: &str = "flagSetId";
+const AUDIENCE: &str = "audience";
+const CLIENTS: &str = "clients";
 
 /// What a client asked for. Empty: the whole view.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Selector {
     source: Option<String>,
     flag_set_id: Option<String>,
+    audience: Option<String>,
 }
 
 impl Selector {
@@ -54,6 +58,7 @@ impl Selector {
             let place = match key.trim() {
                 SOURCE => &mut selector.source,
                 FLAG_SET_ID => &mut selector.flag_set_id,
+                AUDIENCE if value.trim() == CLIENTS => &mut selector.audience,
                 other => {
                     let other: String = other.chars().take(80).collect();
                     return Err(format!(
@@ -71,7 +76,7 @@ impl Selector {
     /// Nothing was asked for.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.source.is_none() && self.flag_set_id.is_none()
+        self.source.is_none() && self.flag_set_id.is_none() && self.audience.is_none()
     }
 
     /// Adds the selector to a response's metadata.
@@ -87,7 +92,11 @@ impl Selector {
     #[must_use]
     pub fn text(&self) -> String {
         let part = |key: &str, value: &Option<String>| value.as_ref().map(|value| format!("{key}={value}"));
-        let parts = [part(SOURCE, &self.source), part(FLAG_SET_ID, &self.flag_set_id)];
+        let parts = [
+            part(SOURCE, &self.source),
+            part(FLAG_SET_ID, &self.flag_set_id),
+            part(AUDIENCE, &self.audience),
+        ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(",")
     }
 }
@@ -163,6 +172,7 @@ impl Views {
         Ok(Scope {
             environments: self.seen(called, grant),
             confined: called.is_some(),
+            client_flags_only: selector.audience.is_some() || grant.is_some_and(Grant::client_flags_only),
             selector,
             granted: grant.and_then(|grant| grant.environments().map(<[_]>::to_vec)),
             flag_prefix: grant.map(|grant| grant.flag_prefix().to_owned()).unwrap_or_default(),
@@ -207,6 +217,7 @@ pub struct Scope {
     granted: Option<Vec<String>>,
     /// The required prefix of flag keys.
     flag_prefix: String,
+    client_flags_only: bool,
 }
 
 impl Scope {
@@ -238,6 +249,7 @@ impl Scope {
             environments,
             flag_set_id: self.selector.flag_set_id.as_deref(),
             flag_prefix: &self.flag_prefix,
+            client_flags_only: self.client_flags_only,
         }
     }
 }
@@ -255,6 +267,7 @@ pub struct Selection<'a> {
     environments: Cow<'a, [String]>,
     flag_set_id: Option<&'a str>,
     flag_prefix: &'a str,
+    client_flags_only: bool,
 }
 
 impl Selection<'_> {
@@ -307,9 +320,14 @@ impl Selection<'_> {
         (!fields.is_empty()).then_some(Struct { fields })
     }
 
+    /// Whether the client may know that the flag exists, or did.
+    pub(super) fn reaches(&self, flag: &CompiledFlag) -> bool {
+        flag.key().starts_with(self.flag_prefix) && (!self.client_flags_only || flag.is_for_clients())
+    }
+
     fn admits(&self, flag: &CompiledFlag) -> bool {
         !flag.is_archived()
-            && (self.flag_prefix.is_empty() || flag.key().starts_with(self.flag_prefix))
+            && self.reaches(flag)
             && self
                 .flag_set_id
                 .is_none_or(|wanted| flag_set_id(flag.metadata()).unwrap_or_default() == wanted)

@@ -15,7 +15,9 @@ use featureops_core::limits::SYNC_SCOPES_MAX;
 use featureops_core::publish::publisher::{Published, READ_MAX};
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
+use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_evaluation::flagd::{SyncForm, left_out_of};
+use featureops_evaluation::internal::local_limits;
 use featureops_proto::v1::Flag;
 use featureops_proto::{Collection, Name};
 use featureops_state::MAX_SEGMENTS;
@@ -51,6 +53,7 @@ pub struct Documents {
     /// A lock each, so that a hundred streams wait for one export and make none themselves.
     made: parking_lot::Mutex<BTreeMap<Scope, Arc<Mutex<Option<Made>>>>>,
     pub(super) clients: in_process::Clients,
+    pub(crate) mismatches: super::mismatches::Mismatches,
 }
 
 struct Made {
@@ -129,7 +132,7 @@ fn export(host: &Host, scope: &Scope, published: &Published) -> String {
                     if flag.trip.is_none()
                         && with_prerequisites(flag, &below)
                             .iter()
-                            .any(|own| is_closed(own) || !left_out(own).is_empty())
+                            .any(|own| is_closed(own) || !left_out(own).is_empty() || !form.says_rules(own))
                     {
                         mark_incomplete(&mut written);
                     }
@@ -231,6 +234,24 @@ impl FlagSyncService for Sync {
     }
 }
 
+/// Adds `featureops.limits`, which tells the featureops providers how each flag hashes and when to ask a node.
+fn with_limits(host: &Host, scope: &Scope, document: &str) -> Arc<str> {
+    let published = host.publisher.load();
+    let selection = scope.select(&published);
+    let is_added_here = |name: &str| {
+        host.fronts.settings.context_headers.values().any(|own| own == name)
+            || crate::connectors::features::provides(host, name)
+    };
+    let limits = selection.sorted().into_iter().filter_map(|flag| {
+        let mut limits = local_limits(&published.snapshot, flag, &published.registry)?;
+        limits.needs_node |= published.snapshot.depends_on(flag, &is_added_here, &|_| false)
+            || is_added_here(TARGETING_KEY_ATTRIBUTE);
+        Some((flag.key(), limits))
+    });
+    let own = serde_json::json!({ "limits": limits.collect::<BTreeMap<_, _>>() });
+    format!("{},\"featureops\":{own}}}", document.strip_suffix('}').unwrap_or(document)).into()
+}
+
 /// The `provider_id` of the featureops providers.
 const OWN_SDK: &str = "featureops-sdk";
 
@@ -249,6 +270,11 @@ async fn run(
         let Ok(place) = sender.reserve().await else { return };
         match host.fronts.documents.get(&host, follower.scope(), follower.told()).await {
             Ok(document) => {
+                let document = if reports_exposures {
+                    with_limits(&host, follower.scope(), &document)
+                } else {
+                    document
+                };
                 if sent.as_ref() != Some(&document) {
                     let flag_configuration = document.as_ref().to_owned();
                     place.send(Ok(SyncFlagsResponse {

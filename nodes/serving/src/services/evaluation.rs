@@ -140,15 +140,26 @@ impl Evaluations {
         let attributes = request.context.get_or_insert_default();
         features::enrich(&self.0, Flags::Environment(&request.environment), Some(&request.flag), attributes)
             .await;
-        Ok(self.answer(request, expected))
+        Ok(self.answer(request, expected, grant))
     }
 
-    fn answer(&self, request: &mut EvaluateRequest, expected: ValueType) -> EvaluateResponse {
+    fn answer(
+        &self,
+        request: &mut EvaluateRequest,
+        expected: ValueType,
+        grant: Option<&Arc<Grant>>,
+    ) -> EvaluateResponse {
         let span = EvaluationSpan::start(&request.flag);
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
         let context = view.context(request.context.get_or_insert_default());
         let snapshot = &published.snapshot;
+        let is_hidden =
+            grant.is_some_and(|grant| view.flag(&request.flag).is_some_and(|flag| grant.hides(flag)));
+        if is_hidden {
+            let unknown = evaluate(snapshot, view.environment(), "", &context, view.now_ms());
+            return response(&self.0, &view, &request.flag, &Context::empty(), &unknown);
+        }
         let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
             .expecting(expected);
         span.record(&evaluation);
@@ -214,7 +225,7 @@ impl EvaluationService for Evaluations {
         for (flag, evaluation) in
             evaluate_all(&published.snapshot, view.environment(), &context, view.now_ms())
         {
-            if grant.is_some_and(|grant| !grant.covers_flag(flag.key())) {
+            if grant.is_some_and(|grant| !grant.covers_flag(flag.key()) || grant.hides(flag)) {
                 continue;
             }
             if !request.no_exposure {
@@ -238,7 +249,7 @@ impl EvaluationService for Evaluations {
             let answers = request.into_inner().map(move |request| {
                 let mut request = request?;
                 Ok(match validate(&mut request, grant.as_ref()) {
-                    Ok(expected) => service.answer(&mut request, expected),
+                    Ok(expected) => service.answer(&mut request, expected, grant.as_ref()),
                     Err(status) => rejected(&request.flag, &status),
                 })
             });

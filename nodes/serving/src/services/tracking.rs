@@ -12,6 +12,7 @@ use featureops_core::publish::view::View;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, RECEIPT_ATTRIBUTE, evaluate_flag};
+use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, ReportActivityRequest,
     ReportActivityResponse,
@@ -74,6 +75,11 @@ async fn exposure(
     fit(&mut attributes, &|name| is_declared(name) || intake.keep(view.environment()).reaches(name));
     let (variant, event_time) = (local.variant.clone(), local.event_time);
     Some(Exposure { experiment: key, unit, variant, receipt, attributes, event_time, forced: false })
+}
+
+fn is_in_process(local: &LocalEvaluation) -> bool {
+    !local.no_exposure
+        && local.context.as_ref().is_some_and(|own| !own.fields.contains_key(RECEIPT_ATTRIBUTE))
 }
 
 /// Notes the link in an evaluation's context, and whether a holdout held the user.
@@ -164,7 +170,11 @@ impl TrackingService for Tracking {
         outcomes.iter_mut().for_each(|outcome| apply_overlay(&overlay, outcome));
         let published = arc_swap::Guard::into_inner(self.0.publisher.load());
         let (view, empty) = (View::new(&self.0, &published, environment), Struct::default());
+        evaluations.retain(|local| {
+            !grant.zip(view.flag(&local.flag)).is_some_and(|(grant, flag)| grant.hides(flag))
+        });
         let (mut exposures, mut envelope) = (Vec::new(), Envelope::default());
+        let in_process: Vec<bool> = evaluations.iter().map(is_in_process).collect();
         envelope.batch_id = Some(xxh3_64(batch_id.as_bytes()));
         for local in &mut evaluations {
             local.context.take_if(|context| context.encoded_len() > MAX_CONTEXT_BYTES);
@@ -197,8 +207,13 @@ impl TrackingService for Tracking {
             }));
         }
         // Last, so that the retry of a failed batch does not count its usage again.
-        for local in &evaluations {
-            usage::reported(&view, local, &view.context(local.context.as_ref().unwrap_or(&empty)));
+        for (local, is_in_process) in evaluations.iter().zip(in_process) {
+            let context = view.context(local.context.as_ref().unwrap_or(&empty));
+            usage::reported(&view, local, &context);
+            // Anybody can send a browser token's reports.
+            if !grant.is_some_and(|grant| grant.roles().contains(&Role::Browser)) && is_in_process {
+                self.0.fronts.documents.mismatches.compare(&view, &published.snapshot, local, &context);
+            }
         }
         Ok(Response::new(response))
     }

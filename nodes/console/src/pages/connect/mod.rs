@@ -49,6 +49,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
             } }
             p.muted { (ui::prose(language.setup)) }
             (ui::command(&language.code(cx, key, flag.as_ref())))
+            @if language.name == "Browser" && cx.caller.feature_level >= 6 && flag.as_ref().is_some_and(|own| !own.for_clients) {
+                p.banner.warning { "A browser token cannot see this flag yet. " a href=(cx.url(&format!("flags/{key}/settings"))) { "Let browsers and apps see it" } "." }
+            }
         }))
         (card("3. Run it", html! {
             @if own.last_use_time.is_some() {
@@ -76,7 +79,7 @@ fn token_step(cx: &Context) -> Markup {
             p.muted { "It works only in " (cx.environment) ", and cannot change anything." }
             div.actions { (cx.confirm("create", "Create token", "primary", html! {
                 (cx.field("name", "Application").example("shop").required())
-                (cx.field("kind", "It runs").select([("server", "On a server: keep the token secret"), ("browser", "In a browser or an app: the token cannot read rules")]))
+                (cx.field("kind", "It runs").select([("server", "On a server: keep the token secret"), ("browser", "In a browser or an app: it sees only flags for browsers and apps")]))
             })) }
         } @else {
             p.muted { "Ask an admin to create one on this page." }

@@ -24,6 +24,7 @@ pub fn show(cx: &Context) -> Page {
         }
         div.stack data-when="type" data-is="2 3 4" { (variant_fields(cx, variants, "The first is the default and the safe variant.")) }
         div.fields { (cx.field("owner", "Owner").example("payments")) (cx.field("tags", "Tags").example("web, checkout")) }
+        (super::settings::client_field(cx, false))
         div.actions { (submit("create", "Create flag", "primary")) a.button data-discard href=(cx.url("flags")) { "Cancel" } }
     });
     Page::new("Create flag", html! { div.narrow { (card("", form)) } })
@@ -42,6 +43,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         description: cx.form.text("description"),
         owner: cx.form.text("owner"),
         tags: cx.form.list("tags"),
+        for_clients: !cx.form.all("client").is_empty(),
         ..Default::default()
     };
     let rows: Vec<_> = match flag.r#type() {
@@ -56,6 +58,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     flag.default_variant = rows.first().map(|(name, _)| name.trim().to_owned());
     flag.safe_variant.clone_from(&flag.default_variant);
     flag.variants = parse_variants(flag.r#type(), rows)?;
+    flag.float_variants = featureops_proto::internal::flag::has_whole_floats(
+        cx.form.all("value").iter().map(String::as_str),
+        &flag,
+    );
     let taken = check_free(cx, &flag.name).await;
     let change =
         Change::new(cx, [Operation::SetFlag(v1::SetFlagRequest { flag: Some(flag), ..Default::default() })])?;

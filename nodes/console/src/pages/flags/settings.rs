@@ -8,6 +8,8 @@ use v1::{Purpose, ValueType};
 use super::{review, variant_choices};
 use crate::form::Form;
 use crate::pages::changes;
+use featureops_proto::internal::flag::has_whole_floats;
+
 use crate::pages::prelude::*;
 
 pub const PURPOSES: [(i32, &str); 5] = [
@@ -71,7 +73,8 @@ pub fn submitted_variants(form: &Form) -> impl Iterator<Item = (String, String)>
 
 pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     let form = &cx.form;
-    Ok(v1::Flag {
+    let mut flag = v1::Flag {
+        for_clients: !form.all("client").is_empty(),
         variants: parse_variants(flag.r#type(), submitted_variants(form))?,
         description: form.text("description"),
         owner: form.text("owner"),
@@ -80,7 +83,14 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
         purpose: form.choice("purpose"),
         safe_variant: Some(form.text("safe")).filter(|variant| !variant.is_empty()),
         ..flag
-    })
+    };
+    flag.float_variants = has_whole_floats(form.all("value").iter().map(String::as_str), &flag);
+    Ok(flag)
+}
+
+/// The checkbox for `for_clients`.
+pub fn client_field(cx: &Context, is_set: bool) -> Markup {
+    html! { @if cx.caller.feature_level >= 6 { (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set)) } }
 }
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
@@ -112,6 +122,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
     let stored = flag.variants.iter().map(|(name, value)| match &value.kind {
         Some(Kind::StringValue(text)) if flag.r#type() == ValueType::String => (name.clone(), text.clone()),
+        Some(Kind::NumberValue(number)) if flag.float_variants => (name.clone(), format!("{number:.1}")),
         _ => (
             name.clone(),
             serde_json::to_string_pretty(&featureops_text::json::Json(value)).unwrap_or_default(),
@@ -126,6 +137,7 @@ fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
                 (cx.field("tags", "Tags").initial(flag.tags.join(", ")))
                 (cx.field("purpose", "Purpose").initial(flag.purpose).select(PURPOSES))
             }
+            (client_field(cx, flag.for_clients))
         }))
         (card("Variants", html! {
             (variant_fields(cx, variants, "Clear a name to remove that variant."))

@@ -1,0 +1,63 @@
+//! What a client must know to evaluate a flag's exported rule exactly as a node would.
+
+use std::collections::BTreeSet;
+
+use crate::flag::{CompiledFlag, Serve, State};
+use crate::logic::Generation;
+use crate::{Snapshot, StickyArms};
+
+/// The limits of one flag, its prerequisites included.
+#[derive(Debug, Default, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LocalLimits<'s> {
+    /// The version of `fractional`.
+    pub fractional: u8,
+    /// It has rules, for which a variant that `fractional` chose has the reason SPLIT.
+    pub native: bool,
+    /// The answer depends on what nodes remember of a user, or add to a context.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_node: bool,
+    /// It has an experiment, in which a receipt or an anonymous id can choose the arm.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub assigns: bool,
+    /// Attributes that identify a unit. The exported rule would also hash a value that is no id.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ids: BTreeSet<&'s str>,
+}
+
+/// `None` for a flag whose answer does not depend on the context.
+#[must_use]
+pub fn local_limits<'s>(
+    snapshot: &'s Snapshot,
+    flag: &'s CompiledFlag,
+    known: &dyn StickyArms,
+) -> Option<LocalLimits<'s>> {
+    if flag.state != State::Serving || flag.is_static() {
+        return None;
+    }
+    let fractional = if flag.generation == Generation::V3 { 3 } else { 2 };
+    let mut limits = LocalLimits { fractional, native: flag.targeting.is_none(), ..LocalLimits::default() };
+    let (mut waiting, mut seen) = (vec![flag], BTreeSet::new());
+    while let Some(flag) = waiting.pop() {
+        let required = flag.prerequisites().filter(|key| seen.insert(*key));
+        waiting.extend(
+            required
+                .filter_map(|key| snapshot.get(&flag.environment, key))
+                .filter(|own| own.state == State::Serving),
+        );
+        limits.ids.extend(flag.unit_attribute());
+        limits.ids.extend(flag.rules.iter().filter_map(|rule| match &rule.serve {
+            Serve::Split { attribute, .. } => attribute.as_deref(),
+            _ => None,
+        }));
+        limits.needs_node |= !flag.held_variants.is_empty();
+        if let Some(allocation) = &flag.allocation {
+            limits.assigns = true;
+            limits.needs_node |= allocation.placement.is_some()
+                || allocation.model.is_some()
+                || known.covers(allocation.experiment)
+                || known.has_links(allocation.experiment);
+        }
+    }
+    Some(limits)
+}

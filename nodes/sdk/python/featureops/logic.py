@@ -1,0 +1,245 @@
+"""Evaluates the part of JsonLogic in which it is certain to agree with a node, and raises `Inexact` for the rest.
+
+That part covers native rules. flagd's own evaluator knows one hash version, and converts types in its own way.
+"""
+
+import math
+import operator
+from collections.abc import Callable
+from functools import partial, reduce
+from itertools import pairwise
+from typing import Any, NamedTuple, NoReturn
+
+from .hashing import bucket
+from .versions import compare_versions
+
+# Takes the context with `$flagd`, or an item of a list.
+Rule = Callable[[Any], Any]
+MAX_SUM = 2**31 - 1
+MAX_SAFE_INTEGER = 2**53 - 1
+# A node limits the steps of an evaluation. Below this size, no loop comes near that.
+MAX_ITEMS = 1_000
+
+
+class Inexact(Exception):
+    """Only a node can tell the answer."""
+
+
+class Setting(NamedTuple):
+    flag: str
+    # None inside a loop, where the context is out of reach.
+    version: int | None
+
+
+def _inexact() -> NoReturn:
+    raise Inexact
+
+
+def _is_scalar(value: object) -> bool:
+    return not isinstance(value, list | dict)
+
+
+def _is_number(value: object) -> bool:
+    return type(value) in (int, float)
+
+
+def _is_whole(value: Any) -> bool:
+    return _is_number(value) and float(value).is_integer()
+
+
+def _same(one: Any, other: Any) -> bool:
+    """A node's numbers are doubles, and no boolean is one. Lists and objects equal nothing."""
+    if _is_number(one) and _is_number(other):
+        return float(one) == float(other)
+    return type(one) is type(other) and _is_scalar(one) and bool(one == other)
+
+
+def _equal(one: Any, other: Any) -> bool:
+    is_alike = type(one) is type(other) or (_is_number(one) and _is_number(other))
+    return _same(one, other) if is_alike or one is None or other is None else _inexact()
+
+
+def _number(value: Any) -> float:
+    is_digits = isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= 15
+    return float(value or 0) if value is None or _is_number(value) or is_digits else _inexact()
+
+
+def _text(value: Any) -> str:
+    if isinstance(value, list):
+        return ",".join(map(_text, value))
+    if _is_number(value):
+        if _is_whole(value) and abs(value) <= MAX_SAFE_INTEGER:
+            return str(int(value))
+        # Python and a node switch to exponents at different sizes.
+        return repr(value) if 1e-4 <= abs(value) < 1e15 else _inexact()
+    if isinstance(value, bool):
+        return str(value).lower()
+    return "[object Object]" if isinstance(value, dict) else value or ""
+
+
+def _order(holds: Callable[[float, float], bool], *values: Any) -> bool:
+    if sum(isinstance(value, str) for value in values) > 1:
+        raise Inexact
+    return all(holds(one, other) for one, other in pairwise([_number(value) for value in values]))
+
+
+def _fold(combine: Callable[[float, float], float], *values: Any) -> float:
+    result = reduce(combine, map(_number, values))
+    return result if math.isfinite(result) else _inexact()
+
+
+def _affix(holds: Callable[[str, str], bool], text: Any, part: Any) -> bool | None:
+    return holds(text, part) if isinstance(text, str) and isinstance(part, str) else None
+
+
+def _contains(needle: Any, haystack: Any) -> bool:
+    if isinstance(haystack, str):
+        return needle is not None and _is_scalar(needle) and _text(needle) in haystack
+    if not isinstance(haystack, list):
+        return False
+    return needle in haystack if isinstance(needle, str) else any(_same(needle, item) for item in haystack)
+
+
+def _substring(text: Any, start: Any, length: Any) -> str:
+    is_plain = all(_is_whole(value) and value >= 0 for value in (start, length))
+    return _text(text)[int(start) : int(start + length)] if is_plain else _inexact()
+
+
+def _merge(*values: Any) -> list[Any]:
+    return [item for value in values for item in (value if isinstance(value, list) else [value])]
+
+
+def _version(*values: Any) -> bool | None:
+    if None in values:
+        return None
+    return compare_versions(*values) if all(isinstance(value, str) for value in values) else _inexact()
+
+
+# The least and the most arguments of each, and its function.
+OPERATORS: dict[str, tuple[int, float, Callable[..., Any]]] = {
+    "!": (1, 1, operator.not_),
+    "!!": (1, 1, bool),
+    "===": (2, 2, _same),
+    "!==": (2, 2, lambda one, other: not _same(one, other)),
+    "==": (2, 2, _equal),
+    "!=": (2, 2, lambda one, other: not _equal(one, other)),
+    "<": (2, 3, partial(_order, operator.lt)),
+    "<=": (2, 3, partial(_order, operator.le)),
+    ">": (2, 2, partial(_order, operator.gt)),
+    ">=": (2, 2, partial(_order, operator.ge)),
+    "+": (1, math.inf, partial(_fold, operator.add)),
+    "-": (2, 2, partial(_fold, operator.sub)),
+    "*": (1, math.inf, partial(_fold, operator.mul)),
+    "min": (1, math.inf, partial(_fold, min)),
+    "max": (1, math.inf, partial(_fold, max)),
+    "in": (2, 2, _contains),
+    "cat": (1, math.inf, lambda *values: "".join(map(_text, values))),
+    "substr": (3, 3, _substring),
+    "merge": (1, math.inf, _merge),
+    "starts_with": (2, 2, partial(_affix, str.startswith)),
+    "ends_with": (2, 2, partial(_affix, str.endswith)),
+    "sem_ver": (3, 3, _version),
+}
+
+
+def look_up(scope: Any, path: str) -> Any:
+    """The value at a dotted path, or None."""
+    for key in path.split("."):
+        if isinstance(scope, list):
+            raise Inexact
+        scope = scope.get(key) if isinstance(scope, dict) else None
+    return scope
+
+
+def _variable(operands: list[Any], setting: Setting) -> Rule:
+    path, fallback = [*operands, None][:2]
+    if not isinstance(path, str) or len(operands) > 2 or path == "$flagd":
+        raise Inexact
+    if not path:
+        return _inexact() if setting.version else lambda item: item
+    otherwise = _compile(fallback, setting)
+    return lambda scope: otherwise(scope) if (value := look_up(scope, path)) is None else value
+
+
+def _entry(given: Any) -> tuple[Any, int]:
+    variant, weight = [*given, 1][:2] if isinstance(given, list) and 1 <= len(given) <= 2 else _inexact()
+    return (variant, max(int(weight), 0)) if _is_scalar(variant) and _is_whole(weight) else _inexact()
+
+
+def _fractional(rules: list[Rule], setting: Setting, scope: Any) -> Any:
+    values = [rule(scope) for rule in rules]
+    is_short = isinstance(values[0], list)
+    by, entries = None if is_short else values[0], [_entry(entry) for entry in values[0 if is_short else 1 :]]
+    if not setting.version or not isinstance(by, str | None):
+        raise Inexact
+    unit, total = scope.get("targetingKey"), sum(weight for _, weight in entries)
+    uses_key = (is_short or setting.version == 2) and isinstance(unit, str) and unit
+    parts = [by] if by is not None else [setting.flag, unit] if uses_key else []
+    if parts and 0 < total <= MAX_SUM:
+        place = bucket(setting.version, parts, total)
+        for variant, weight in entries:
+            if (place := place - weight) < 0:
+                return variant
+    return None
+
+
+def _branch(rules: list[Rule], scope: Any) -> Any:
+    for at in range(0, len(rules) - 1, 2):
+        if rules[at](scope):
+            return rules[at + 1](scope)
+    return rules[-1](scope) if len(rules) % 2 else None
+
+
+def _first_deciding(rules: list[Rule], deciding: bool, scope: Any) -> Any:
+    """The first value whose truth is `deciding`, or else the last."""
+    value = None
+    for rule in rules:
+        if bool(value := rule(scope)) == deciding:
+            break
+    return value
+
+
+def _some(source: Rule, test: Rule, scope: Any) -> bool:
+    items = source(scope)
+    if items is None:
+        return False
+    return any(map(test, items)) if isinstance(items, list) and len(items) <= MAX_ITEMS else _inexact()
+
+
+def _compile(logic: Any, setting: Setting) -> Rule:
+    if _is_scalar(logic) or (isinstance(logic, list) and all(map(_is_scalar, logic))):
+        return lambda _scope: logic
+    if isinstance(logic, list):
+        items = [_compile(item, setting) for item in logic]
+        return lambda scope: [item(scope) for item in items]
+    name, given = next(iter(logic.items())) if len(logic) == 1 else _inexact()
+    operands = given if isinstance(given, list) else [given]
+    if not operands:
+        raise Inexact
+    if name == "var":
+        return _variable(operands, setting)
+    if name == "some" and len(operands) == 2:
+        test = _compile(operands[1], Setting(setting.flag, None))
+        return partial(_some, _compile(operands[0], setting), test)
+    rules = [_compile(operand, setting) for operand in operands]
+    if name == "if":
+        return partial(_branch, rules)
+    if name in ("and", "or"):
+        return partial(_first_deciding, rules, name == "or")
+    if name == "fractional":
+        return partial(_fractional, rules, setting)
+    least, most, apply = OPERATORS.get(name) or _inexact()
+    if not least <= len(rules) <= most:
+        raise Inexact
+    return lambda scope: apply(*[rule(scope) for rule in rules])
+
+
+def compile_choice(logic: Any, setting: Setting) -> Rule:
+    """A flag's whole rule. Its result is the variant, and whether `fractional` chose it."""
+    names = list(logic) if isinstance(logic, dict) else []
+    if names == ["if"] and isinstance(operands := logic["if"], list):
+        conditions = range(0, len(operands) - 1, 2)
+        rules = [(_compile if at in conditions else compile_choice)(own, setting) for at, own in enumerate(operands)]
+        return lambda scope: _branch(rules, scope) or (None, False)
+    rule = _compile(logic, setting)
+    return lambda scope: (rule(scope), names == ["fractional"])

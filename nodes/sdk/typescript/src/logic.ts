@@ -1,0 +1,190 @@
+// Evaluates the part of JsonLogic in which it is certain to agree with a node, and throws `Inexact` for the rest.
+// That part covers native rules. flagd's own evaluator knows one hash version, and converts types in its own way.
+import { bucket, type Version } from "./hashing.js";
+import { compareVersions } from "./versions.js";
+
+/** Only a node can tell the answer. */
+export class Inexact extends Error {}
+
+/** Takes the context with `$flagd`, or an item of a list. */
+type Rule = (scope: unknown) => unknown;
+/** `version` is absent inside a loop, where the context is out of reach. */
+type Setting = { flag: string; version?: Version };
+
+const MAX_SUM = 2 ** 31 - 1;
+/** A node limits the steps of an evaluation. Below this size, no loop comes near that. */
+const MAX_ITEMS = 1_000;
+
+function inexact(): never {
+  throw new Inexact();
+}
+
+function isScalar(value: unknown): boolean {
+  return value === null || typeof value !== "object";
+}
+
+function isTrue(value: unknown): boolean {
+  return isScalar(value) ? Boolean(value) : Object.keys(value as object).length > 0;
+}
+
+/** Lists and objects equal nothing. */
+function same(one: unknown, other: unknown): boolean {
+  return isScalar(one) && one === other;
+}
+
+function equal(one: unknown, other: unknown): boolean {
+  const needsNoConversion = typeof one === typeof other || one === null || other === null;
+  return needsNoConversion ? same(one, other) : inexact();
+}
+
+function toNumber(value: unknown): number {
+  const isPlain = value === null || typeof value === "number" || (typeof value === "string" && /^\d{1,15}$/.test(value));
+  return isPlain ? Number(value) : inexact();
+}
+
+function toText(value: unknown): string {
+  if (Array.isArray(value)) return value.map(toText).join(",");
+  return value === null ? "" : isScalar(value) ? String(value) : "[object Object]";
+}
+
+function order(holds: (one: number, other: number) => boolean): (values: unknown[]) => boolean {
+  return (values) => {
+    if (values.filter((value) => typeof value === "string").length > 1) inexact();
+    return values.map(toNumber).every((number, at, all) => at === 0 || holds(all[at - 1], number));
+  };
+}
+
+function fold(combine: (one: number, other: number) => number): (values: unknown[]) => number {
+  return (values) => values.map(toNumber).reduce((one, other) => combine(one, other));
+}
+
+function affix(method: "startsWith" | "endsWith"): (values: unknown[]) => boolean | null {
+  return ([text, part]) => (typeof text === "string" && typeof part === "string" ? text[method](part) : null);
+}
+
+function contains([needle, haystack]: unknown[]): boolean {
+  if (typeof haystack === "string") return needle !== null && isScalar(needle) && haystack.includes(String(needle));
+  return Array.isArray(haystack) && isScalar(needle) && haystack.includes(needle);
+}
+
+function substring([text, start, length]: unknown[]): string {
+  const isPlain = [start, length].every((value) => Number.isInteger(value) && (value as number) >= 0);
+  return isPlain ? [...toText(text)].splice(start as number, length as number).join("") : inexact();
+}
+
+function version(values: unknown[]): boolean | null {
+  if (values.includes(null)) return null;
+  return values.every((value) => typeof value === "string") ? compareVersions(values[0], values[1], values[2]) : inexact();
+}
+
+/** The least and the most arguments of each, and its function. */
+const OPERATORS: Record<string, [number, number, (values: unknown[]) => unknown]> = {
+  "!": [1, 1, ([value]) => !isTrue(value)],
+  "!!": [1, 1, ([value]) => isTrue(value)],
+  "===": [2, 2, ([one, other]) => same(one, other)],
+  "!==": [2, 2, ([one, other]) => !same(one, other)],
+  "==": [2, 2, ([one, other]) => equal(one, other)],
+  "!=": [2, 2, ([one, other]) => !equal(one, other)],
+  "<": [2, 3, order((one, other) => one < other)],
+  "<=": [2, 3, order((one, other) => one <= other)],
+  ">": [2, 2, order((one, other) => one > other)],
+  ">=": [2, 2, order((one, other) => one >= other)],
+  "+": [1, Infinity, fold((one, other) => one + other)],
+  "-": [2, 2, fold((one, other) => one - other)],
+  "*": [1, Infinity, fold((one, other) => one * other)],
+  min: [1, Infinity, fold(Math.min)],
+  max: [1, Infinity, fold(Math.max)],
+  in: [2, 2, contains],
+  cat: [1, Infinity, (values) => values.map(toText).join("")],
+  substr: [3, 3, substring],
+  merge: [1, Infinity, (values) => values.flat()],
+  starts_with: [2, 2, affix("startsWith")],
+  ends_with: [2, 2, affix("endsWith")],
+  sem_ver: [3, 3, version],
+};
+
+/** The value at a dotted path, or null. */
+export function lookUp(scope: unknown, path: string): unknown {
+  let value = scope;
+  for (const key of path.split(".")) {
+    if (Array.isArray(value)) inexact();
+    value = !isScalar(value) && Object.hasOwn(value as object, key) ? (value as Record<string, unknown>)[key] : null;
+  }
+  return value;
+}
+
+function variable([path, fallback = null, ...rest]: unknown[], setting: Setting): Rule {
+  if (typeof path !== "string" || rest.length > 0 || path === "$flagd") inexact();
+  if (path === "") return setting.version ? inexact() : (item) => item;
+  const otherwise = compile(fallback, setting);
+  return (scope) => lookUp(scope, path) ?? otherwise(scope);
+}
+
+function fractional(values: unknown[], scope: unknown, { flag, version: hashVersion }: Setting): unknown {
+  const by = Array.isArray(values[0]) ? undefined : values[0];
+  const entries = values.slice(by === undefined ? 0 : 1).map((entry) => {
+    const [variant, weight = 1, ...rest] = Array.isArray(entry) && entry.length > 0 ? entry : inexact();
+    return isScalar(variant) && Number.isInteger(weight) && rest.length === 0 ? { variant, weight: Math.max(weight, 0) } : inexact();
+  });
+  if (!hashVersion || (by !== undefined && by !== null && typeof by !== "string")) inexact();
+  const [unit, sum] = [lookUp(scope, "targetingKey"), entries.reduce((total, { weight }) => total + weight, 0)];
+  const usesKey = by === undefined || (by === null && hashVersion === 2);
+  const parts = typeof by === "string" ? [by] : usesKey && typeof unit === "string" && unit !== "" ? [flag, unit] : undefined;
+  if (!parts || sum === 0 || sum > MAX_SUM) return null;
+  let place = bucket(hashVersion, parts, sum);
+  return entries.find(({ weight }) => (place -= weight) < 0)?.variant ?? null;
+}
+
+function branch(rules: Rule[], scope: unknown): unknown {
+  let at = 0;
+  for (; at + 1 < rules.length; at += 2) if (isTrue(rules[at](scope))) return rules[at + 1](scope);
+  return at < rules.length ? rules[at](scope) : null;
+}
+
+/** The first value whose truth is `deciding`, or else the last. */
+function firstDeciding(rules: Rule[], deciding: boolean, scope: unknown): unknown {
+  let value: unknown = null;
+  for (const rule of rules) if (isTrue((value = rule(scope))) === deciding) break;
+  return value;
+}
+
+function compile(logic: unknown, setting: Setting): Rule {
+  if (isScalar(logic) || (Array.isArray(logic) && logic.every(isScalar))) return () => logic;
+  if (Array.isArray(logic)) {
+    const items = logic.map((item) => compile(item, setting));
+    return (scope) => items.map((item) => item(scope));
+  }
+  const entries = Object.entries(logic as object);
+  const [operator, given] = entries.length === 1 ? entries[0] : inexact();
+  const operands: unknown[] = Array.isArray(given) ? given : [given];
+  if (operator === "var") return variable(operands, setting);
+  if (operator === "some" && operands.length === 2) {
+    const [list, test] = [compile(operands[0], setting), compile(operands[1], { flag: setting.flag })];
+    return (scope) => {
+      const items = list(scope) ?? [];
+      return Array.isArray(items) && items.length <= MAX_ITEMS ? items.some((item) => isTrue(test(item))) : inexact();
+    };
+  }
+  const rules = operands.map((operand) => compile(operand, setting));
+  if (rules.length === 0) inexact();
+  if (operator === "if") return (scope) => branch(rules, scope);
+  if (operator === "and" || operator === "or") return (scope) => firstDeciding(rules, operator === "or", scope);
+  if (operator === "fractional") return (scope) => fractional(rules.map((rule) => rule(scope)), scope, setting);
+  const [least, most, apply] = Object.hasOwn(OPERATORS, operator) ? OPERATORS[operator] : inexact();
+  if (rules.length < least || rules.length > most) inexact();
+  return (scope) => apply(rules.map((rule) => rule(scope)));
+}
+
+/** A flag's whole rule. Its result is the variant, and whether `fractional` chose it. */
+export type Choice = (scope: unknown) => [variant: unknown, isSplit: boolean];
+
+export function compileChoice(logic: unknown, setting: Setting): Choice {
+  const [[operator, operands] = [], ...others] = isScalar(logic) ? [] : Object.entries(logic as object);
+  if (operator === "if" && Array.isArray(operands) && others.length === 0) {
+    const isCondition = (at: number): boolean => at % 2 === 0 && at + 1 < operands.length;
+    const rules = operands.map((operand, at) => (isCondition(at) ? compile : compileChoice)(operand, setting));
+    return (scope) => (branch(rules, scope) ?? [null, false]) as ReturnType<Choice>;
+  }
+  const rule = compile(logic, setting);
+  return (scope) => [rule(scope), operator === "fractional"];
+}

@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Installs the committed SDKs as a user would, outside the checkout: pip from a git URL, and npm from a clean folder.
+set -euo pipefail
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+# pip clones partially, and from a shallow repository git then fetches without end. This one has a whole history.
+mkdir "$work/source" "$work/app"
+git archive HEAD nodes/sdk | tar -x -C "$work/source"
+cd "$work/source"
+git init --quiet
+git add .
+git -c user.name=test -c user.email=test@example.com commit --quiet --message SDKs
+
+cd "$work/app"
+python3 -m venv --without-pip venv
+"$FEATUREOPS_PYTHON" -m pip --quiet --disable-pip-version-check --python venv/bin/python \
+  install "featureops[in-process] @ git+file://$work/source#subdirectory=nodes/sdk/python"
+venv/bin/python -c 'import featureops; featureops.FeatureOpsProvider(in_process=True)'
+
+# npm builds a folder in place, with that folder's own tools.
+npm install --silent --no-audit --ignore-scripts --prefix ../source/nodes/sdk/typescript
+echo '{}' >package.json
+npm install --silent --no-audit --install-links ../source/nodes/sdk/typescript
+node -e 'require("featureops/node"); import("featureops/web").then((web) => web.bootstrapClient({ context: {} }))'
+echo "both packages install and load"
