@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::aliases::{Alias, KEY_FIELDS};
+use crate::effects::is_pure;
 use crate::names::Role;
-use crate::repository::is_test;
+use crate::repository::{Source, is_test};
 use crate::sdk;
+use crate::spelling::{is_one_of, subwords};
 use crate::syntax::{CLASSES, Language, Node, Tree, contains_any, listed, words};
 
 const MAX_ALIASES: usize = 8;
@@ -186,15 +188,37 @@ fn flag_object_key(value: Node<'_>) -> Option<Node<'_>> {
         None if value.is("composite_literal") => (value.first()?, value.field("body")?.children().collect()),
         _ => return None,
     };
-    let mut strings = parts.into_iter().filter_map(|part| {
+    let is_constructed = value.token("new").is_some() || kind.text().starts_with(char::is_uppercase);
+    let mut strings = parts.into_iter().enumerate().filter_map(|(at, part)| {
         let is_named = part.is("keyed_element keyword_argument");
         let held = if is_named { part.field("value")? } else { part };
         let held = held.first().filter(|_| held.is("literal_element")).unwrap_or(held);
         let names_key = !is_named || listed("key Key name Name id ID", part.first()?.text());
-        held.string().filter(|key| names_key && !key.contains(' ')).map(|_| held)
+        let is_constant = is_constructed
+            && at == 0
+            && (held.is("identifier") || held.member().is_some())
+            && words(held.text()).next_back().is_some_and(|name| name.starts_with(char::is_uppercase));
+        (names_key && held.string().map_or(is_constant, |key| !key.contains(' '))).then_some(held)
     });
     (contains_any(kind.text(), "flag feature toggle") && !kind.text().contains('['))
         .then(|| strings.next())?
+}
+
+/// Whether a name is defined as a flag object, and `value` is the key inside it.
+pub fn is_object_key(name: Node<'_>, value: Node<'_>) -> bool {
+    name.initializer().and_then(|object| flag_object_key(object.unwrapped())) == Some(value)
+}
+
+/// The key in `new Feature(KEY)` or `Feature(KEY)`, if building the object has no effect.
+fn constructed_key(node: Node<'_>) -> Option<Node<'_>> {
+    let call = node.call()?;
+    let is_class = subwords(call.name.text().split('<').next()?)
+        .last()
+        .is_some_and(|word| is_one_of("flag feature toggle", word))
+        && call.name.text().starts_with(char::is_uppercase)
+        && (node.token("new").is_some() || node.language() == Language::Python);
+    (is_class && node.token("class_body").is_none() && call.arguments.into_iter().all(is_pure))
+        .then(|| flag_object_key(node))?
 }
 
 /// The SDK call in an accessor that the OpenFeature CLI generates for Go.
@@ -220,6 +244,8 @@ pub struct Constants {
     by_name: BTreeMap<String, Vec<Constant>>,
     /// Members and Go package variables that are assigned somewhere.
     assigned: BTreeSet<(Language, String)>,
+    /// Files with a flag object whose key is a constant of another file.
+    unresolved: BTreeSet<String>,
 }
 
 impl Constants {
@@ -237,6 +263,9 @@ impl Constants {
                     ) && !holder.has_modifier("final const readonly"),
                     accessor: accessor(value),
                 };
+                if constant.value.is_none() && is_object_key(node, value) {
+                    self.unresolved.insert(tree.path.clone());
+                }
                 self.by_name.entry(name.to_owned()).or_default().push(constant);
             }
         }
@@ -253,6 +282,27 @@ impl Constants {
                         .then(|| target.text()),
                 };
                 self.assigned.extend(name.map(|name| (tree.language, name.to_owned())));
+            }
+        }
+    }
+
+    /// Resolves the flag objects that needed the constants of all files.
+    pub fn resolve_flag_objects(&mut self, sources: &[Source]) {
+        let paths = std::mem::take(&mut self.unresolved);
+        for tree in sources
+            .iter()
+            .filter(|source| paths.contains(&source.path))
+            .filter_map(|source| source.parse().ok())
+        {
+            for name in tree.nodes().filter(|name| name.role() != Role::Declaration || name.never_changes()) {
+                let value = defined_value(name).filter(|value| is_object_key(name, *value));
+                let Some(key) = value.and_then(|value| self.resolve(value)) else { continue };
+                let all = self.by_name.get_mut(name.text()).into_iter().flatten();
+                if let [only] =
+                    all.filter(|own| own.origin == Origin::of(name)).collect::<Vec<_>>().as_mut_slice()
+                {
+                    only.value = Some(key);
+                }
             }
         }
     }
@@ -342,7 +392,7 @@ impl Constants {
                     || !name.is_local() && name.language() != Language::Script && self.is_assigned(name);
                 name.initializer().filter(|_| !changes)?
             } else {
-                converted(node)?
+                converted(node).or_else(|| constructed_key(node))?
             };
         }
         None

@@ -7,13 +7,13 @@ use crate::evaluations::Evaluation;
 use crate::repository::{Note, Source, is_test};
 use crate::scan::excerpt;
 use crate::sdk::FLAG_WORDS;
-use crate::syntax::{Node, STRINGS, contains_any, listed};
+use crate::syntax::{Node, STRINGS, contains_any, listed, words};
 use crate::wrappers::{function_name, parameter_of};
 
 const MAX_LINE_BYTES: usize = 500;
 
 /// A string with `*` in place of its substitutions: `${a}`, `#{a}`, `{a}`, `$a` and `%s`.
-fn glob(template: &str) -> String {
+pub fn glob(template: &str) -> String {
     let (mut pattern, mut rest) = (String::new(), template);
     while let Some(at) = rest.find(['{', '$', '#', '%']) {
         let (literal, marked) = rest.split_at(at);
@@ -73,6 +73,8 @@ pub struct DynamicKey {
     pub pattern: String,
     /// The function whose parameter is the key.
     wrapper: Option<String>,
+    /// An object of all values is passed on, and no key is asked for.
+    pub is_object: bool,
 }
 
 impl DynamicKey {
@@ -86,6 +88,8 @@ impl DynamicKey {
 pub struct DynamicKeys {
     sites: Vec<DynamicKey>,
     called: BTreeSet<String>,
+    /// Files in which a call that is not recognized may take a variable as its key.
+    suspects: BTreeSet<String>,
 }
 
 impl DynamicKeys {
@@ -101,6 +105,7 @@ impl DynamicKeys {
                 note: Note::new(&node.tree.path, node.line(), message),
                 pattern: pattern(constants, key_node),
                 wrapper: wrapper.map(|name| name.text().to_owned()),
+                is_object: node == key_node,
             });
         }
     }
@@ -119,14 +124,44 @@ impl DynamicKeys {
                 && (contains_any(callee, FLAG_WORDS) || contains_any(callee, "enabled variation"))
             {
                 let note = Note::new(&source.path, number, format!("dynamic key `{}`", excerpt(key)));
-                self.sites.push(DynamicKey { note, pattern, wrapper: None });
+                self.sites.push(DynamicKey { note, pattern, wrapper: None, is_object: false });
             }
         }
     }
 
-    pub fn into_sites(self) -> Vec<DynamicKey> {
+    /// Looks for a call such as `flags.isEnabled(name)` outside the lines of a file's evaluations.
+    pub fn add_unrecognized(&mut self, source: &Source, evaluations: &[Evaluation<'_>]) {
+        let asks = |line: &str| {
+            line.split('(').zip(line.split('(').skip(1)).any(|(head, rest)| {
+                let callee = head.rsplit([' ', '!']).next().unwrap_or_default();
+                let argument = rest.split([',', ')']).next().unwrap_or_default();
+                argument.starts_with(char::is_lowercase)
+                    && argument.chars().all(|c| c.is_alphanumeric() || "_.".contains(c))
+                    && !listed("true false", argument)
+                    && contains_any(callee, "enabled variation")
+                    && contains_any(callee, FLAG_WORDS)
+                    && !words(head).any(|word| listed("def fun func function fn", word))
+            })
+        };
+        let mut lines = source.text.lines().zip(1..).filter(|(line, _)| line.len() < MAX_LINE_BYTES);
+        if source.is_code()
+            && !is_test(&source.path)
+            && lines.any(|(line, number)| {
+                asks(line) && evaluations.iter().all(|own| own.key_node.line() != number)
+            })
+        {
+            self.suspects.insert(source.path.clone());
+        }
+    }
+
+    /// The sites, and the files outside tests in which nothing is known of some key.
+    pub fn into_sites(self) -> (Vec<DynamicKey>, BTreeSet<String>) {
         let unresolved =
             |site: &DynamicKey| site.wrapper.as_ref().is_none_or(|name| !self.called.contains(name));
-        self.sites.into_iter().filter(unresolved).collect()
+        let sites: Vec<_> = self.sites.into_iter().filter(unresolved).collect();
+        let unknown =
+            sites.iter().filter(|site| site.pattern == "*" && !site.is_object && !is_test(&site.note.path));
+        let files = unknown.map(|site| site.note.path.clone()).chain(self.suspects).collect();
+        (sites, files)
     }
 }

@@ -35,9 +35,10 @@ impl<'t> Evaluation<'t> {
 /// A method that asks an object for its own state, as in `NEW_CART.isEnabled()`.
 pub fn asks_flag_object(call: &Call<'_>) -> Option<Method> {
     let name = call.name.text();
-    let asks = subwords(name).any(|word| is_one_of("enabled active disabled", word))
-        && subwords(name)
-            .all(|word| is_one_of("is enabled active disabled for ctx context local user", word));
+    let asks = listed("isOn is_on IsOn", name)
+        || subwords(name).any(|word| is_one_of("enabled active disabled", word))
+            && subwords(name)
+                .all(|word| is_one_of("is enabled active disabled for ctx context local user", word));
     asks.then(|| Method {
         value: Type::Boolean,
         negated: contains_any(name, "disabled"),
@@ -46,7 +47,7 @@ pub fn asks_flag_object(call: &Call<'_>) -> Option<Method> {
 }
 
 /// Whether the code uses an expression, or the variable that holds it, as a condition.
-fn is_condition(node: Node<'_>) -> bool {
+pub fn is_condition(node: Node<'_>) -> bool {
     let node = node.or_parent(AWAITS);
     let guards = || {
         node.parent()
@@ -54,7 +55,9 @@ fn is_condition(node: Node<'_>) -> bool {
             .is_some_and(|(left, operator, _)| left == node && operator == "&&")
     };
     let defaults_to_false = matches!(node.parent().and_then(Node::binary), Some((_, "||" | "??", right)) if right.text() == "false");
-    node.is_tested() || is_only_tested(node) || guards() || defaults_to_false
+    let is_tested_later =
+        || crate::rewrite::then_parameter(node).is_some_and(|name| name.uses().any(is_condition));
+    node.is_tested() || is_only_tested(node) || is_tested_later() || guards() || defaults_to_false
 }
 
 /// `features.Get()`, which returns a struct of all flags.

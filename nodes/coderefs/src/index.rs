@@ -3,15 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use crate::aliases::Alias;
+use crate::booleans::is_question;
 use crate::constants::{Constants, Origin, best};
 use crate::effects::{acts, prepares_evaluation};
 use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::mentions::Search;
+use crate::namesakes;
 use crate::repository::{Note, Progress, Repository, Source, is_test};
 use crate::sdk::{self, FLAG_WORDS, KEY_KEYWORDS, Method, Wrapper};
 use crate::spelling::{is_distinctive, normalized};
 use crate::syntax::{AWAITS, CLASSES, Call, FUNCTIONS, Language, Node, Tree, contains_any, listed, words};
-use crate::wrappers::{Shape, Summary, function_name, outline, parameter_of, summarize};
+use crate::wrappers::{
+    Shape, Summary, function_name, indirect_function, outline, parameter_of, returns_boolean, summarize,
+};
 
 /// A getter may call a getter that calls a wrapper.
 const ROUNDS: usize = 4;
@@ -38,9 +42,28 @@ struct Function {
     origin: Origin,
     line: usize,
     acts: bool,
+    /// Its name asks a question, and it evidently answers with a Boolean.
+    is_predicate: bool,
     /// Only for a name that suggests a flag function.
     outline: Option<Summary>,
     reader: Option<Reader>,
+}
+
+impl Function {
+    fn new(origin: Origin, line: usize) -> Self {
+        Self { origin, line, acts: false, is_predicate: false, outline: None, reader: None }
+    }
+}
+
+fn may_read_flags(name: Node<'_>) -> bool {
+    contains_any(name.text(), "flag feature toggle enabled disabled active bool gate experiment switch")
+}
+
+fn is_default_export(function: Node<'_>) -> bool {
+    function.parent().is_some_and(|holder| {
+        holder.is("export_statement") && holder.token("default").is_some()
+            || holder.field("left").is_some_and(|target| target.text() == "module.exports")
+    })
 }
 
 #[derive(Default)]
@@ -52,6 +75,9 @@ pub struct Index {
     /// Keys that are certain to be read from an SDK or a declared wrapper.
     pub confirmed: BTreeSet<String>,
     functions: BTreeMap<String, Vec<Function>>,
+    /// Functions that their importers give a name.
+    default_exports: Vec<(Origin, Summary)>,
+    namesakes: BTreeSet<String>,
     reader_names: HashSet<String>,
     files_with_calls: BTreeSet<String>,
     unparsed: BTreeSet<String>,
@@ -95,6 +121,7 @@ impl Index {
                 }
             }
         }
+        index.constants.resolve_flag_objects(&repository.sources);
         index.find_readers(repository);
         index
     }
@@ -122,18 +149,35 @@ impl Index {
         }
         let has_body = |node: &Node<'_>| matches!(node.slot(), "body" | "value" | "accessors" | "returns");
         for function in tree.nodes().filter(has_body).filter_map(|body| body.parent_in(FUNCTIONS)) {
+            if is_default_export(function) {
+                let origin = Origin { path: tree.path.clone(), language: tree.language, owner: None };
+                self.default_exports.push((origin, outline(function)));
+            }
             let Some(name) = function_name(function) else { continue };
             let as_call = Call { receiver: None, name, arguments: Vec::new() };
-            let is_conventional =
-                contains_any(name.text(), "flag feature toggle enabled disabled active bool");
             let entry = Function {
                 origin: Origin::of(name),
                 line: name.line(),
                 acts: prepares_evaluation(&as_call) && acts(function),
-                outline: is_conventional.then(|| outline(function)),
+                is_predicate: is_question(name.text()) && returns_boolean(function),
+                outline: may_read_flags(name).then(|| outline(function)),
                 reader: None,
             };
             self.functions.entry(name.text().to_owned()).or_default().push(entry);
+        }
+        for name in tree.nodes().filter(|node| node.is_name()) {
+            if self.key_spelled(name.text()).is_some()
+                && !name.is_inner()
+                && !is_test(&tree.path)
+                && namesakes::defines(name)
+            {
+                self.namesakes.insert(name.text().to_owned());
+            }
+            if let Some(outline) = may_read_flags(name).then(|| indirect_function(name)).flatten() {
+                let function =
+                    Function { outline: Some(outline), ..Function::new(Origin::of(name), name.line()) };
+                self.functions.entry(name.text().to_owned()).or_default().push(function);
+            }
         }
     }
 
@@ -171,9 +215,7 @@ impl Index {
                         continue;
                     }
                     Some(function) => function.reader = Some(reader),
-                    None => {
-                        all.push(Function { origin, line, acts: false, outline: None, reader: Some(reader) })
-                    }
+                    None => all.push(Function { reader: Some(reader), ..Function::new(origin, line) }),
                 }
                 names.insert(name);
             }
@@ -195,6 +237,11 @@ impl Index {
             }
             (Some(key), _) if !is_test(&node.tree.path) => {
                 let Some(function) = node.enclosing(FUNCTIONS) else { return exported_variable(evaluation) };
+                // A member that is assigned a function may be assigned another one.
+                let target = function_name(function)?.parent().filter(|parent| parent.member().is_some());
+                if target.is_some_and(|member| !member.text().contains("exports.")) {
+                    return None;
+                }
                 (function, Key::Fixed(key.clone()), summarize(function, node, method, None))
             }
             _ => return None,
@@ -226,6 +273,12 @@ impl Index {
     /// Whether a function of this name evidently has an effect.
     pub fn acts(&self, name: &str) -> bool {
         self.functions.get(name).is_some_and(|all| all.iter().any(|function| function.acts))
+    }
+
+    /// Whether a name asks a question, and no function of that name may answer with something other than a Boolean.
+    pub fn is_predicate(&self, name: &str) -> bool {
+        let mut all = self.functions.get(name).into_iter().flatten();
+        is_question(name) && all.all(|function| function.is_predicate || is_test(&function.origin.path))
     }
 
     pub fn defines_function(&self, name: &str) -> bool {
@@ -264,7 +317,12 @@ impl Index {
     pub fn search<'k>(&self, repository: &Repository, keys: &BTreeSet<&'k str>) -> Search<'k> {
         let aliases =
             self.constants.aliases().chain(self.getters()).chain(repository.aliases.iter().cloned());
-        Search::new(keys, aliases, repository.sources.iter().filter(|source| !self.is_parsed(source)))
+        Search::new(
+            keys,
+            aliases,
+            self.namesakes.clone(),
+            repository.sources.iter().filter(|source| !self.is_parsed(source)),
+        )
     }
 
     /// The definitions that a call or a read can reach.
@@ -339,14 +397,27 @@ impl Index {
     pub fn outline(&self, call: &Call<'_>, name: &str) -> Option<&Summary> {
         let mut found = self.reachable(call, name);
         if found.is_empty() {
-            let all = self.functions.get(name)?.iter();
+            let all = self.functions.get(name).into_iter().flatten();
             found.extend(
                 all.filter(|own| own.origin.language == call.name.language() && !is_test(&own.origin.path)),
             );
         }
+        let is_mock = |own: &&Function| contains_any(&own.origin.path, "mock fake");
+        if !found.iter().all(is_mock) {
+            found.retain(|own| !is_mock(own));
+        }
+        let imported = call
+            .name
+            .declaration()
+            .filter(|own| own.parent_in("import_clause variable_declarator").is_some());
+        let module = imported.and_then(Node::import).map(|(module, _)| module);
+        let defaults = best(&self.default_exports, |(origin, _)| {
+            module.map_or(0, |module| origin.fit(module, call.name.tree))
+        });
         found
             .into_iter()
             .filter_map(|own| own.outline.as_ref())
+            .chain(defaults.into_iter().map(|(_, outline)| outline))
             .max_by_key(|own| (own.shape, own.method.asynchronous))
     }
 

@@ -1,16 +1,20 @@
 //! Finds feature flag evaluations in source code and writes patches that remove a flag.
 
 mod aliases;
+mod booleans;
 mod constants;
 mod copy;
 mod dialects;
 mod dynamic;
 mod effects;
 mod evaluations;
+mod fragments;
 mod git;
 mod index;
 mod mentions;
 mod names;
+mod namesakes;
+mod records;
 mod remove;
 mod repository;
 mod rewrite;

@@ -1,8 +1,10 @@
 //! Searches every text file for keys and their aliases, whether or not the file can be parsed.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::aliases::{Alias, constant_name, getter_name, owner_name};
+use crate::namesakes;
 use crate::repository::{Source, is_document, is_test};
 use crate::scan::{Kind, Reference, excerpt};
 use crate::spelling::{FLAG_AFFIXES, Spellings, is_one_of, subwords};
@@ -17,6 +19,8 @@ pub struct Mention {
     pub reference: Reference,
     /// The text may mean something other than the flag.
     pub ambiguous: bool,
+    /// The text is the name of an ordinary function or variable.
+    pub is_namesake: bool,
     /// The constant or getter that is mentioned in place of the key.
     pub alias: Option<String>,
 }
@@ -36,10 +40,13 @@ pub struct Search<'k> {
     keys: Vec<&'k str>,
     spellings: Spellings<'k>,
     aliases: BTreeMap<String, BTreeSet<Alias>>,
+    /// The ordinary functions and variables that are spelled like a key.
+    namesakes: BTreeSet<String>,
 }
 
 struct Hit<'s> {
     offset: usize,
+    end: usize,
     key: &'s str,
     ambiguous: bool,
     alias: Option<&'s str>,
@@ -50,6 +57,7 @@ impl<'k> Search<'k> {
     pub fn new<'s>(
         keys: &BTreeSet<&'k str>,
         aliases: impl IntoIterator<Item = Alias>,
+        namesakes: BTreeSet<String>,
         unparsed: impl Iterator<Item = &'s Source>,
     ) -> Self {
         let spelled = keys
@@ -58,7 +66,7 @@ impl<'k> Search<'k> {
             .chain(keys.iter().filter_map(|key| Some((*key, last_part(key)?))));
         let (list, spellings): (Vec<_>, Vec<_>) = spelled.unzip();
         let spellings = Spellings::new(spellings);
-        let mut search = Self { keys: list, spellings, aliases: BTreeMap::new() };
+        let mut search = Self { keys: list, spellings, aliases: BTreeMap::new(), namesakes };
         search.add(aliases.into_iter().filter(|alias| keys.contains(alias.key.as_str())));
         let code: Vec<_> = unparsed
             .filter(|source| source.is_code() && !source.is_generated() && !is_test(&source.path))
@@ -108,7 +116,13 @@ impl<'k> Search<'k> {
                     name != key && name.starts_with(char::is_uppercase) && name.contains(char::is_lowercase)
                 })
                 && !text.get(..found.range.start)?.ends_with('.');
-            let hit = Hit { offset: found.range.start, key, ambiguous: found.ambiguous, alias: None };
+            let hit = Hit {
+                offset: found.range.start,
+                end: found.range.end,
+                key,
+                ambiguous: found.ambiguous,
+                alias: None,
+            };
             (!is_component).then_some(hit)
         });
         let mut hits: Vec<_> = spelled.collect();
@@ -116,7 +130,13 @@ impl<'k> Search<'k> {
             for alias in self.aliases.get(word).into_iter().flatten() {
                 let offset = word.as_ptr().addr() - text.as_ptr().addr();
                 if alias.is_meant(&source.path, text, window(text, offset, REACH).0) {
-                    hits.push(Hit { offset, key: &alias.key, ambiguous: false, alias: Some(&alias.name) });
+                    hits.push(Hit {
+                        offset,
+                        end: offset + word.len(),
+                        key: &alias.key,
+                        ambiguous: false,
+                        alias: Some(&alias.name),
+                    });
                 }
             }
         }
@@ -129,16 +149,30 @@ impl<'k> Search<'k> {
         let text = source.text.as_str();
         let mut found = BTreeMap::<_, Mention>::new();
         let (mut line, mut column, mut done) = (1, 1, 0);
+        let tree = LazyCell::new(|| source.parse().ok().filter(|tree| tree.error_line.is_none()));
         for hit in self.hits(source) {
             for passed in text.get(done..hit.offset).unwrap_or_default().chars() {
                 (line, column) = if passed == '\n' { (line + 1, 1) } else { (line, column + 1) };
             }
             done = hit.offset;
-            if found.get(&(line, hit.key)).is_some_and(|first| !first.ambiguous || hit.ambiguous) {
+            if found
+                .get(&(line, hit.key))
+                .is_some_and(|first| !first.is_namesake && (!first.ambiguous || hit.ambiguous))
+            {
                 continue;
             }
             let (before, after) = window(text, hit.offset, REACH);
             let code = before.rsplit('\n').take(1).chain(after.split('\n').take(1)).collect::<String>();
+            let word = text.get(hit.offset..hit.end).unwrap_or_default();
+            let is_defined = self.namesakes.contains(word);
+            let is_namesake = hit.alias.is_none()
+                && !self.aliases.contains_key(word)
+                && !word.contains('-')
+                && !namesakes::speaks_of_flags(&code)
+                && match &*tree {
+                    Some(tree) => namesakes::is_at(tree, hit.offset, word, is_defined),
+                    None => is_defined && after.get(word.len()..).is_some_and(|rest| rest.starts_with('(')),
+                };
             let reference = Reference {
                 key: hit.key.to_owned(),
                 path: source.path.clone(),
@@ -149,7 +183,8 @@ impl<'k> Search<'k> {
                 code: excerpt(&code),
             };
             let alias = hit.alias.map(str::to_owned);
-            found.insert((line, hit.key), Mention { reference, ambiguous: hit.ambiguous, alias });
+            found
+                .insert((line, hit.key), Mention { reference, ambiguous: hit.ambiguous, is_namesake, alias });
         }
         found.into_values().collect()
     }

@@ -254,6 +254,11 @@ impl<'t> Node<'t> {
             .is_some_and(|node| node.is(FUNCTIONS))
     }
 
+    /// Whether this name is declared inside a function. A function's own name is not inside it.
+    pub fn is_inner(self) -> bool {
+        self.parent_in(FUNCTIONS).filter(|_| self.slot() == "name").unwrap_or(self).is_local()
+    }
+
     /// The module and original name of an imported declaration.
     pub fn import(self) -> Option<(&'t str, &'t str)> {
         let renamed = self

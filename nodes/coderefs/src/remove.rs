@@ -2,15 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use crate::constants::original_name;
 use crate::dynamic::{self, DynamicKey, DynamicKeys};
-use crate::evaluations::Evaluation;
+use crate::evaluations::{Evaluation, is_condition};
+use crate::fragments;
 use crate::index::Index;
 use crate::mentions::{Mention, Search};
+use crate::records::is_changelog;
 use crate::repository::{Note, Progress, Repository, Source, is_document, is_test};
-use crate::rewrite::{Rewriter, Rewritten};
+use crate::rewrite::{Rewriter, Rewritten, wrapper_option};
 use crate::scan::Reference;
 use crate::sdk::Wrapper;
-use crate::syntax::{FUNCTIONS, contains_any, has_word};
+use crate::syntax::{AWAITS, FUNCTIONS, Node, contains_any, has_word};
 use crate::wrappers::Shape;
 
 const MAX_MENTIONS: usize = 1_000;
@@ -185,12 +188,56 @@ impl Draft<'_> {
         let is_definition = |Mention { reference, alias, .. }: &Mention| {
             alias.is_some() && reference.code.contains(&reference.key) && !reference.code.contains('(')
         };
-        trial.mentions().iter().all(|mention| mention.is_prose() || is_definition(mention))
+        let is_recorded = |mention: &Mention| {
+            self.relevant().any(|source| source.is_record && source.path == mention.reference.path)
+        };
+        trial
+            .mentions()
+            .iter()
+            .all(|mention| mention.is_prose() || is_definition(mention) || is_recorded(mention))
+    }
+
+    fn relevant(&self) -> impl Iterator<Item = &Source> {
+        self.relevant.iter().filter_map(|position| self.sources.get(*position))
+    }
+
+    /// Includes the ambiguous mentions.
+    fn all_mentions(&self) -> impl Iterator<Item = Mention> {
+        self.relevant().flat_map(|source| self.search.mentions(source)).filter(|mention| !mention.is_namesake)
     }
 
     fn mentions(&self) -> Vec<Mention> {
-        let sources = self.relevant.iter().filter_map(|position| self.sources.get(*position));
-        sources.flat_map(|source| self.search.mentions(source)).filter(|mention| !mention.ambiguous).collect()
+        self.all_mentions().filter(|mention| !mention.ambiguous).collect()
+    }
+
+    /// The calls that take the key and that `--wrapper` would make evaluations.
+    fn possible_wrappers(&self) -> Vec<Note> {
+        let Rewriter { index, key, .. } = *self.rewriter;
+        let note = |node: Node<'_>| {
+            let call = node.call().filter(|_| node.token("new").is_none())?;
+            let is_returned = node.or_parent(AWAITS).parent_in("return_statement").is_some();
+            let arguments = call.arguments.iter().filter(|_| is_returned || is_condition(node));
+            let (position, argument) =
+                arguments.enumerate().find(|(_, own)| index.resolve_key(**own).as_deref() == Some(key))?;
+            let receiver = call
+                .receiver
+                .map(|own| own.member().map_or(own, |(_, name)| name))
+                .filter(|own| own.is_name());
+            let name =
+                receiver.map_or(String::new(), |own| format!("{}.", own.text())) + original_name(call.name);
+            let message = format!(
+                "the flag is still mentioned; if `{name}` only returns its value, pass {}",
+                wrapper_option(&name, position)
+            );
+            Some(Note::new(&node.tree.path, argument.line(), message))
+        };
+        let trees = self.relevant().filter(|source| !is_test(&source.path)).filter_map(Source::editable);
+        trees
+            .flat_map(|tree| {
+                let known: Vec<_> = self.rewriter.evaluations(&tree).iter().map(|own| own.node.id).collect();
+                tree.nodes().filter(|node| !known.contains(&node.id)).filter_map(note).collect::<Vec<_>>()
+            })
+            .collect()
     }
 
     /// Adds notes that have the line numbers after the patch.
@@ -214,7 +261,7 @@ fn mention_note(mention: &Mention, source: Option<&Source>) -> Note {
         _ if mention.is_prose() => format!("{subject} is still mentioned in a comment or document"),
         _ if *test => format!("{subject} is still mentioned in a test; update or delete it"),
         Some(source) if source.language().is_some() => format!("{subject} is still mentioned"),
-        _ => format!("{subject} is mentioned in a kind of file that is not patched"),
+        _ => format!("{subject} is mentioned in a file that is not patched"),
     };
     Note::new(path, *line, message)
 }
@@ -231,22 +278,31 @@ pub fn remove(
     let rewriter = Rewriter { repository, sources: &repository.sources, index: &index, key, value };
     let search = index.search(repository, &BTreeSet::from([key]));
     let (mut dynamic, mut relevant) = (DynamicKeys::default(), Vec::new());
-    let mut is_read = false;
+    let (mut is_read, mut is_used_whole) = (false, BTreeSet::new());
     for (position, source) in repository.sources.iter().enumerate() {
         progress(repository.sources.len() + position, 2 * repository.sources.len());
         let tree = index.may_evaluate(source).then(|| source.parse().ok()).flatten();
         let evaluations = tree.as_ref().map(|tree| index.evaluations(tree)).unwrap_or_default();
         evaluations.iter().for_each(|evaluation| dynamic.add(&index.constants, evaluation));
+        dynamic.add_unrecognized(source, &evaluations);
+        if evaluations
+            .iter()
+            .any(|own| own.key.is_none() && own.node == own.key_node && rewriter.is_used_whole(own.node))
+        {
+            is_used_whole.insert(&source.path);
+        }
         if !index.is_parsed(source) {
             dynamic.add_text(source);
         }
         let evaluates = evaluations.iter().any(|found| found.key.as_deref() == Some(key));
         is_read |= evaluates && !is_test(&source.path);
-        if evaluates || !search.mentions(source).is_empty() {
+        if evaluates || !is_changelog(&source.path) && !search.mentions(source).is_empty() {
             relevant.push(position);
         }
     }
-    let mut dynamic = dynamic.into_sites();
+    let (mut dynamic, unknown) = dynamic.into_sites();
+    let mut fragments = fragments::find(&repository.sources, [key].into_iter(), &BTreeSet::new(), &unknown);
+    fragments.retain(|own| !is_read || unknown.contains(&own.note.path));
     dynamic.retain(|site| dynamic::matches(&site.pattern, key));
     // A loop that evaluates each key of a table serves this flag too, if its file has the flag or imports one that does.
     let is_near = |site: &DynamicKey| {
@@ -263,9 +319,11 @@ pub fn remove(
             !is_test(&source.path) && (source.path == site.note.path || is_imported)
         })
     };
-    let may_be_built = dynamic.iter().any(|site| {
-        site.pattern != "*" || !site.is_in_wrapper() && !is_test(&site.note.path) && is_near(site)
-    });
+    let may_be_built = !fragments.is_empty()
+        || dynamic.iter().any(|site| {
+            let asks = !site.is_in_wrapper() && (!site.is_object || is_used_whole.contains(&site.note.path));
+            site.pattern != "*" || asks && !is_test(&site.note.path) && is_near(site)
+        });
     let sources = repository.sources.clone();
     let mut draft = Draft {
         rewriter: &rewriter,
@@ -276,18 +334,22 @@ pub fn remove(
         carriers: BTreeSet::new(),
     };
     draft.fold(false);
+    let needed =
+        rewriter.needed_entries(relevant.iter().filter_map(|position| repository.sources.get(*position)));
     // A flag that is only defined here is read by another project.
-    draft.finish(is_read && !may_be_built && draft.removes_every_use());
+    draft.finish(is_read && !may_be_built && needed.is_empty() && draft.removes_every_use());
+    draft.notes.extend(needed.into_iter().chain(fragments.into_iter().map(|own| own.note)));
     let mut notes = if repository.single_file {
         Vec::new()
     } else {
         rewriter.delete_unused_functions(&mut draft.sources)
     };
+    notes.extend(draft.possible_wrappers());
     let mut mentions = draft.mentions();
     let is_unchanged =
         || repository.sources.iter().zip(&draft.sources).all(|(before, after)| before.text == after.text);
     if mentions.is_empty() && draft.notes.is_empty() && is_unchanged() {
-        mentions.extend(draft.sources.iter().flat_map(|source| search.mentions(source)));
+        mentions.extend(draft.all_mentions());
     }
     let source = |path: &str| draft.sources.iter().find(|source| source.path == path);
     notes.extend(

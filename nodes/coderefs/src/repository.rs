@@ -7,8 +7,8 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::aliases::Alias;
-use crate::git;
 use crate::syntax::{Grammar, Language, Tree, contains_any, listed};
+use crate::{git, records};
 
 /// Larger files are searched as text, but not parsed.
 const MAX_PARSED_BYTES: usize = 2 << 20;
@@ -62,6 +62,8 @@ pub(crate) struct Source {
     pub text: String,
     /// Why the file must not be patched.
     pub read_only: Option<&'static str>,
+    /// A changelog or a flag export, which names flags without reading them.
+    pub is_record: bool,
     /// Why the file is only searched as text, although its language has a grammar.
     text_only: Option<&'static str>,
 }
@@ -94,7 +96,8 @@ impl Source {
             None
         };
         let read_only = is_generated.then_some(GENERATED);
-        Self { path, text, read_only: read_only.or(text_only), text_only }
+        let is_record = records::is_changelog(&path) || records::is_export(&path, &text);
+        Self { path, text, read_only: read_only.or(text_only), is_record, text_only }
     }
 
     /// `None` for a binary file.

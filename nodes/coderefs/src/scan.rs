@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::dynamic::{self, DynamicKeys};
+use crate::fragments;
 use crate::index::Index;
 use crate::mentions::Mention;
 use crate::repository::{Note, Progress, Repository, is_test};
@@ -92,6 +93,8 @@ pub struct Survey {
     pub unread: Vec<String>,
     /// Known keys without a reference that a dynamic key or an unread file may use.
     pub uncertain: Vec<String>,
+    /// Mentions that are no references: in changelogs and flag exports, and as the names of ordinary functions and variables.
+    pub uncounted: Vec<Reference>,
 }
 
 /// Finds every evaluation, and every mention of the known keys. `known_keys` may be empty.
@@ -116,6 +119,7 @@ pub fn survey(
     let search = index.search(repository, &known);
     let mut scan = Scan { files: repository.sources.len(), skipped: index.notes.clone(), ..Scan::default() };
     let (mut dynamic, mut mentions) = (DynamicKeys::default(), BTreeMap::<String, Mentions>::new());
+    let mut uncounted = BTreeMap::<String, Vec<Reference>>::new();
     for (done, source) in repository.sources.iter().enumerate() {
         progress(scan.files + done, 2 * scan.files);
         scan.lines += source.text.lines().count();
@@ -123,18 +127,20 @@ pub fn survey(
         if !index.is_parsed(source) {
             dynamic.add_text(source);
         }
-        if index.may_evaluate(source)
-            && let Ok(tree) = source.parse()
-        {
-            for evaluation in index.evaluations(&tree) {
-                dynamic.add(&index.constants, &evaluation);
-                let Some(key) = evaluation.key else { continue };
-                calls.extend([evaluation.node, evaluation.key_node].map(|node| (key.clone(), node.line())));
-                scan.references.push(reference(evaluation.node, key, Kind::Call));
-            }
+        let tree = index.may_evaluate(source).then(|| source.parse().ok()).flatten();
+        let evaluations = tree.as_ref().map(|tree| index.evaluations(tree)).unwrap_or_default();
+        dynamic.add_unrecognized(source, &evaluations);
+        for evaluation in evaluations {
+            dynamic.add(&index.constants, &evaluation);
+            let Some(key) = evaluation.key else { continue };
+            calls.extend([evaluation.node, evaluation.key_node].map(|node| (key.clone(), node.line())));
+            scan.references.push(reference(evaluation.node, key, Kind::Call));
         }
-        for Mention { reference, ambiguous, .. } in search.mentions(source) {
-            if !calls.contains(&(reference.key.clone(), reference.line)) {
+        for Mention { reference, ambiguous, is_namesake, .. } in search.mentions(source) {
+            if source.is_record || is_namesake {
+                let list = uncounted.entry(reference.key.clone()).or_default();
+                list.extend((list.len() < MAX_AMBIGUOUS_MENTIONS).then_some(reference));
+            } else if !calls.contains(&(reference.key.clone(), reference.line)) {
                 mentions.entry(reference.key.clone()).or_default().add(reference, ambiguous);
             }
         }
@@ -161,10 +167,19 @@ pub fn survey(
         scan.references.extend(copies);
     }
     scan.references.sort();
-    let sites = dynamic.into_sites();
-    let patterns: BTreeSet<_> =
+    let (sites, unknown) = dynamic.into_sites();
+    let mut patterns: BTreeSet<_> =
         sites.iter().filter(|site| !is_test(&site.note.path)).map(|site| site.pattern.clone()).collect();
     scan.dynamic = sites.into_iter().map(|site| site.note).collect();
+    let used: BTreeSet<_> =
+        scan.references.iter().filter(|found| !found.test).map(|found| found.key.as_str()).collect();
+    let is_built =
+        |key: &str| patterns.iter().any(|pattern| pattern != "*" && dynamic::matches(pattern, key));
+    let absent: Vec<_> = known.difference(&used).copied().filter(|key| !is_built(key)).collect();
+    for fragment in fragments::find(&repository.sources, absent.into_iter(), &known, &unknown) {
+        patterns.insert(fragment.pattern);
+        scan.dynamic.push(fragment.note);
+    }
     let referenced: BTreeSet<&str> = scan.references.iter().map(|found| found.key.as_str()).collect();
     let mut unread = repository.unread.clone();
     unread.extend((!search.is_usable()).then(|| ".".to_owned()));
@@ -176,7 +191,8 @@ pub fn survey(
     let undefined =
         referenced.difference(&known).filter(|_| !known.is_empty()).map(|key| (*key).to_owned()).collect();
     let scan = Scan { unreferenced, undefined, ..scan };
-    Survey { scan, dynamic_patterns: patterns.into_iter().collect(), unread, uncertain }
+    let uncounted = uncounted.into_values().flatten().collect();
+    Survey { scan, dynamic_patterns: patterns.into_iter().collect(), unread, uncertain, uncounted }
 }
 
 /// The mentions of one key.

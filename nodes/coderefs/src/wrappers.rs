@@ -1,5 +1,6 @@
 //! Decides what a function does with the flag's value that it reads: returns it, negates it, or more.
 
+use crate::booleans::{is_boolean, is_boolean_type, is_question};
 use crate::constants::converted;
 use crate::effects::{effects, is_pure, prepares_evaluation};
 use crate::names::PARAMETERS;
@@ -30,12 +31,56 @@ pub struct Summary {
     pub is_conventional: bool,
 }
 
+/// Calls that give back a function which does what their argument does.
+const MEMOIZERS: &str = "useCallback memoize cache";
+
+/// The name that a value is declared with or assigned to.
+fn holder_name(value: Node<'_>) -> Option<Node<'_>> {
+    let holder = value.or_parent("parenthesized_expression").or_parent("expression_list").parent_in(
+        "variable_declarator pair public_field_definition field_definition assignment_expression assignment var_spec",
+    )?;
+    let target = holder.field("name key property left")?;
+    match target.member() {
+        Some((_, name)) => (target.text() != "module.exports").then_some(name),
+        None => (!holder.kind().contains("assignment") || target.never_changes()).then_some(target),
+    }
+}
+
 pub fn function_name(function: Node<'_>) -> Option<Node<'_>> {
-    function.field("name").or_else(|| {
-        function
-            .parent_in("variable_declarator pair public_field_definition field_definition")?
-            .field("name key property")
-    })
+    let call = function.parent_in("arguments").and_then(Node::parent);
+    let memoized = call.filter(|own| own.call().is_some_and(|call| listed(MEMOIZERS, call.name.text())));
+    holder_name(memoized.unwrap_or(function)).or_else(|| function.field("name"))
+}
+
+/// What is known of a function that has this name without being declared with it: an alias, or the result of a call.
+pub fn indirect_function(name: Node<'_>) -> Option<Summary> {
+    let holder = name.parent().filter(|parent| parent.member().is_some()).unwrap_or(name).parent()?;
+    let value = match holder.kind() {
+        "export_specifier" if name.slot() == "alias" => holder.first()?,
+        _ => holder.field("value right").filter(|value| holder_name(*value) == Some(name))?.unwrapped(),
+    };
+    let declared = |name: Node<'_>| {
+        let name = name.declaration()?;
+        name.initializer().or(Some(name.declarator())).filter(|own| own.is(FUNCTIONS)).map(outline)
+    };
+    let Some(call) = value.call() else { return declared(value) };
+    let wraps =
+        |own: &Node<'_>| own.is(FUNCTIONS) && function_name(*own).is_none() || declared(*own).is_some();
+    let summary = Summary {
+        shape: Shape::Unsure,
+        method: Method::default(),
+        helpers: Vec::new(),
+        is_conventional: false,
+    };
+    call.arguments.iter().any(wraps).then_some(summary)
+}
+
+pub fn returns_boolean(function: Node<'_>) -> bool {
+    let results = results(function);
+    function.field("return_type").is_some_and(is_boolean_type)
+        || !function.has_modifier("async")
+            && !results.is_empty()
+            && results.into_iter().all(|own| is_boolean(own, &is_question))
 }
 
 /// The named function that has this key expression as a parameter, with the parameter and its position.
@@ -129,6 +174,12 @@ fn negates<'t>(expression: Node<'t>, read: Node<'t>, field: Option<&str>, depth:
     negates(name.initializer().or_else(first_result)?, read, field, depth + 1)
 }
 
+/// Whether a condition is about one user's choice or rights, which the flag's value does not decide.
+fn is_personal(test: Node<'_>) -> bool {
+    let words = "opt opted optout optouts blocked denied excluded user account tenant customer org plan prefs preferences";
+    subwords(test.text()).any(|word| is_one_of(words, word))
+}
+
 /// Whether code only runs when the flag service fails or is missing. A wrapper may also override keys by name.
 fn is_fallback(node: Node<'_>, function: Node<'_>, key: Option<&str>) -> bool {
     node.ancestors().take_while(|outer| *outer != function).any(|outer| {
@@ -140,9 +191,11 @@ fn is_fallback(node: Node<'_>, function: Node<'_>, key: Option<&str>) -> bool {
                 !test.contains(node)
                     && (is_about("err")
                         || is_missing
-                            && (is_about("client initialized") || contains_any(test.text(), FLAG_WORDS))
+                            && (is_about("client initialized ready")
+                                || contains_any(test.text(), FLAG_WORDS))
                         || key.is_some_and(|key| {
-                            words(test.text()).any(|word| word == key) || is_about("env override overrides")
+                            (words(test.text()).any(|word| word == key) || is_about("env override overrides"))
+                                && !is_personal(test)
                         }))
             })
     })
@@ -183,12 +236,55 @@ fn negates_once(result: Node<'_>) -> bool {
     result.is_negation() && result.children().last().is_some_and(|operand| !negates_once(operand))
 }
 
+/// Whether a result depends on a condition that has nothing to do with the flag, such as a user's opt-out.
+fn has_own_condition(function: Node<'_>) -> bool {
+    fn is_about_flag(node: Node<'_>, depth: usize) -> bool {
+        contains_any(node.text(), FLAG_WORDS)
+            || subwords(node.text()).any(|word| is_one_of("key name gate experiment client err ok", word))
+            || depth < MAX_VARIABLES
+                && node.descendants().filter_map(Node::declaration).filter(|name| name.is_local()).any(
+                    |name| {
+                        name.declarator()
+                            .field("value right")
+                            .is_some_and(|value| is_about_flag(value, depth + 1))
+                    },
+                )
+    }
+    let only_parameter = function
+        .field("parameters parameter")
+        .and_then(|list| list.only_child().or(list.is_name().then_some(list)));
+    let key = only_parameter.and_then(|own| words(own.text()).next());
+    results(function).into_iter().any(|result| {
+        let branches = result
+            .ancestors()
+            .take_while(|outer| *outer != function)
+            .filter(|outer| outer.is("if_statement elif_clause"));
+        let operands = result.descendants().flat_map(|node| match (node.binary(), node.ternary()) {
+            (Some((left, "&&" | "||", right)), _) => vec![left, right],
+            (_, Some((condition, ..))) => vec![condition],
+            _ => Vec::new(),
+        });
+        let mut conditions = branches.filter_map(|branch| branch.field("condition")).chain(operands);
+        !is_fallback(result, function, None)
+            && conditions.any(|test| {
+                subwords(test.text()).any(|word| is_one_of("opt opted optout optouts", word))
+                    || test.descendants().any(Node::is_name)
+                        && !is_about_flag(test, 0)
+                        && !contains_any(test.text(), "default fallback")
+                        && key.is_none_or(|key| !words(test.text()).any(|word| word == key))
+            })
+    })
+}
+
 /// What is known of a function that reads flags without a recognized call.
 pub fn outline(function: Node<'_>) -> Summary {
     let (method, is_plain) = signature(function, Method::default());
     let shape = if !is_plain || results(function).into_iter().any(is_composite) {
         Shape::Other
-    } else if crate::effects::acts(function) || results(function).into_iter().any(negates_once) {
+    } else if crate::effects::acts(function)
+        || has_own_condition(function)
+        || results(function).into_iter().any(negates_once)
+    {
         Shape::Unsure
     } else {
         Shape::Value

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use featureops_coderefs::{Kind, Note, Progress, Removal, Repository, Survey, Wrapper};
+use featureops_coderefs::{Kind, Note, Progress, Reference, Removal, Repository, Survey, Wrapper};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
@@ -204,7 +204,10 @@ fn table(page: &mut Page, survey: &Survey) {
         "No flag references found. Name your own flag functions with --wrapper.",
     );
     let dynamic: Vec<_> = scan.dynamic.iter().map(Note::to_string).collect();
+    let place = |found: &Reference| format!("{}:{}: {}", found.path, found.line, found.key);
+    let uncounted: Vec<_> = survey.uncounted.iter().map(place).collect();
     for (heading, lines) in [
+        ("Not counted: changelogs, flag exports and ordinary names", &uncounted),
         ("Dynamic keys", &dynamic),
         ("Flags without references", &scan.unreferenced),
         ("Not found, but a dynamic key or an unread file may use them", &survey.uncertain),

@@ -4,12 +4,13 @@ use super::Rewriter;
 use super::edit::{Edit, new_line};
 use super::expressions::substitute;
 use super::value::Value;
+use crate::constants::original_name;
 use crate::effects::{effects, prepares_evaluation};
 use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::names::Role;
 use crate::scan::excerpt;
 use crate::sdk::{Method, Type};
-use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any};
+use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any, listed, words};
 use crate::wrappers::{Shape, unwrapping};
 
 pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<Edit, String> {
@@ -19,14 +20,22 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
             return Err(format!("`{name}` may not simply give the flag's value; rewrite this use by hand"));
         }
         Some((name, _)) => {
-            let option =
-                if method.position == 0 { name.to_owned() } else { format!("{name}:{}", method.position) };
+            let option = wrapper_option(name, method.position);
             return Err(format!(
-                "`{name}` may do more than return the flag's value; if its calls can be dropped, pass --wrapper {option}"
+                "`{name}` may do more than return the flag's value; if its calls can be dropped, pass {option}"
             ));
         }
         None if method.guessed && rewriter.index.confirmed.contains(rewriter.key) => {
-            return Err("only its name suggests that this reads the flag, which other code reads from the SDK; if it does, name the function with --wrapper".into());
+            let call = node.call().filter(|call| call.arguments.iter().any(|own| own.contains(key_node)));
+            let hint = call.map_or("rewrite it by hand".to_owned(), |call| {
+                format!("pass {}", wrapper_option(original_name(call.name), method.position))
+            });
+            return Err(format!(
+                "only its name suggests that this reads the flag, which other code reads from the SDK; if it does, {hint}"
+            ));
+        }
+        None if needs_statement(node) => {
+            return Err("the call's result may be discarded here, where a literal would not compile".into());
         }
         None if node.parent_in("decorator").is_some() => return Err("the call is a decorator".into()),
         None => {}
@@ -65,7 +74,13 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
         return Err("the call returns a variant, which true or false does not determine".into());
     }
     let mut whole = node.or_parent(AWAITS);
-    if whole == node && !node.text().starts_with("await ") && may_be_promise(rewriter, node, method) {
+    let callback =
+        then_parameter(node).filter(|_| method.field.is_none() && matches!(value, Value::Boolean(_)));
+    if callback.is_none()
+        && whole == node
+        && !node.text().starts_with("await ")
+        && may_be_promise(rewriter, node, method)
+    {
         return Err("the call may return a promise or future that is not awaited here".into());
     }
     if language == Language::Rust {
@@ -89,7 +104,12 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     })?;
     let targets =
         whole.parent_in("expression_list").filter(|list| list.only_child().is_some()).and_then(Node::parent);
-    let edit = if let Some(field) = method.field {
+    let edit = if let Some(name) = callback {
+        // The callback must still run later.
+        let parameters = name.or_parent("required_parameter").or_parent("formal_parameters");
+        let reads = substitute_all(name, &value).ok_or("the callback changes the value that it receives")?;
+        Edit::replace(node, "Promise.resolve()").and(Edit::replace(parameters, "()")).and(reads)
+    } else if let Some(field) = method.field {
         details(whole, field, &value).ok_or("the code uses evaluation details, not only the value")?
     } else if let Some(statement) =
         targets.filter(|statement| language == Language::Go && go_targets(*statement).len() > 1)
@@ -111,6 +131,56 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
         Edit::replace(whole, value.placeholder())
     };
     Ok(hoisted.and(edit))
+}
+
+pub fn wrapper_option(name: &str, position: usize) -> String {
+    if position == 0 { format!("--wrapper {name}") } else { format!("--wrapper {name}:{position}") }
+}
+
+/// The parameter in `call.then((value) => ...)`, if a standard promise can take the call's place.
+pub fn then_parameter(call: Node<'_>) -> Option<Node<'_>> {
+    let (_, then) = call.chained().filter(|(_, then)| then.name.text() == "then")?;
+    let mut chain = std::iter::successors(call.chained(), |(outer, _)| outer.chained());
+    let callback =
+        then.arguments.first().filter(|own| own.is(FUNCTIONS) && call.language() == Language::Script)?;
+    let name = callback.field("parameter").or_else(|| callback.field("parameters")?.only_child())?;
+    let name = name.field("pattern").unwrap_or(name);
+    let is_standard = chain.all(|(_, next)| listed("then catch finally", next.name.text()))
+        && call.tree.named("Promise").all(|own| own.declaration().is_none());
+    (is_standard && name.is("identifier") && !words(callback.text()).any(|word| word == "arguments"))
+        .then_some(name)
+}
+
+/// Whether the place of a call may take a statement's expression, but no literal, as the body of a `Runnable` does.
+fn needs_statement(call: Node<'_>) -> bool {
+    const WITH_RESULT: &str = "Supplier BooleanSupplier Predicate BiPredicate Function BiFunction Callable Func Lazy bool Boolean \
+        filter map anyMatch allMatch noneMatch removeIf orElseGet supplyAsync Where Any All Select";
+    let whole = call.or_parent(AWAITS);
+    let Some(parent) = whole.parent().filter(|_| call.call().is_some()) else { return false };
+    match (call.language(), parent.kind()) {
+        (Language::Java, "lambda_expression") => {
+            let holder =
+                parent.parent().map(|own| own.or_parent("local_variable_declaration field_declaration"));
+            let target = match holder {
+                Some(list) if list.is("argument_list") => {
+                    list.parent().and_then(Node::call).map(|call| call.name)
+                }
+                Some(result) if result.is("return_statement") => {
+                    result.enclosing(FUNCTIONS).and_then(|own| own.field("type"))
+                }
+                other => other.and_then(|own| own.field("type")),
+            };
+            !target.and_then(|own| words(own.text()).next()).is_some_and(|name| listed(WITH_RESULT, name))
+        }
+        (Language::Java, "arrow_expression_clause") => parent.parent().is_some_and(|owner| {
+            owner
+                .field("type")
+                .map_or(owner.token("get").is_none(), |kind| listed("void Task ValueTask", kind.text()))
+        }),
+        (Language::Java, "for_statement") => whole.slot() != "condition",
+        (Language::Go, "go_statement" | "defer_statement") => true,
+        _ => false,
+    }
 }
 
 /// The effects of an operand, except for calls that only fetch the client or build the context.

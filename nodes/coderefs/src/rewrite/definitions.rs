@@ -3,7 +3,7 @@
 use super::Rewriter;
 use super::edit::Edit;
 use super::unused::{delete_declarator, shifts_constants};
-use crate::constants::{Origin, defined_value};
+use crate::constants::{Origin, defined_value, is_object_key};
 use crate::names::Role;
 use crate::repository::{Source, is_document};
 use crate::sdk::FLAG_WORDS;
@@ -179,9 +179,20 @@ impl Rewriter<'_> {
     /// `is_last_use`: nothing else reads the flag, so a list of all flags may lose it too.
     pub fn remove_definitions(&self, sources: &mut [Source], is_last_use: bool) {
         let (key, original) = (self.key, &self.repository.sources);
+        let paths: Vec<_> =
+            self.index.constants.aliases().filter(|alias| alias.key == key).map(|alias| alias.path).collect();
         let without_one = |sources: &[Source], position: usize| {
-            let tree = sources.get(position).filter(|source| source.text.contains(key))?.editable()?;
-            let names = tree.nodes().filter(|name| defined_value(*name).and_then(Node::string) == Some(key));
+            let tree = sources
+                .get(position)
+                .filter(|source| source.text.contains(key) || paths.contains(&source.path))?
+                .editable()?;
+            let defines = |name: Node<'_>, value: Node<'_>| {
+                value.string() == Some(key)
+                    || is_object_key(name, value)
+                        && self.index.constants.resolve(value).as_deref() == Some(key)
+            };
+            let names =
+                tree.nodes().filter(|name| defined_value(*name).is_some_and(|value| defines(*name, value)));
             let mut unused = names.filter(|name| {
                 let is_in_flag_list = is_last_use
                     && Origin::of(*name).owner.is_some_and(|owner| contains_any(&owner, FLAG_WORDS));
@@ -193,7 +204,8 @@ impl Rewriter<'_> {
             });
             unused.find_map(|name| self.delete(deletion(name)?, &tree))
         };
-        for position in 0..sources.len() {
+        // A flag object may hold the last use of a constant in an earlier file.
+        for position in (0..sources.len()).chain(0..sources.len()) {
             while let Some(tree) = without_one(sources, position)
                 && let Some(source) = sources.get_mut(position)
             {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::sdk::FLAG_WORDS;
-use crate::spelling::{Spellings, is_distinctive};
+use crate::spelling::{FLAG_AFFIXES, Spellings, is_distinctive, is_one_of, subwords};
 use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any};
 
 #[derive(Default)]
@@ -202,12 +202,26 @@ pub fn comments_start(node: Node<'_>) -> usize {
     {
         start = comment.start();
     }
-    // The first comment of a file is about the file.
-    if tree.slice(0..start).trim().is_empty() && node.language() != Language::Rust {
-        node.start()
-    } else {
-        start
-    }
+    let is_first = tree.slice(0..start).trim().is_empty() && node.language() != Language::Rust;
+    if is_first && !describes(tree.slice(start..node.start()), node) { node.start() } else { start }
+}
+
+/// Whether the first comment of a file is evidently about the declaration below it, and not about the file.
+fn describes(comment: &str, node: Node<'_>) -> bool {
+    const OF_FILE: &str = "copyright license licence spdx author file module package eslint ts- @flow jsx environment #! coding noqa generated";
+    let head = node.text().lines().next().unwrap_or_default();
+    let is_own_word = |word: &str| {
+        word.len() > 2
+            && !is_one_of(FLAG_AFFIXES, word)
+            && !is_one_of("export const key keys default function", word)
+            && subwords(comment).any(|other| other.eq_ignore_ascii_case(word))
+    };
+    let mark = comment.get(..3).unwrap_or(comment);
+    let next_has_own = node
+        .following()
+        .next()
+        .is_some_and(|next| node.tree.slice(node.end()..next.start()).trim_start().starts_with(mark));
+    !contains_any(comment, OF_FILE) && (subwords(head).any(is_own_word) || mark == "/**" && next_has_own)
 }
 
 /// Includes the comments directly above if they are about this node alone.

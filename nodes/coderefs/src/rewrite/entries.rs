@@ -71,7 +71,7 @@ impl Rewriter<'_> {
         Value::parse(self.value, wanted).ok()?.equals(&value)
     }
 
-    fn entry(&self, node: Node<'_>, original: &str) -> Option<Edit> {
+    pub(super) fn entry(&self, node: Node<'_>, original: &str) -> Option<Edit> {
         let in_test = is_test(&node.tree.path);
         match node.kind() {
             "pair" | "keyed_element" if self.names_flag(node.first()?) => {

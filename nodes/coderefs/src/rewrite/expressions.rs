@@ -5,13 +5,14 @@ use super::edit::{Edit, reindented, starts_line};
 use super::flow::check_dropped;
 use super::value::Value;
 use super::{Rewriter, Rule, switches, unsure};
+use crate::booleans::is_boolean;
 use crate::constants::Constants;
 use crate::effects::{effects, is_pure};
 use crate::syntax::{AWAITS, Language, NUMBERS, Node, STATEMENT_LISTS, STRINGS, has_word, listed};
 
 const JSX: &str = "jsx_element jsx_self_closing_element";
 
-pub fn fold(node: Node<'_>, value: &Value) -> Rule {
+pub fn fold(rewriter: &Rewriter<'_>, node: Node<'_>, value: &Value) -> Rule {
     let parent = node.parent()?;
     if let Some((whole, result)) = evaluate(node, value) {
         return Some(Ok(Edit::replace(whole, result.placeholder())));
@@ -28,7 +29,7 @@ pub fn fold(node: Node<'_>, value: &Value) -> Rule {
             (true, true) => keep(parent, left, right),
             (true, false) => keep(parent, right, left),
             _ if operator == "??" => None,
-            _ => right_operand(parent, decides),
+            _ => right_operand(rewriter, parent, decides),
         };
     }
     match parent.kind() {
@@ -133,37 +134,24 @@ fn evaluate<'t>(node: Node<'t>, value: &Value) -> Option<(Node<'t>, Value)> {
     Some((whole, Value::Boolean(result)))
 }
 
-fn is_boolean(node: Node<'_>) -> bool {
-    let node = node.unwrapped();
-    match node.binary() {
-        _ if !matches!(node.language(), Language::Script | Language::Python) => true,
-        Some((left, "&&" | "||", right)) => is_boolean(left) && is_boolean(right),
-        Some((_, operator, _)) => {
-            node.is("comparison_operator") || listed("== === != !== < <= > >= in instanceof", operator)
-        }
-        None => {
-            let declared = node
-                .declaration()
-                .map(Node::declarator)
-                .filter(|holder| !holder.is("optional_parameter"))
-                .and_then(|holder| holder.field("type"));
-            node.is_negation() || declared.is_some_and(|kind| matches!(kind.text(), ": boolean" | "bool"))
-        }
-    }
-}
-
 /// `left && KNOWN` or `left || KNOWN`. In JavaScript and Python the result can be `left` itself, not a Boolean.
-fn right_operand(operation: Node<'_>, decides: bool) -> Rule {
+fn right_operand(rewriter: &Rewriter<'_>, operation: Node<'_>, decides: bool) -> Rule {
     let (left, operator, right) = operation.binary()?;
     let outer = operation.parent()?;
     let next = outer
         .binary()
         .filter(|(first, same, _)| *first == operation && *same == operator)
         .map(|(.., next)| next);
+    // `left && true` differs from `left` only in a true result that is not `true`.
+    let keeps_false = operator == "&&" && !decides;
+    let is_guard = |read: Node<'_>| matches!(read.parent().and_then(Node::binary), Some((first, "&&", _)) if first == read);
     let only_truth = operation.is_tested()
         || outer.is("expression_statement")
-        || is_boolean(left) && matches!(Value::of(right), Some(Value::Boolean(_)))
-        || variable_of(operation).is_some_and(|name| name.is_local() && name.uses().all(Node::is_tested));
+        || is_boolean(left, &|name| keeps_false && rewriter.index.is_predicate(name))
+            && matches!(Value::of(right), Some(Value::Boolean(_)))
+        || variable_of(operation).is_some_and(|name| {
+            name.is_local() && name.uses().all(|read| read.is_tested() || keeps_false && is_guard(read))
+        });
     match (decides, next) {
         (false, _) if only_truth || next.is_some() => keep(operation, left, right),
         (true, Some(next)) => keep(outer, operation, next),

@@ -2,7 +2,10 @@
 
 use super::Rewriter;
 use super::edit::Edit;
+use super::flow::terminates;
+use super::value::Value;
 use crate::repository::Source;
+use crate::sdk::{FLAG_WORDS, Type};
 use crate::spelling::{is_one_of, subwords};
 use crate::syntax::{BLOCKS, FUNCTIONS, Language, Node, STATEMENT_LISTS, Tree, contains_any, listed};
 
@@ -54,7 +57,103 @@ fn stubbed_value(statement: Node<'_>) -> Option<Node<'_>> {
     call.arguments.first().copied().filter(|_| call.arguments.len() == 1)
 }
 
+/// The literal that the first of these statements returns.
+fn returned<'t>(mut statements: impl Iterator<Item = Node<'t>>) -> Option<Node<'t>> {
+    let first = *statements.next()?.statements().first()?;
+    first.first().filter(|_| first.is("return_statement"))
+}
+
+/// Whether a name is the parameter in which a stand-in for a flag function receives the key.
+fn is_asked_key(name: Node<'_>) -> bool {
+    let Some(parameter) = name.unwrapped().declaration().filter(|own| own.never_changes()) else {
+        return false;
+    };
+    let function = parameter.scope();
+    let Some(body) =
+        function.field("body").filter(|body| function.is(FUNCTIONS) && !body.contains(parameter))
+    else {
+        return false;
+    };
+    let statement =
+        function.ancestors().take_while(|outer| !outer.is(STATEMENT_LISTS)).last().unwrap_or(function);
+    let head = function.tree.slice(statement.start()..body.start());
+    // A callback that searches a list is no stand-in.
+    let callee = function.parent_in("arguments argument_list").and_then(Node::parent).and_then(Node::call);
+    (contains_any(head, FLAG_WORDS) || contains_any(head, "enabled variation gate"))
+        && callee.is_none_or(|call| contains_any(call.name.text(), "mock fn fake stub patch answer"))
+}
+
 impl Rewriter<'_> {
+    /// `key === KEY` or `case KEY:` in a mock that gives the flag the value that is kept. Nothing asks for that key any more.
+    fn key_comparison(&self, key: Node<'_>) -> Option<Edit> {
+        let parent = key.parent()?;
+        if parent.is("switch_case") && key.slot() == "value" {
+            let subject = parent.parent()?.parent()?.field("value")?;
+            let cases = std::iter::once(parent).chain(parent.following());
+            let body = cases.flat_map(Node::children).filter(|own| own.slot() == "body");
+            if !is_asked_key(subject) || !self.is_key(key) || !self.is_kept(returned(body)?)? {
+                return None;
+            }
+            // The case above may fall through to this one's statements.
+            let is_shared =
+                parent.previous().is_some_and(|above| !above.children().last().is_some_and(terminates));
+            let end = if is_shared { parent.token(":")?.end() } else { parent.end() };
+            return Some(Edit::erase(key.tree, parent.start()..end));
+        }
+        let (left, operator @ ("==" | "===" | "!=" | "!=="), right) = parent.binary()? else { return None };
+        if !is_asked_key(if left == key { right } else { left }) || !self.is_key(key) {
+            return None;
+        }
+        // For this key the comparison decides the chain of `||` or `&&` that it is in.
+        let matches = operator.starts_with('=');
+        let joins = |outer: &Node<'_>| {
+            outer.is("parenthesized_expression")
+                || outer.binary().is_some_and(|(_, own, _)| own == if matches { "||" } else { "&&" })
+        };
+        let whole = parent.ancestors().take_while(joins).last().unwrap_or(parent);
+        let holder = whole.parent()?;
+        let is_kept = match holder.ternary() {
+            Some((condition, yes, no)) if condition == whole => {
+                self.is_kept(if matches { yes } else { no })?
+            }
+            _ if holder.is("if_statement") && matches => {
+                self.is_kept(returned(holder.field("consequence").into_iter())?)?
+            }
+            _ if holder.is("return_statement") || holder.is(FUNCTIONS) => {
+                Value::parse(self.value, Type::Boolean) == Ok(Value::Boolean(matches))
+            }
+            _ => false,
+        };
+        is_kept.then(|| Edit::replace(parent, Value::Boolean(!matches).placeholder()))
+    }
+
+    /// `unleash.enable(KEY)`, `overrideGate(KEY, true)` and their relatives.
+    fn setter(&self, statement: Node<'_>) -> Option<Edit> {
+        let whole = statement.only_child().filter(|_| statement.is("expression_statement"))?;
+        let call = whole.call()?;
+        let verb = subwords(call.name.text())
+            .next()
+            .filter(|verb| is_one_of("enable disable set override mock force", verb))?;
+        let callee = whole.text().split('(').next()?;
+        let at = call.arguments.iter().position(|own| self.is_key(*own))?;
+        let (before, after) = (call.arguments.get(..at)?, call.arguments.get(at + 1..)?);
+        let is_plain = |own: &Node<'_>| own.is("identifier") && self.index.resolve_key(*own).is_none();
+        if !contains_any(callee, FLAG_WORDS) && !contains_any(callee, "gate") || !before.iter().all(is_plain)
+        {
+            return None;
+        }
+        let is_kept = match (after, verb.to_ascii_lowercase().as_str()) {
+            ([], "enable" | "disable") => {
+                Value::parse(self.value, Type::Boolean).ok()?.truth() == verb.eq_ignore_ascii_case("enable")
+            }
+            ([value], "set" | "override" | "mock" | "force") if !contains_any(callee, "disable off") => {
+                self.is_kept(*value)?
+            }
+            _ => return None,
+        };
+        is_kept.then(|| Edit::delete(statement, statement).ok())?
+    }
+
     /// Deletes the test that gives the flag the value that is dropped, if its name says that it is about the flag's state.
     pub(super) fn delete_obsolete_test(&self, setting: Node<'_>) -> Option<Edit> {
         let (test, name) = test_around(setting)?;
@@ -174,6 +273,9 @@ impl Rewriter<'_> {
             });
             let decorators = tree.nodes().filter(|node| node.is("decorator"));
             stubs
+                .chain(
+                    tree.nodes().filter_map(|node| self.key_comparison(node).or_else(|| self.setter(node))),
+                )
                 .chain(decorators.filter_map(|decorator| self.patch_decorator(decorator, &getters)))
                 .collect()
         });

@@ -14,10 +14,11 @@ mod flow;
 mod functions;
 mod mocks;
 mod switches;
+mod tables;
 mod unused;
 mod value;
 
-pub use calls::{is_only_tested, variable_of};
+pub use calls::{is_only_tested, then_parameter, variable_of, wrapper_option};
 
 use crate::evaluations::Evaluation;
 use crate::index::Index;
@@ -168,7 +169,9 @@ impl Rewriter<'_> {
 
     /// Applies an edit, and removes what it leaves unused.
     fn delete(&self, edit: Edit, tree: &Tree) -> Option<Tree> {
-        self.settle(edit, tree, false, &mut { MAX_PARSED_BYTES }).ok()
+        let tree = self.settle(edit, tree, false, &mut { MAX_PARSED_BYTES }).ok()?;
+        let literals = value::write_literals(&tree).ok()?;
+        if literals.is_empty() { Some(tree) } else { literals.apply(&tree).ok() }
     }
 
     /// Applies an edit and all of its consequences.
@@ -215,7 +218,7 @@ impl Rewriter<'_> {
         let folds = value::placeholders(tree).filter_map(|(node, value): (_, Value)| {
             branches::fold(node, &value)
                 .or_else(|| switches::fold(node, &value))
-                .or_else(|| expressions::fold(node, &value))
+                .or_else(|| expressions::fold(self, node, &value))
                 .or_else(|| expressions::propagate(self, node, &value))
         });
         let mut failure = None;

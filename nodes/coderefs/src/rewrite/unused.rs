@@ -199,10 +199,22 @@ fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
     };
     // A Rust variable may own a guard that was moved into it, and Python code relies on `KeyError`.
     let droppable = |value: Node<'_>| {
-        (is_pure(value) || prepares(value))
+        (is_pure(value)
+            || prepares(value)
+            || rewriter.index.constants.resolve(value).as_deref() == Some(rewriter.key))
             && !value.is("subscript")
             && !(name.language() == Language::Rust && value.declaration().is_some())
     };
+    let entry = name.or_parent("pair_pattern");
+    if let Some(pattern) = entry
+        .parent_in("object_pattern")
+        .filter(|own| own.slot() == "name" && own.token("rest_pattern").is_none())
+    {
+        return match pattern.only_child() {
+            None => Some(Ok(Edit::delete_element(entry))),
+            Some(_) => droppable(declarator.field("value")?).then(|| delete_declarator(declarator)),
+        };
+    }
     let removable = value.map_or(
         declarator.is("var_spec")
             && declarator.children().count() == 2

@@ -4,7 +4,7 @@ use featureops_coderefs::{Repository, remove};
 
 /// Each file is a path, its text, and its text after the patch. Returns the places to review.
 #[track_caller]
-fn check(value: &str, wrapper: Option<&str>, files: &[(&str, &str, &str)]) -> Vec<String> {
+pub fn check(value: &str, wrapper: Option<&str>, files: &[(&str, &str, &str)]) -> Vec<String> {
     let repository = Repository::from_files(files.iter().map(|(path, before, _)| (*path, *before)));
     let wrappers: Vec<_> = wrapper.map(|name| name.parse().unwrap()).into_iter().collect();
     let removal = remove(&repository, &wrappers, "fast-pay", value, &|_, _| {});
@@ -21,8 +21,8 @@ fn check(value: &str, wrapper: Option<&str>, files: &[(&str, &str, &str)]) -> Ve
     removal.remaining.iter().map(ToString::to_string).collect()
 }
 
-const SAME: &str = "unchanged";
-const NONE: [&str; 0] = [];
+pub const SAME: &str = "unchanged";
+pub const NONE: [&str; 0] = [];
 
 #[test]
 fn folds_a_getters_callers_and_deletes_its_stubs_and_obsolete_tests() {

@@ -1,0 +1,219 @@
+//! What counts as a reference, and what a removal must list instead of changing.
+
+use featureops_coderefs::{Repository, Survey, remove, survey};
+
+use crate::finishing::{NONE, SAME, check};
+
+fn scanned(files: &[(&str, &str)], keys: &[&str]) -> Survey {
+    let keys: Vec<_> = keys.iter().map(|key| (*key).to_owned()).collect();
+    survey(&Repository::from_files(files.iter().copied()), &[], &keys, &|_, _| {})
+}
+
+const USE: (&str, &str, &str) = ("use.js", "if (unleash.isEnabled('fast-pay')) a();\n", "a();\n");
+
+#[test]
+fn a_quoted_part_of_a_key_casts_doubt_where_keys_are_unknown() {
+    let keys = ["shop.refunds.enabled", "shop.gone.enabled"];
+    for file in [
+        (
+            "A.java",
+            "class A { String k = names.of(\"shop\", \"refunds\"); boolean f() { return unleash.isEnabled(k); } }",
+        ),
+        ("a.py", "key = qualify('Refunds')\nif client.is_enabled(key):\n    a()\n"),
+        ("a.js", "const key = qualify(`${area}.refunds`);\nif (isFeatureEnabled(key)) a();\n"),
+        ("A.kt", "val key = qualify(\"refunds\")\nval on = unleash.isEnabled(key)\n"),
+    ] {
+        let survey = scanned(&[file], &keys);
+        assert_eq!(survey.uncertain, ["shop.refunds.enabled"], "{file:?}");
+        assert_eq!(survey.scan.unreferenced, ["shop.gone.enabled"], "{file:?}");
+        // The server learns of the doubt through the patterns.
+        assert!(survey.dynamic_patterns.contains(&"*refunds*".to_owned()), "{survey:?}");
+        let removal = remove(&Repository::from_files([file]), &[], keys[0], "true", &|_, _| {});
+        assert!(removal.changes.is_empty() && removal.remaining[0].message.contains("is a part of"));
+    }
+    let (unknown, quoted) = (("a.js", "useFlag(next());"), ("b.js", "add('refunds'); show('cart');"));
+    assert_eq!(scanned(&[unknown, quoted], &["shop.refunds", "new-cart"]).uncertain, ["shop.refunds"]);
+    assert_eq!(scanned(&[("a.js", "useFlag(add('cart'));")], &["new-cart"]).uncertain, ["new-cart"]);
+    assert_eq!(scanned(&[quoted], &keys).uncertain, NONE);
+}
+
+#[test]
+fn changelogs_and_exports_are_listed_but_do_not_count() {
+    for file in [
+        ("CHANGELOG.md", "- Remove `fast-pay`"),
+        ("docs/release-notes/2.0.rst", "``fast-pay`` is gone"),
+        (".changeset/red-fox.md", "Remove fast-pay"),
+        ("NEWS", "fast-pay is gone"),
+        ("backup.json", r#"{"version": 1, "features": [{"name": "fast-pay", "strategies": []}]}"#),
+        ("all.json", r#"{"flags": {"fast-pay": {"defaultVariant": "on", "variants": {"on": true}}}}"#),
+        ("all.yaml", "flags:\n  fast-pay:\n    defaultVariant: 'on'\n"),
+    ] {
+        let survey = scanned(&[file], &["fast-pay"]);
+        assert_eq!((survey.scan.unreferenced.len(), survey.uncounted.len()), (1, 1), "{file:?}");
+    }
+    for file in [
+        ("README.md", "Turn on `fast-pay`"),
+        ("db/changelog/1.sql", "select on_for('fast-pay')"),
+        ("history.js", "ask('fast-pay')"),
+        ("flags.json", r#"{"flags": {"fast-pay": true}}"#),
+        ("app.yaml", "flags:\n  a:\n    defaultVariant: 'on'\nroutes:\n  - gate: fast-pay\n"),
+    ] {
+        assert_eq!(scanned(&[file], &["fast-pay"]).scan.references.len(), 1, "{file:?}");
+    }
+    assert_eq!(check("true", None, &[USE, ("CHANGELOG.md", "- Add `fast-pay`\n", SAME)]), NONE);
+}
+
+#[test]
+fn an_ordinary_function_or_variable_is_no_reference() {
+    let function = ("pay.ts", "export function fastPay(order) {\n  return charge(order);\n}\n");
+    let callers = [
+        function,
+        ("till.ts", "import { fastPay } from './pay';\nfastPay(a);\nshop.fastPay(b);\n"),
+        ("shop.graphql", "type Mutation { fastPay(order: ID): Receipt }"),
+        ("fees.py", "def fee(n):\n    fast_pay = n * 2\n    return fast_pay\n"),
+    ];
+    let survey = scanned(&callers, &["fast-pay"]);
+    assert_eq!((survey.scan.references, survey.uncounted.len()), (vec![], 7));
+    for file in [
+        ("a.ts", "const { fastPay } = props;"),
+        ("a.ts", "show(settings.fastPay);"),
+        ("a.ts", "if (gates.fastPay()) a();"),
+        ("a.ts", "fastPay(ask('fast-pay'));"),
+        ("a.hbs", "{{#if fastPay}}"),
+        ("settings.py", "fast_pay = load()"),
+        ("A.java", "interface A { boolean fastPay(); }"),
+    ] {
+        assert_eq!(scanned(&[function, file], &["fast-pay"]).scan.references.len(), 1, "{file:?}");
+    }
+}
+
+#[test]
+fn lists_entries_that_are_data() {
+    for (path, text) in [
+        (
+            "a.yaml",
+            "basic:\n  features:\n    fast_pay: false\n    a: true\ngold:\n  features:\n    fast_pay: true\n    a: true\n",
+        ),
+        (
+            "a.json",
+            r#"{"basic": {"features": {"fastPay": false, "a": 1}}, "gold": {"features": {"fastPay": true, "a": 1}}}"#,
+        ),
+        (
+            "a.yaml",
+            "demo:\n  features:\n    fast_pay: false\n    a: true\ngold:\n  features:\n    fast_pay: true\n    a: true\n",
+        ),
+        ("a.properties", "basic.features.fast-pay=false\ngold.features.fast-pay=true\n"),
+        (
+            "a.js",
+            "export const all = { basic: { features: { fastPay: false } }, gold: { features: { fastPay: true } } };\n",
+        ),
+        ("pricing.yaml", "gold:\n  features:\n    fast_pay: true\n    a: true\n"),
+    ] {
+        let left = check("true", None, &[USE, (path, text, SAME)]);
+        assert!(left[0].contains("may be data") || left[0].contains("a plan"), "{left:?}");
+    }
+    let (on, off) = ("features:\n  fast-pay: true\n  a: true\n", "features:\n  fast-pay: false\n  a: true\n");
+    assert_eq!(check("true", None, &[USE, ("gold.yml", on, SAME), ("basic.yml", off, SAME)]).len(), 2);
+    let after = "features:\n  a: true\n";
+    assert_eq!(check("true", None, &[USE, ("dev.yml", on, after), ("prod.yml", off, after)]), NONE);
+}
+
+#[test]
+fn lists_entries_whose_table_is_iterated_or_sent() {
+    let table = ("flags.js", "export const switches = { fastPay: true, a: true };\n", SAME);
+    let import = "import { switches } from './flags';\n";
+    for code in [
+        "res.json(switches);",
+        "ctx.body = switches;",
+        "export function handler() { return switches; }",
+        "for (const name in switches) a(name);",
+        "Object.entries(switches).forEach(a);",
+        "const body = { ...switches, id };\nbridge(body);",
+        "const all = () => ({ switches });\nsend(all());",
+    ] {
+        let left = check("true", None, &[USE, table, ("a.js", &format!("{import}{code}"), SAME)]);
+        assert!(left.len() == 1 && left[0].contains("iterated or passed on"), "{code}: {left:?}");
+    }
+    let yaml = ("app.yml", "features:\n  fast-pay: true\n  a: true\n", SAME);
+    for files in [
+        &[USE, ("a.js", "device.sync({ features: { fastPay: true } });", SAME)][..],
+        &[USE, ("a.py", "FLAGS = {'fast-pay': True}\nfor k, v in FLAGS.items():\n    a(k)\n", SAME)],
+        &[
+            USE,
+            (
+                "a.go",
+                "package a\nvar flags = map[string]bool{\"fast-pay\": true}\nfunc f() { json.Marshal(flags) }\n",
+                SAME,
+            ),
+        ],
+        &[USE, yaml, ("a.py", "post(url, json=config['features'])\n", SAME)],
+        &[
+            USE,
+            ("flags.json", "{\"fast-pay\": true}", SAME),
+            ("a.js", "import all from './flags.json';\nsend(all);", SAME),
+        ],
+    ] {
+        let left = check("true", None, files);
+        assert!(left.len() == 1 && left[0].contains("iterated or passed on"), "{files:?}: {left:?}");
+    }
+    let lookup = format!(
+        "{import}a(switches.a, switches[name]);\ninitClient({{ defaults: switches }});\nuseFlags(switches);"
+    );
+    let table = (table.0, table.1, "export const switches = { a: true };\n");
+    assert_eq!(check("true", None, &[USE, table, ("a.js", &lookup, SAME)]), NONE);
+}
+
+#[test]
+fn never_writes_a_literal_where_a_statement_is_needed() {
+    for (path, code) in [
+        ("A.java", "class A { Runnable r = () -> ON; }"),
+        ("A.java", "class A { void f() { users.forEach(u -> ON); } }"),
+        ("A.java", "class A { void f() { for (ON; a(); ) b(); } }"),
+        ("A.cs", "class A { Action a = () => ON; }"),
+        ("A.cs", "class A { void Warm() => ON; }"),
+        ("a.go", "package a\nfunc f() {\n\tgo ON\n}\n"),
+    ] {
+        let left =
+            check("true", None, &[(path, &code.replace("ON", "unleash.isEnabled(\"fast-pay\")"), SAME)]);
+        assert!(left[0].contains("would not compile"), "{code}: {left:?}");
+    }
+    let code =
+        "class A { void f() { a(users.filter(u -> ON)); } Supplier<Boolean> g() { return () -> ON; } }";
+    let [before, after] = ["unleash.isEnabled(\"fast-pay\")", "true"].map(|text| code.replace("ON", text));
+    assert_eq!(check("true", None, &[("A.java", &before, &after)]), NONE);
+}
+
+#[test]
+fn a_wrapper_keeps_its_own_condition_however_it_is_defined() {
+    let named = "const { isFeatureEnabled } = require('./gates');\n";
+    let default = "import isFeatureEnabled from './gates';\n";
+    for (test, read) in [
+        ("user.blocked", "client.isEnabled(key)"),
+        ("user.blocked", "store[key]"),
+        ("user.optOuts.has(key)", "client.isEnabled(key)"),
+    ] {
+        let function = format!("function (key, user) {{\n  if ({test}) return false;\n  return {read};\n}}");
+        for (definition, import) in [
+            ("exports.isFeatureEnabled = F;", named),
+            ("module.exports.isFeatureEnabled = F;", named),
+            ("module.exports = { isFeatureEnabled: F };", named),
+            ("const ask = F;\nmodule.exports = { isFeatureEnabled: ask };", named),
+            ("const ask = F;\nexport { ask as isFeatureEnabled };", named),
+            ("export const isFeatureEnabled = memoize(F);", named),
+            ("export const isFeatureEnabled = traced(F);", named),
+            ("module.exports = F;", default),
+            ("export default F", default),
+        ] {
+            let caller = format!("{import}if (isFeatureEnabled('fast-pay', u)) a();\n");
+            let definition =
+                definition.replace("(F)", &format!("({function})")).replace(" F", &format!(" {function}"));
+            let left = check("true", None, &[("gates.js", &definition, SAME), ("a.js", &caller, SAME)]);
+            assert!(left[0].contains("--wrapper isFeatureEnabled"), "{definition}: {left:?}");
+        }
+    }
+    let lambda = "is_feature_enabled = lambda key, user: user.paid and client.is_enabled(key)\nif is_feature_enabled('fast-pay', u):\n    a()\n";
+    assert_eq!(check("true", None, &[("a.py", lambda, SAME)]).len(), 1);
+    let plain = ("gates.js", "exports.isFeatureEnabled = (key) => client.isEnabled(key);", SAME);
+    let caller = format!("{named}if (isFeatureEnabled('fast-pay')) a();\n");
+    assert_eq!(check("true", None, &[plain, ("a.js", &caller, "a();\n")]), NONE);
+}
