@@ -52,6 +52,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.btree_map(["."]);
     config.enable_type_names();
+    // Few have these.
+    config.boxed(".featureops.v1.Condition.options").boxed(".featureops.v1.Split.hashing");
     // Shared by the copies of State that snapshots are written from.
     config.bytes([".featureops.log.v1.FlagHistoryRecord.versions"]);
     config.compile_fds(descriptors)?;

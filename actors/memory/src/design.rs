@@ -186,6 +186,7 @@ fn exclusion_rule(segment: &SegmentBaseline) -> Rule {
             attribute: segment.attribute.clone(),
             operator: Operator::NotIn.into(),
             values,
+            options: None,
         }],
         serve: Some(Serve::Variant("off".to_owned())),
         name: String::new(),

@@ -167,7 +167,7 @@ impl Feature {
                 }
             }
         };
-        Condition { attribute: self.attribute.clone(), operator: operator.into(), values }
+        Condition { attribute: self.attribute.clone(), operator: operator.into(), values, options: None }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Change requests as they are stored.
 
-use featureops_proto::internal::flag::serving;
-use featureops_proto::log::ChangeRecord;
+use featureops_proto::internal::flag::{is_plain, serving};
 use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::{ChangeRecord, ImportBase};
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -18,6 +18,9 @@ pub const LEVEL: u32 = 5;
 /// The level at which labels void no review, a timed change applies whole, and every way to raise exposure needs approval.
 #[doc(hidden)]
 pub const STRICT_LEVEL: u32 = 6;
+/// The operations of one change, from that level.
+#[doc(hidden)]
+pub const MAX_OPERATIONS: usize = 2_000;
 /// The id of an environment's [`ChangePolicy`].
 pub const POLICY: &str = "approval";
 
@@ -92,6 +95,21 @@ impl State {
             }),
         };
         found.unwrap_or_default()
+    }
+
+    /// What the last import left of a flag.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn import_base(&self, environment: &str, flag: &str) -> Option<ImportBase> {
+        self.flag_record(environment, flag)?.import_base.clone()
+    }
+
+    /// The digest of a segment's last import, and whether it has been changed here since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_import(&self, environment: &str, segment: &str) -> Option<(u64, bool)> {
+        let record = self.segments.get(&key(environment, segment))?;
+        Some((record.import_digest, record.import_version != record.version))
     }
 
     /// Of a change's schedules, one that failed to take it back after it had applied.
@@ -171,15 +189,23 @@ pub(crate) fn uses_new_targeting(command: &C) -> bool {
 /// Whether the command holds something that the releases of feature level 5 do not know.
 pub(crate) fn needs_strict_level(command: &C) -> bool {
     let of_flag = |flag: &Flag| {
-        let by_attribute =
-            |serve: &Serve| matches!(serve, Serve::Split(split) if !split.attribute.is_empty());
+        let by_attribute = |serve: &Serve| matches!(serve, Serve::Split(split) if !split.attribute.is_empty() || split.hashing.is_some());
         flag.for_clients
             || flag.float_variants
+            || !flag.rules.iter().flat_map(|rule| &rule.conditions).all(is_plain)
             || flag.rules.iter().any(|rule| !rule.name.is_empty() || rule.serve.iter().any(by_attribute))
     };
     match command {
         C::SetFlag(set) => set.flag.iter().any(of_flag),
-        C::ImportFlags(import) => !import.segments.is_empty() || import.flags.iter().any(of_flag),
+        C::ImportFlags(import) => {
+            let is_new = !import.imported_segments.is_empty()
+                || !import.bases.is_empty()
+                || !import.archive.is_empty();
+            is_new || !import.segments.is_empty() || import.flags.iter().any(of_flag)
+        }
+        C::SetSegment(set) => {
+            !set.segment.iter().flat_map(|own| &own.clauses).flat_map(|own| &own.conditions).all(is_plain)
+        }
         C::CreateSchedule(create) => create.schedule.iter().any(|schedule| match &schedule.action {
             Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),
             _ => false,

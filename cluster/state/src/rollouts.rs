@@ -87,6 +87,7 @@ pub fn at_share(flag: &Flag, rollout: &Rollout, basis_points: u32) -> Result<Fla
             sticky: true,
             runs: Vec::new(),
             attribute: rollout.attribute.clone(),
+            hashing: None,
         }),
     };
     let mut after = flag.clone();

@@ -19,6 +19,7 @@ pub fn settle(definition: &mut Flag, present: Option<&Flag>) -> Result<(), Refus
         let held = present.and_then(|flag| flag.rules.iter().find(|held| held.id == rule.id));
         let Some(rule::Serve::Split(split)) = &mut rule.serve else { continue };
         let brought = std::mem::take(&mut split.runs);
+        keep_hashing(split, held.and_then(split_of));
         if split.sticky {
             check(split, at)?;
             split.runs = match held.and_then(split_of) {
@@ -28,6 +29,18 @@ pub fn settle(definition: &mut Flag, present: Option<&Flag>) -> Result<(), Refus
         }
     }
     Ok(())
+}
+
+/// A split that says nothing about hashing keeps another product's buckets, and as many users in them as it can.
+fn keep_hashing(split: &mut Split, held: Option<&Split>) {
+    match (&split.hashing, held) {
+        (Some(own), _) if own.function == 0 => split.hashing = None,
+        (None, Some(held)) if split.attribute.is_empty() && held.hashing.is_some() => {
+            split.hashing.clone_from(&held.hashing);
+            split.sticky |= split.variants != held.variants && check(split, 0).is_ok();
+        }
+        _ => {}
+    }
 }
 
 fn split_of(rule: &Rule) -> Option<&Split> {

@@ -1,7 +1,7 @@
 //! `flag get|list|set|archive|explain|history|revert`, and the way to `flag force|unforce|import|export|test|lint`.
 
 mod consequences;
-mod definition;
+pub(crate) mod definition;
 mod definitions;
 mod document;
 pub mod everyday;

@@ -12,6 +12,7 @@
 #![recursion_limit = "256"]
 
 mod alarm;
+mod as_code;
 mod ask;
 mod audit;
 mod autonomy;
@@ -103,6 +104,12 @@ enum Command {
     /// Find stale flags and remove them from code.
     #[command(subcommand)]
     Stale(stale::StaleCommand),
+    /// Write the environment's flags, segments, metrics and guardrails as one file.
+    Export(as_code::ExportArgs),
+    /// Show what applying such a file would change.
+    Plan(as_code::PlanArgs),
+    /// Make the environment equal to such a file, in one change.
+    Apply(as_code::ApplyArgs),
     /// Manage environments and promote flags between them.
     #[command(subcommand)]
     Environment(environment::EnvironmentCommand),
@@ -359,6 +366,9 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Mcp(args) => mcp::run(&session, args).await,
         Command::Flag(command) => flag::run(&session, command).await,
         Command::Stale(command) => stale::run(&session, command).await,
+        Command::Export(args) => as_code::export(&session, args).await,
+        Command::Plan(args) => as_code::plan(&session, args).await,
+        Command::Apply(args) => as_code::apply(&session, args).await,
         Command::Environment(command) => environment::run(&session, command).await,
         Command::Segment(command) => segment::run(&session, command).await,
         Command::Schedule(command) => schedule::run(&session, command).await,

@@ -79,6 +79,19 @@ pub fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
 #[doc(hidden)]
 #[must_use]
 pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
+    let is_hashed =
+        |known: &Rule| matches!(&known.serve, Some(rule::Serve::Split(split)) if split.hashing.is_some());
+    // Rules on a command line are numbered by their place. One that takes an imported split's place takes its id too.
+    for at in 0..flag.rules.len() {
+        let is_same = |known: &&Rule| {
+            flag.rules.get(at).is_some_and(|own| {
+                own.conditions == known.conditions && matches!(own.serve, Some(rule::Serve::Split(_)))
+            })
+        };
+        let donor = held.rules.iter().filter(|known| is_hashed(known)).find(is_same);
+        let id = donor.map(|known| known.id.clone()).filter(|id| flag.rules.iter().all(|own| own.id != *id));
+        flag.rules.get_mut(at).zip(id).into_iter().for_each(|(own, id)| own.id = id);
+    }
     for own in flag.rules.iter_mut().filter(|own| held.rules.iter().all(|known| known.id != own.id)) {
         let covers = |known: &&Rule| covers(&known.conditions, &own.conditions);
         let Some(donor) = held.rules.iter().find(covers) else { continue };

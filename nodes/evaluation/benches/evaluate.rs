@@ -49,11 +49,12 @@ fn flag(nth: usize, flag_version: u64) -> Flag {
     let rule = |id: usize, operator: Operator, values: Vec<Value>| Rule {
         id: format!("rule-{id}"),
         conditions: vec![
-            Condition { attribute: "country".to_owned(), operator: operator.into(), values },
+            Condition { attribute: "country".to_owned(), operator: operator.into(), values, options: None },
             Condition {
                 attribute: "age".to_owned(),
                 operator: Operator::Less.into(),
                 values: vec![Value::from(7.0)],
+                options: None,
             },
         ],
         serve: Some(Serve::Variant("b".to_owned())),

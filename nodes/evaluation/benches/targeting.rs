@@ -49,6 +49,7 @@ fn rule(nth: usize) -> Rule {
         attribute: attribute.to_owned(),
         operator: Operator::Equals.into(),
         values: vec![value],
+        options: None,
     };
     let (attribute, value) = [("country", "FR"), ("plan", "free"), ("email", "bob@example.com")][nth % 3];
     Rule {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::flag::is_plain;
 use featureops_proto::v1::{self, ValueType, condition::Operator, rule};
 use featureops_proto::{Collection, Name, unix_ms};
 use prost_types::{Struct, Value, value::Kind};
@@ -13,7 +14,9 @@ use crate::bucket::{BUCKETS, Stretch};
 use crate::condition::{Condition, Scalar, Set, Test};
 use crate::context::Path;
 use crate::evaluate::type_of;
+use crate::extended::Extended;
 use crate::flag::{Allocation, Arm, CompiledFlag, Rule, Serve, State, Variant, find};
+use crate::hashing::HashedSplit;
 use crate::limits;
 use crate::logic::{self, Generation, Program, Target};
 use crate::murmur::Murmur3;
@@ -274,6 +277,7 @@ pub(crate) struct Conditions {
     pub(crate) all: Vec<Condition>,
     pub(crate) attributes: Vec<Path>,
     indexes: BTreeMap<Box<str>, u32>,
+    patterns: usize,
 }
 
 impl Conditions {
@@ -329,7 +333,9 @@ fn rules(flag: &v1::Flag, variants: &[Variant], conditions: &mut Conditions) -> 
                     if attribute.is_some() {
                         check_attribute(&given.attribute, &format!("rules[{at}].split"))?;
                     }
-                    Serve::Split { stretches: split(given, variants, at)?, sticky: given.sticky, attribute }
+                    let stretches = split(given, variants, at)?;
+                    let hashed = HashedSplit::compile(given, &stretches, &format!("rules[{at}].split"))?;
+                    Serve::Split { stretches, sticky: given.sticky, attribute, hashed }
                 }
                 Some(rule::Serve::Ramp(given)) => {
                     let default = find_default(flag, variants);
@@ -367,13 +373,30 @@ fn split(given: &v1::Split, variants: &[Variant], rule: usize) -> Outcome<Box<[S
 
 fn condition(given: &v1::Condition, path: &str, conditions: &mut Conditions) -> Outcome<Condition> {
     if matches!(given.operator(), Operator::InSegment | Operator::NotInSegment) {
+        if given.options.is_some() {
+            return refused(format_args!("{path}.options"), "", "a segment condition takes no options");
+        }
         return segment::condition(given, path);
     }
-    check_attribute(&given.attribute, path)?;
+    if given.operator() != Operator::InBuckets {
+        check_attribute(&given.attribute, path)?;
+    }
+    if !is_plain(given) {
+        conditions.patterns += usize::from(given.operator() == Operator::Matches);
+        within(path, conditions.patterns, limits::MAX_PATTERNS, "conditions with regular expressions")?;
+        let extended = Extended::compile(given, path)?;
+        for own in extended.hashing().iter().flat_map(|hashing| &hashing.attributes) {
+            conditions.index_of(&own.text);
+        }
+        return Ok(Condition {
+            attribute: conditions.index_of(&given.attribute),
+            test: Test::Extended(Box::new(extended)),
+        });
+    }
     Ok(Condition { attribute: conditions.index_of(&given.attribute), test: test(given, path)? })
 }
 
-fn check_attribute(attribute: &str, path: &str) -> Outcome<()> {
+pub(crate) fn check_attribute(attribute: &str, path: &str) -> Outcome<()> {
     let keys: Vec<&str> = attribute.split('.').collect();
     if attribute.len() > limits::MAX_ATTRIBUTE_BYTES
         || keys.len() > limits::MAX_ATTRIBUTE_KEYS
@@ -392,7 +415,7 @@ fn check_attribute(attribute: &str, path: &str) -> Outcome<()> {
     Ok(())
 }
 
-fn test(given: &v1::Condition, path: &str) -> Outcome<Test> {
+pub(crate) fn test(given: &v1::Condition, path: &str) -> Outcome<Test> {
     let operator = match given.operator() {
         Operator::Unspecified => {
             return refused(
@@ -400,7 +423,7 @@ fn test(given: &v1::Condition, path: &str) -> Outcome<Test> {
                 given.operator,
                 "not a known operator; use one of EQUALS, NOT_EQUALS, LESS, LESS_OR_EQUAL, GREATER, \
                  GREATER_OR_EQUAL, IN, NOT_IN, STARTS_WITH, ENDS_WITH, CONTAINS, EXISTS, NOT_EXISTS, \
-                 IN_SEGMENT, NOT_IN_SEGMENT",
+                 IN_SEGMENT, NOT_IN_SEGMENT, MATCHES, IN_NETWORK, IN_BUCKETS",
             );
         }
         operator => operator,

@@ -47,6 +47,8 @@ pub(crate) enum Test {
     /// In any of these segments, or in none. [`crate::segment`] evaluates these.
     InSegment(Box<[Box<str>]>),
     NotInSegment(Box<[Box<str>]>),
+    /// It needs the context, so [`crate::evaluate`] asks it directly.
+    Extended(Box<crate::extended::Extended>),
 }
 
 #[derive(Debug)]
@@ -179,7 +181,8 @@ impl Test {
                 | Self::StartsWith(_)
                 | Self::EndsWith(_)
                 | Self::Contains(_)
-                | Self::InSegment(_),
+                | Self::InSegment(_)
+                | Self::Extended(_),
                 _,
             ) => false,
             (Self::NotInSegment(_), _) => true,
@@ -203,6 +206,7 @@ impl Test {
             Self::Ordered(operator, _) => operator.as_str_name(),
             Self::Any(tests) => tests.first().map_or("", Self::operator),
             Self::Exists => "EXISTS",
+            Self::Extended(own) => own.operator.as_str_name(),
             Self::NotExists => "NOT_EXISTS",
             Self::InSegment(_) => "IN_SEGMENT",
             Self::NotInSegment(_) => "NOT_IN_SEGMENT",

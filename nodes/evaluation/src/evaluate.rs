@@ -27,7 +27,7 @@ use featureops_proto::v1::{self, EvaluationError, Reason, ValueType};
 use prost_types::Value;
 
 use crate::bucket::{spread, target_of};
-use crate::condition::Condition;
+use crate::condition::{Condition, Test};
 use crate::context::{Context, Path, Seen};
 use crate::explain::{Trace, Untraced, step};
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
@@ -35,8 +35,8 @@ use crate::holdout::held_variant;
 use crate::limits::MAX_UNIT_BYTES;
 use crate::logic::{Asked, Decision};
 use crate::prerequisite::{self, hold};
-use crate::ramp::Ramp;
 use crate::segment::{Asking, Members, NobodyAsks};
+use crate::shares::{find_bucket, serve_hashed, serve_ramp, split_bucket};
 use crate::snapshot::Snapshot;
 
 /// The answer. It borrows from the snapshot.
@@ -128,12 +128,24 @@ pub fn split_share<'s>(
 ) -> Option<(&'s str, f64)> {
     let evaluation = evaluate_flag(snapshot, flag, context, now_ms);
     let variant = evaluation.variant.filter(|_| evaluation.reason == Reason::Split)?;
-    let Matching::Rule(rule) = matching_asking(flag, context, snapshot, &mut Untraced) else { return None };
+    let Matching::Rule(rule) = matching_asking(flag, context, Now::of(snapshot, now_ms), &mut Untraced)
+    else {
+        return None;
+    };
     let share = |name: &str| {
         let target = find(&flag.variants, name)?;
         let share = match &rule.serve {
             // Its users are not independent.
             Serve::Variant(_) | Serve::Split { attribute: Some(_), .. } => 0.0,
+            Serve::Split { hashed: Some(own), .. }
+                if own
+                    .hashing
+                    .attributes
+                    .iter()
+                    .all(|path| &*path.text != crate::TARGETING_KEY_ATTRIBUTE) =>
+            {
+                0.0
+            }
             Serve::Ramp(ramp) => ramp.share(target, now_ms.div_euclid(1_000)),
             Serve::Split { stretches, .. } => {
                 let starts = std::iter::once(0).chain(stretches.iter().map(|stretch| stretch.end));
@@ -196,7 +208,7 @@ pub(crate) fn type_of(value: &Value) -> ValueType {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now<'s> {
     pub(crate) snapshot: &'s Snapshot,
-    ms: i64,
+    pub(crate) ms: i64,
     age_ms: i64,
 }
 
@@ -277,9 +289,9 @@ pub(crate) fn after_prerequisites<'s>(
     trace: &mut impl Trace,
 ) -> Evaluation<'s> {
     let matching = if flag.asks_segments {
-        matching_asking(flag, context, now.snapshot, trace)
+        matching_asking(flag, context, now, trace)
     } else {
-        matching(flag, context, &mut NobodyAsks, trace)
+        matching(flag, context, &mut NobodyAsks(now.ms), trace)
     };
     match matching {
         Matching::Rule(rule) => {
@@ -288,7 +300,10 @@ pub(crate) fn after_prerequisites<'s>(
             }
             return match &rule.serve {
                 Serve::Variant(variant) => serve(flag, Some(*variant), Reason::TargetingMatch, trace),
-                Serve::Split { stretches, sticky, attribute } => {
+                Serve::Split { stretches, hashed: Some(split), .. } => {
+                    serve_hashed(flag, (split, stretches), context, trace)
+                }
+                Serve::Split { stretches, sticky, attribute, .. } => {
                     match split_bucket(flag, attribute.as_deref(), context, trace) {
                         Some(bucket) => {
                             if *sticky {
@@ -454,10 +469,10 @@ fn matching<'s>(
 fn matching_asking<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
-    snapshot: &Snapshot,
+    now: Now<'_>,
     trace: &mut impl Trace,
 ) -> Matching<'s> {
-    let mut asking = Asking::new(snapshot, &flag.environment, context);
+    let mut asking = Asking::new(now.snapshot, &flag.environment, context).at(now.ms);
     let found = matching(flag, context, &mut asking, trace);
     if asking.is_blind() { Matching::Unreadable } else { found }
 }
@@ -483,7 +498,10 @@ pub(crate) fn all_hold<'c>(
             Some(kept) => *kept.get_or_insert_with(look_up),
             None => look_up(),
         };
-        let holds = condition.test.holds(&seen);
+        let holds = match &condition.test {
+            Test::Extended(own) => own.holds(&seen, context, members.now_ms()),
+            test => test.holds(&seen),
+        };
         trace.step(|| {
             let verdict = if holds { "holds" } else { "does not hold" };
             let finding = format!("{} {verdict} for {}", condition.test.operator(), seen.describe());
@@ -496,53 +514,13 @@ pub(crate) fn all_hold<'c>(
     true
 }
 
-/// Its own function, so that the loop over rules stays small.
-#[inline(never)]
-fn serve_ramp<'s>(
-    flag: &'s CompiledFlag,
-    ramp: &Ramp,
-    context: &Context<'_>,
-    now: Now<'s>,
-    trace: &mut impl Trace,
-) -> Evaluation<'s> {
-    // As `$flagd.timestamp`, by which clients that evaluate by themselves follow the ramp.
-    let at = now.ms.div_euclid(1_000);
-    trace.step(|| step("ramp", ramp.describe(at), true));
-    let Some(hash) = find_hash(flag, context, trace) else { return serve_default(flag, trace) };
-    let bucket = Some(spread(hash));
-    match ramp.serves(hash, at) {
-        Some(variant) => Evaluation { bucket, ..serve(flag, Some(variant), Reason::Split, trace) },
-        None => Evaluation { bucket, ..serve_default(flag, trace) },
-    }
-}
-
-fn split_bucket(
-    flag: &CompiledFlag,
-    attribute: Option<&str>,
-    context: &Context<'_>,
-    trace: &mut impl Trace,
-) -> Option<u16> {
-    let Some(attribute) = attribute else { return find_bucket(flag, context, trace) };
-    let id = Id::of(context.attribute(attribute));
-    let bucket = id.map(|id| spread(flag.generation.hash_of_joined(&flag.key, id.as_str())));
-    trace.step(|| match bucket {
-        Some(bucket) => step("bucket", format!("{bucket} of 10000, by {attribute}"), true),
-        None => step("bucket", format!("the split needs {attribute} as text or a whole number"), false),
-    });
-    bucket
-}
-
-fn find_bucket(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u16> {
-    find_hash(flag, context, trace).map(spread)
-}
-
 fn find_experiment_bucket(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u16> {
     let bucket = context.unit().map(|unit| flag.experiment_bucket(unit));
     trace.step(|| bucket_step(bucket));
     bucket
 }
 
-fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainStep {
+pub(crate) fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainStep {
     match bucket {
         Some(bucket) => step("bucket", format!("{bucket} of 10,000"), true),
         None => step("bucket", "the context has no targetingKey, so there is no unit to assign", false),
@@ -550,7 +528,7 @@ fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainStep {
 }
 
 /// The hash of the unit under the flag's key, told as the bucket it falls into.
-fn find_hash(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u32> {
+pub(crate) fn find_hash(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u32> {
     let hash = context.unit().map(|unit| flag.generation.hash_of_unit(flag.seed, unit));
     trace.step(|| bucket_step(hash.map(spread)));
     hash
@@ -657,7 +635,7 @@ pub(crate) fn serve_default<'s>(flag: &'s CompiledFlag, trace: &mut impl Trace) 
     serve(flag, flag.default, reason, trace)
 }
 
-fn serve<'s>(
+pub(crate) fn serve<'s>(
     flag: &'s CompiledFlag,
     variant: Option<u16>,
     reason: Reason,

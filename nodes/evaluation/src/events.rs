@@ -57,6 +57,13 @@ impl Filter {
                 "user ids are kept only as hashes; list them in a segment and use --exclude-segment",
             );
         }
+        if !given.iter().all(featureops_proto::internal::flag::is_plain) {
+            return refused(
+                path,
+                "",
+                "patterns, networks, times and options work only in flags and segments",
+            );
+        }
         let mut all = Conditions::default();
         all.add(given, path)?;
         Ok(Self { conditions: all.all, attributes: all.attributes })
@@ -201,8 +208,12 @@ mod tests {
         let plain = Metric { kind: MetricKind::Proportion.into(), ..Metric::default() };
         assert_eq!(read(&plain, Source::Api, Some(0.0), &[]), Reading::Value(0.0));
         assert_eq!(read(&plain, Source::Segment, Some(0.0), &[]), Reading::Value(1.0));
-        let small =
-            Condition { attribute: VALUE.into(), operator: Operator::Less.into(), values: vec![5.0.into()] };
+        let small = Condition {
+            attribute: VALUE.into(),
+            operator: Operator::Less.into(),
+            values: vec![5.0.into()],
+            options: None,
+        };
         let defined = Metric { filter: vec![small], ..plain };
         assert_eq!(read(&defined, Source::Api, Some(0.0), &[]), Reading::Value(1.0));
         assert_eq!(read(&defined, Source::Api, Some(9.0), &[]), Reading::Filtered);

@@ -115,6 +115,7 @@ pub(crate) enum Serve {
         sticky: bool,
         /// Absent: it splits by the targeting key.
         attribute: Option<Box<str>>,
+        hashed: Option<Box<crate::hashing::HashedSplit>>,
     },
     /// Boxed: most flags have none.
     Ramp(Box<Ramp>),

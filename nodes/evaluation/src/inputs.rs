@@ -51,6 +51,12 @@ impl<'a> Search<'a> {
                 Serve::Split { attribute: Some(path), .. } => {
                     path.split('.').next().is_some_and(self.attribute)
                 }
+                Serve::Split { hashed: Some(split), .. } => split
+                    .hashing
+                    .attributes
+                    .iter()
+                    .filter_map(|path| path.text.split('.').next())
+                    .any(self.attribute),
                 _ => false,
             })
             || self.conditions(&flag.attributes, &flag.conditions)

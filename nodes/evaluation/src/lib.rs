@@ -7,7 +7,7 @@
 //!
 //! A flag is checked and resolved once, when it is written or published; an evaluation then only looks up, compares
 //! and hashes. It takes the time as an argument and returns an answer, never an error: there is nothing in here that
-//! can fail, wait, allocate or draw a random number.
+//! can fail, wait or draw a random number. Only patterns, conversions and changes of case may allocate.
 
 #![forbid(unsafe_code)]
 
@@ -19,8 +19,10 @@ mod context;
 mod evaluate;
 pub mod events;
 mod explain;
+mod extended;
 mod flag;
 pub mod flagd;
+mod hashing;
 mod holdout;
 mod identity;
 mod inputs;
@@ -39,6 +41,7 @@ mod receipt;
 mod refusal;
 mod salt;
 mod segment;
+mod shares;
 mod size;
 mod snapshot;
 mod split;

@@ -8,6 +8,8 @@ pub const MAX_RULES: usize = 256;
 pub const MAX_CONDITIONS: usize = 64;
 /// Values of a condition.
 pub const MAX_VALUES: usize = 1_000;
+/// Conditions with regular expressions in a flag or a segment.
+pub(crate) const MAX_PATTERNS: usize = 64;
 /// Entries of a rule's split; variants may repeat.
 pub const MAX_SPLIT: usize = 128;
 /// Runs of an allocation.

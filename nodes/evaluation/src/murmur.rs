@@ -23,6 +23,10 @@ impl Murmur3 {
         Self { state: 0, tail: 0, tail_bits: 0, length: 0 }
     }
 
+    pub(crate) const fn seeded(seed: u32) -> Self {
+        Self { state: seed, ..Self::new() }
+    }
+
     /// The state after `bytes`.
     #[must_use]
     pub fn with(mut self, mut bytes: &[u8]) -> Self {

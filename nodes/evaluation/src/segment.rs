@@ -219,12 +219,19 @@ impl Condition {
 pub(crate) trait Members {
     /// Whether the condition holds; `None` when it is about an attribute.
     fn ask(&mut self, test: &Test, trace: &mut impl Trace) -> Option<bool>;
+
+    /// The time of the evaluation, if it has one.
+    fn now_ms(&self) -> Option<i64>;
 }
 
 /// A no-op for flags without segment conditions.
-pub(crate) struct NobodyAsks;
+pub(crate) struct NobodyAsks(pub(crate) i64);
 
 impl Members for NobodyAsks {
+    fn now_ms(&self) -> Option<i64> {
+        Some(self.0)
+    }
+
     #[inline(always)]
     fn ask(&mut self, _: &Test, _: &mut impl Trace) -> Option<bool> {
         None
@@ -240,12 +247,18 @@ pub(crate) struct Asking<'s, 'c> {
     count: usize,
     level: usize,
     is_blind: bool,
+    now_ms: Option<i64>,
 }
 
 impl<'s, 'c> Asking<'s, 'c> {
     pub(crate) fn new(snapshot: &'s Snapshot, environment: &'s str, context: &'c Context<'c>) -> Self {
         let found = [None; limits::MAX_SEGMENTS_ASKED];
-        Self { snapshot, environment, context, found, count: 0, level: 0, is_blind: false }
+        Self { snapshot, environment, context, found, count: 0, level: 0, is_blind: false, now_ms: None }
+    }
+
+    pub(crate) const fn at(mut self, now_ms: i64) -> Self {
+        self.now_ms = Some(now_ms);
+        self
     }
 
     /// Whether an unreadable list was needed, so that the result may be wrong.
@@ -335,6 +348,10 @@ impl<'s, 'c> Asking<'s, 'c> {
 }
 
 impl Members for Asking<'_, '_> {
+    fn now_ms(&self) -> Option<i64> {
+        self.now_ms
+    }
+
     fn ask(&mut self, test: &Test, trace: &mut impl Trace) -> Option<bool> {
         let (ids, wanted) = match test {
             Test::InSegment(ids) => (ids, true),

@@ -49,6 +49,11 @@ pub(crate) fn weigh_conditions(conditions: &[v1::Condition], path: impl Fn() -> 
     let mut bytes = 0;
     for (nth, condition) in conditions.iter().enumerate() {
         bytes += 16 + condition.attribute.len();
+        bytes += condition
+            .options
+            .as_ref()
+            .and_then(|own| own.hashing.as_ref())
+            .map_or(0, |own| own.seed.len() + 64);
         for (at, value) in condition.values.iter().enumerate() {
             bytes += weigh(value, 1, &|| format!("{}[{nth}].values[{at}]", path()))?;
         }

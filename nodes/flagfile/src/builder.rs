@@ -1,4 +1,4 @@
-//! Collects converted flags, shared rules and notes into a flagd document.
+//! Collects converted flags, their segments and notes, in both [forms](crate::forms).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::fields::{Fields, plain};
+use crate::forms::{self, Form, both, or_impossible, view};
 use crate::logic::{all, is_text, present, relation};
 use crate::{FlagFile, Note, Result, Vendor, flagd, lifecycle};
 
@@ -60,44 +61,93 @@ pub(crate) fn on_off(on: bool) -> Value {
     if on { "on" } else { "off" }.into()
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Remark {
+    pub text: String,
+    /// It is true only of the JsonLogic form.
+    pub is_of_logic: bool,
+}
+
+pub(crate) struct Converted {
+    pub key: String,
+    /// A flagd entry without targeting or a default.
+    pub entry: Value,
+    /// The native view of its rule.
+    pub native: Result<Value>,
+    /// The whole flagd entry.
+    pub logic: Result<Value>,
+    pub notes: BTreeSet<Remark>,
+}
+
+/// A segment or a copied prerequisite.
+struct Shared {
+    native: Result<Value>,
+    logic: Result<Value>,
+    notes: BTreeSet<Remark>,
+}
+
 #[derive(Default)]
 pub(crate) struct Builder {
-    flags: Map<String, Value>,
-    shared: BTreeMap<String, (Value, BTreeSet<String>)>,
+    pub flags: Vec<Converted>,
+    pub skipped: Vec<Note>,
+    /// The keys of flags that are archived in the export.
+    pub archived: Vec<String>,
+    /// Of prerequisites, by key.
+    pub variants: BTreeMap<String, Map<String, Value>>,
+    keys: BTreeSet<String>,
+    shared: BTreeMap<String, Shared>,
+    /// By a native segment's id: its name in `shared`.
+    segments: BTreeMap<String, String>,
     depth: usize,
     /// Notes about the flag being converted.
-    pending: BTreeSet<String>,
-    file: FlagFile,
+    pending: BTreeSet<Remark>,
 }
 
 impl Builder {
     pub fn note(&mut self, message: impl Into<String>) {
-        self.pending.insert(message.into());
+        self.pending.insert(Remark { text: message.into(), is_of_logic: false });
+    }
+
+    fn note_of_logic(&mut self, message: impl Into<String>) {
+        self.pending.insert(Remark { text: message.into(), is_of_logic: true });
     }
 
     /// Reports an export that is one page of a longer list.
     pub fn more_pages(&mut self) {
         let message = "this is one page of a longer list; import the other pages too".to_owned();
-        self.file.skipped.push(Note { path: "document".to_owned(), message });
+        self.skipped.push(Note { path: "document".to_owned(), message });
     }
 
     /// Adds a flag with the description and tags of `source`, or records why it is skipped.
     pub fn add(&mut self, key: &str, source: &Value, convert: impl FnOnce(&mut Self) -> Result<Flag>) {
-        let entry = self.check_key(key).and_then(|()| convert(self)).and_then(|flag| entry(flag, source));
+        let flag = self
+            .check_key(key)
+            .and_then(|()| convert(self))
+            .and_then(|flag| Ok((entry(&flag, source)?, flag)));
         let notes = std::mem::take(&mut self.pending);
-        let note = |message| Note { path: format!("flags.{key}"), message };
-        match entry {
-            Ok(entry) => {
-                self.flags.insert(key.to_owned(), entry);
-                self.file.notes.extend(notes.into_iter().map(note));
+        match flag {
+            Ok((entry, Flag { rule, off, .. })) => {
+                let logic =
+                    view(&rule, Form::Logic).and_then(|rule| with_targeting(entry.clone(), rule, &off));
+                self.keys.insert(key.to_owned());
+                self.flags.push(Converted {
+                    key: key.to_owned(),
+                    entry,
+                    native: view(&rule, Form::Native),
+                    logic,
+                    notes,
+                });
             }
-            Err(reason) => self.file.skipped.push(note(format!("skipped: {reason}"))),
+            Err(reason) => self
+                .skipped
+                .push(Note { path: format!("flags.{key}"), message: format!("skipped: {reason}") }),
         }
     }
 
     /// Gives a flag that was just added the type, owner and dates of `source`.
     pub fn describe(&mut self, key: &str, vendor: Vendor, source: &Value, environment: &str) {
-        if let Some(Value::Object(entry)) = self.flags.get_mut(key) {
+        let Some(added) = self.flags.last_mut().filter(|own| own.key == key) else { return };
+        for entry in [&mut added.entry].into_iter().chain(&mut added.logic).filter_map(Value::as_object_mut) {
             for (field, value) in lifecycle::of(vendor, source, environment) {
                 entry.entry(field).or_insert(value);
             }
@@ -109,13 +159,13 @@ impl Builder {
         if !allowed || key.len() > MAX_NAME_BYTES || matches!(key, "" | "." | "..") {
             return Err("a key has 1 to 128 letters, digits or . _ - : characters; rename it".to_owned());
         }
-        if self.flags.contains_key(key) {
+        if self.keys.contains(key) {
             return Err("an earlier flag in the file has the same key".to_owned());
         }
         Ok(())
     }
 
-    /// Converts a segment or prerequisite once, and returns a reference to it.
+    /// Converts a segment or prerequisite once, and returns a reference to its JsonLogic.
     pub fn shared(
         &mut self,
         name: String,
@@ -130,11 +180,51 @@ impl Builder {
             let rule = convert(self);
             self.depth -= 1;
             let notes = std::mem::replace(&mut self.pending, outer);
-            self.shared.insert(name.clone(), (within_size(rule?, &name)?, notes));
+            let rule = rule?;
+            let logic = view(&rule, Form::Logic).and_then(|rule| within_size(rule, &name));
+            self.shared.insert(name.clone(), Shared { native: view(&rule, Form::Native), logic, notes });
         }
-        let Some((rule, notes)) = self.shared.get(&name) else { return Err(format!("{name} is missing")) };
-        self.pending.extend(notes.iter().cloned());
-        Ok(if rule.is_object() { json!({"$ref": name}) } else { rule.clone() })
+        let Some(shared) = self.shared.get(&name) else { return Err(format!("{name} is missing")) };
+        self.pending.extend(shared.notes.iter().cloned());
+        Ok(or_impossible(
+            shared.logic.clone().map(|rule| if rule.is_object() { json!({"$ref": name}) } else { rule }),
+        ))
+    }
+
+    /// Converts a segment once, and returns the test for its members. Its id here is made from `title`.
+    pub fn segment(
+        &mut self,
+        key: &str,
+        title: &str,
+        convert: impl FnOnce(&mut Self) -> Result<Value>,
+    ) -> Result<Value> {
+        let name = format!("segment:{key}");
+        let logic = self.shared(name.clone(), convert)?;
+        let slug = |text: &str| {
+            let words = text
+                .split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c))
+                .filter(|word| !word.is_empty());
+            format!("{:.100}", words.collect::<Vec<_>>().join("-"))
+        };
+        let ids = [slug(title), format!("segment-{}", slug(key))]
+            .into_iter()
+            .chain((2..).map(|number| format!("segment-{number}")));
+        let is_free = |id: &String| {
+            featureops_proto::check_id(id).is_ok() && self.segments.get(id).is_none_or(|own| *own == name)
+        };
+        let id = ids.into_iter().find(is_free).unwrap_or_default();
+        self.segments.insert(id.clone(), name);
+        Ok(both(json!({forms::SEGMENT: id}), logic))
+    }
+
+    /// The native view of a segment's test.
+    pub fn segment_test(&self, id: &str) -> Result<Value> {
+        self.segments
+            .get(id)
+            .and_then(|name| self.shared.get(name))
+            .ok_or("it is not in the file")?
+            .native
+            .clone()
     }
 
     pub fn prerequisite(
@@ -142,23 +232,40 @@ impl Builder {
         key: &str,
         convert: impl FnOnce(&mut Self) -> Result<Value>,
     ) -> Result<Value> {
-        self.note(format!(
+        self.note_of_logic(format!(
             "prerequisite '{key}' is copied; later changes to that flag do not affect this one"
         ));
-        self.shared(format!("prerequisite:{key}"), convert)
+        let outer = self.pending.clone();
+        let copy = self.shared(format!("prerequisite:{key}"), convert);
+        let copied = std::mem::replace(&mut self.pending, outer.clone());
+        self.pending.extend(copied.difference(&outer).map(|own| Remark { is_of_logic: true, ..own.clone() }));
+        copy
     }
 
-    /// The rule of a flag that is switched off. Its targeting is kept behind a constant, to be switched on later.
+    /// The rule of a flag that is switched off. In JsonLogic its targeting is kept behind a constant, to be switched on later.
     pub fn switched_off(&mut self, rule: Result<Value>, off: &Value) -> Value {
-        match rule {
+        let native = rule.clone().and_then(|rule| view(&rule, Form::Native));
+        let logic = match rule.and_then(|rule| view(&rule, Form::Logic)) {
             Ok(rule) if rule.is_object() => {
-                self.note("is off; to turn it on, change the leading `false` in its targeting to `true`");
-                return json!({"if": [false, rule, off]});
+                self.note_of_logic(
+                    "is off; to turn it on, change the leading `false` in its targeting to `true`",
+                );
+                json!({"if": [false, rule, off]})
             }
-            Ok(_) => {}
-            Err(reason) => self.note(format!("is off, and its rules are left out: {reason}")),
-        }
-        off.clone()
+            Ok(_) => off.clone(),
+            Err(reason) => {
+                self.pending.insert(Remark {
+                    text: format!("is off, and its rules are left out: {reason}"),
+                    is_of_logic: true,
+                });
+                if let Err(reason) = &native {
+                    self.note(format!("is off, and its rules are left out: {reason}"));
+                    return both(forms::off(off.clone(), true), off.clone());
+                }
+                off.clone()
+            }
+        };
+        both(forms::off(or_impossible(native), true), logic)
     }
 
     /// Splits users between results in proportion to their weights.
@@ -167,7 +274,7 @@ impl Builder {
         if shares.len() < 2 {
             return shares.pop().map_or(Value::Null, |(result, _)| result);
         }
-        self.note("percentages are kept, but users fall into different buckets");
+        self.note_of_logic("percentages are kept, but users fall into different buckets");
         let total: f64 = shares.iter().map(|(_, weight)| weight).sum();
         let mut arguments = vec![json!({"cat": [format!("{seed}:"), by]})];
         arguments.extend(
@@ -187,7 +294,9 @@ impl Builder {
 
     /// Compares an attribute that holds a date or an RFC 3339 time. The dialect has no dates, but UTC times sort as text.
     pub fn compare_time(&mut self, subject: &Value, operator: &str, time: Timestamp) -> Result<Value> {
-        self.note("times are compared to the second; a date or a time without an offset is accepted as UTC");
+        self.note_of_logic(
+            "times are compared to the second; a date or a time without an offset is accepted as UTC",
+        );
         let relation = relation(operator)?;
         let padded = json!({"substr": [{"cat": [subject, "T00:00:00"]}, 0, 19]});
         let is_date = json!({"===": [{"substr": [padded, 10, 1]}, "T"]});
@@ -195,7 +304,10 @@ impl Builder {
         let marks = json!({"cat": [{"substr": [subject, -6, 1]}, {"substr": [subject, -3, 1]}]});
         let with_offset = json!({relation: [seconds_after(subject, time), 0]});
         let test = json!({"if": [{"in": [marks, ["+:", "-:"]]}, with_offset, {relation: [padded, limit]}]});
-        Ok(all([is_text(subject), is_date, test]))
+        Ok(both(
+            forms::ordered(subject, relation, time.to_string().into()),
+            all([is_text(subject), is_date, test]),
+        ))
     }
 
     /// Compares a version. Every vendor accepts other irregular versions than `sem_ver` does.
@@ -206,14 +318,44 @@ impl Builder {
         if !core.split('.').all(is_number) || !(shortest..=3).contains(&core.split('.').count()) {
             return Err(format!("'{target}' is not a semantic version; write it like 1.2.0 or 1.2.0-rc.1"));
         }
-        self.note("attributes such as v1.2.3 and 1.2 count as versions, but 1.2-rc and 1.2.3.4 never match");
+        self.note_of_logic(
+            "attributes such as v1.2.3 and 1.2 count as versions, but 1.2-rc and 1.2.3.4 never match",
+        );
         Ok(json!({"sem_ver": [subject, relation(operator)?.replace("==", "="), target]}))
     }
 
-    pub fn finish(self, vendor: Vendor) -> FlagFile {
-        let rules = self.shared.into_iter().map(|(name, (rule, _))| (name, rule));
-        let document = flagd::document(self.flags, rules.filter(|(_, rule)| rule.is_object()).collect());
-        FlagFile { vendor: Some(vendor), document, ..self.file }
+    /// A flagd document of these entries, with the shared rules if any entry may need them.
+    pub fn document(&self, flags: Map<String, Value>) -> Value {
+        let is_needed = flags.values().any(|entry| entry.at("targeting").is_object());
+        let rules =
+            self.shared.iter().filter_map(|(name, own)| Some((name.clone(), own.logic.clone().ok()?)));
+        flagd::document(flags, rules.filter(|(_, rule)| is_needed && rule.is_object()).collect())
+    }
+
+    /// Gives a file all flags in their JsonLogic form.
+    pub fn finish(self, file: &mut FlagFile) {
+        let (mut flags, mut notes) = (Map::new(), Vec::new());
+        for own in &self.flags {
+            let note = |message| Note { path: format!("flags.{}", own.key), message };
+            match &own.logic {
+                Ok(entry) => {
+                    flags.insert(own.key.clone(), entry.clone());
+                    notes.extend(
+                        own.notes
+                            .iter()
+                            .map(|own| &own.text)
+                            .collect::<BTreeSet<_>>()
+                            .into_iter()
+                            .cloned()
+                            .map(note),
+                    );
+                }
+                Err(reason) => file.skipped.push(note(format!("skipped: {reason}"))),
+            }
+        }
+        file.document = self.document(flags);
+        file.skipped.extend(self.skipped);
+        file.notes.splice(..0, notes);
     }
 }
 
@@ -245,10 +387,18 @@ pub(crate) fn timestamp(value: &Value) -> Result<Timestamp> {
     time.ok_or_else(|| format!("{value} is not a time"))
 }
 
-fn entry(Flag { variants, mut rule, off }: Flag, source: &Value) -> Result<Value> {
+fn entry(Flag { variants, off, .. }: &Flag, source: &Value) -> Result<Value> {
     if !(1..=MAX_VARIANTS).contains(&variants.len()) {
         return Err(format!("it has {} values, and a flag needs 1 to {MAX_VARIANTS}", variants.len()));
     }
+    let tags = source.list("tags")?.iter().map(|tag| plain(tag.get("value").unwrap_or(tag)));
+    Ok(json!({
+        "state": "ENABLED", "variants": variants, "safeVariant": off,
+        "description": source.text("description"), "tags": tags.collect::<Value>(),
+    }))
+}
+
+fn with_targeting(mut entry: Value, mut rule: Value, off: &Value) -> Result<Value> {
     // The last branch becomes the default variant, which leaves its traffic open to an experiment.
     let default = if may_be_null(&rule) {
         Value::Null
@@ -258,10 +408,8 @@ fn entry(Flag { variants, mut rule, off }: Flag, source: &Value) -> Result<Value
         let last = rule.get_mut("if").and_then(Value::as_array_mut).and_then(|branches| branches.last_mut());
         last.filter(|last| last.is_string()).map_or_else(|| off.clone(), Value::take)
     };
-    let tags = source.list("tags")?.iter().map(|tag| plain(tag.get("value").unwrap_or(tag)));
-    let entry = json!({
-        "state": "ENABLED", "variants": variants, "defaultVariant": default, "targeting": rule,
-        "safeVariant": off, "description": source.text("description"), "tags": tags.collect::<Value>(),
+    entry.as_object_mut().into_iter().for_each(|fields| {
+        fields.extend([("defaultVariant".to_owned(), default.clone()), ("targeting".to_owned(), rule.take())])
     });
     within_size(entry, "the flag")
 }

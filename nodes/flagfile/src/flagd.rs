@@ -16,7 +16,7 @@ pub(crate) fn combine(documents: Vec<Value>, select: Option<&str>) -> Result<Val
     documents.into_iter().try_for_each(|document| unwrap(document, &mut parts))?;
     if parts.is_empty() {
         return Err("has no flags; expected a flagd document, a FeatureFlag resource, or a LaunchDarkly, \
-                    Unleash, GrowthBook or Flipt export"
+                    Unleash, GrowthBook, Flipt or Flagsmith export"
             .to_owned());
     }
     if parts.len() == 1 && select.is_none() {

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::hashing::Function;
 use serde_json::{Value, json};
 
 use crate::builder::{Builder, Flag, on_off, timestamp};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
+use crate::forms::{self, both, is, with};
 use crate::logic::{self, all, any, first_match, negate_if, one_of, relation, var};
 use crate::{Result, Vendor, choose};
 
@@ -66,7 +69,15 @@ fn boolean(key: &str, source: &Value, segments: &Segments<'_>, out: &mut Builder
             return Ok((in_segments(segment, segments, out)?, on_off(segment.is("value")?)));
         }
         let share = threshold.number("percentage")? / 100.0;
-        Ok((out.in_range(key, &var("targetingKey"), 0.0, share), on_off(threshold.is("value")?)))
+        let native = if share >= 1.0 {
+            true.into()
+        } else {
+            forms::buckets(&forms::hashing(Function::FliptThreshold, key, &[]), 0.0, share)
+        };
+        Ok((
+            both(native, out.in_range(key, &var("targetingKey"), 0.0, share)),
+            on_off(threshold.is("value")?),
+        ))
     })?;
     Ok(Flag::boolean(first_match(branches, on_off(source.is("enabled")?))))
 }
@@ -100,12 +111,28 @@ fn variants(
             let name = name.ok_or_else(|| format!("variant {} does not exist", share.at("variant")))?;
             Ok((name.clone(), share.number("rollout")?))
         })?;
+        // Flipt has 1,000 buckets, and rounds each share down.
+        let buckets: Vec<_> = shares
+            .iter()
+            .map(|(name, percent)| (name.clone(), f64::from((*percent as f32 * 10.0).floor())))
+            .collect();
+        let ends = forms::accumulated(&buckets, 1_000.0).chain(
+            (buckets.iter().map(|(_, own)| own).sum::<f64>() < 1_000.0).then(|| (flag.off.clone(), 1.0)),
+        );
+        let native = if shares.is_empty() {
+            flag.off.clone()
+        } else {
+            forms::split(&forms::hashing(Function::Flipt, key, &[]), ends)
+        };
         let rest = 100.0 - shares.iter().map(|(_, percent)| percent).sum::<f64>();
         if rest > 0.1 {
             out.note("a rule distributes less than 100%; the remaining users get the default");
             shares.push((flag.off.clone(), rest));
         }
-        Ok((in_segments(rule.at("segment"), segments, out)?, out.split(key, &var("targetingKey"), shares)))
+        Ok((
+            in_segments(rule.at("segment"), segments, out)?,
+            both(native, out.split(key, &var("targetingKey"), shares)),
+        ))
     });
     let rule = branches.collect::<Result<Vec<_>>>().map(|branches| first_match(branches, flag.off.clone()));
     flag.rule = if source.is("enabled")? { rule? } else { out.switched_off(rule, &flag.off) };
@@ -117,7 +144,7 @@ fn in_segments(given: &Value, segments: &Segments<'_>, out: &mut Builder) -> Res
     let tests = each(keys.as_array().map_or(std::slice::from_ref(keys), Vec::as_slice), |key| {
         let key = plain(key);
         let segment = segments.get(&key).ok_or_else(|| format!("segment '{key}' is not in the file"))?;
-        out.shared(format!("segment:{key}"), |out| {
+        out.segment(&key, &key, |out| {
             let tests = each(segment.list("constraints")?, |given| constraint(given, out))?;
             let one_suffices = segment.text("match_type") == "ANY_MATCH_TYPE" && !tests.is_empty();
             Ok(if one_suffices { any(tests) } else { all(tests) })
@@ -134,7 +161,11 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
     }
     // Flipt's context holds only text, and an empty value matches no comparison.
     let text = logic::as_text(&json!({"var": [name, ""]}));
-    let filled = json!({"!==": [text, ""]});
+    let subject = var(name);
+    let filled = both(
+        all([logic::present(&subject), logic::not(is(&subject, Operator::Equals, &["".into()]))]),
+        json!({"!==": [text, ""]}),
+    );
     // Text that is not a number fails every numeric test, including the negative ones.
     let amount = json!({"*": [text, 1]});
     let comparable = if kind == "NUMBER" { json!({"<=": [text, amount]}) } else { true.into() };
@@ -159,5 +190,33 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
         }
         _ => return Err(logic::unsupported(&operator)),
     };
-    Ok(all([filled, comparable, test]))
+    let one = [Value::from(plain(value))];
+    let textual = |operator| with("convert", number(value).is_ok(), is(&subject, operator, &one));
+    let unless =
+        |negate: bool, test: Value| if negate { all([filled.clone(), logic::not(test)]) } else { test };
+    let native = match (kind, operator.as_str()) {
+        (_, "isoneof" | "isnotoneof") => {
+            let values = embedded(value)?.as_array().cloned().unwrap_or_default();
+            let among = if kind == "NUMBER" {
+                with("convert", true, is(&subject, Operator::In, &values))
+            } else {
+                forms::spelled(&subject, &values)
+            };
+            unless(operator == "isnotoneof", among)
+        }
+        ("BOOLEAN" | "DATETIME", _) => test
+            .at("in")
+            .get(1)
+            .and_then(Value::as_array)
+            .map_or_else(|| test.clone(), |texts| forms::spelled(&subject, texts)),
+        ("NUMBER", _) => {
+            with("convert", true, forms::ordered(&subject, relation(&operator)?, number(value)?.into()))
+        }
+        (_, "eq") if plain(value).is_empty() => false.into(),
+        (_, "eq" | "neq") => unless(operator == "neq", forms::spelled(&subject, &one)),
+        (_, "prefix") => textual(Operator::StartsWith),
+        (_, "suffix") => textual(Operator::EndsWith),
+        _ => unless(operator == "notcontains", textual(Operator::Contains)),
+    };
+    Ok(both(native, all([filled, comparable, test])))
 }

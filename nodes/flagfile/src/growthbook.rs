@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::hashing::Function;
 use serde_json::{Value, json};
 
-use crate::builder::{Builder, Flag};
+use crate::builder::{Builder, Flag, timestamp};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
+use crate::forms::{self, both, impossible, is, or_impossible, or_missing, with};
 use crate::logic::{self, all, any, first_match, negate_if, not, one_of, present, var};
 use crate::{Result, Vendor, choose};
 
@@ -33,6 +36,8 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         if !feature.is("archived")? {
             out.add(key, feature, |out| export.flag(key, out));
             out.describe(key, Vendor::GrowthBook, feature, environment);
+        } else {
+            out.archived.push(key.to_owned());
         }
     }
     if root.at("hasMore") == true {
@@ -82,6 +87,7 @@ impl Export<'_> {
         }
         if !enabled {
             out.note("is disabled, so callers get their code default; its rules are left out");
+            flag.rule = both(forms::off(otherwise, false), Value::Null);
             return Ok(flag);
         }
         let mut branches = Vec::new();
@@ -108,8 +114,11 @@ impl Export<'_> {
         let key = parent.text("id");
         let value = out.prerequisite(key, |out| {
             let flag = self.flag(key, out)?;
+            out.variants.insert(key.to_owned(), flag.variants.clone());
             if flag.variants.values().any(|value| value.is_object() || value.is_array()) {
-                return Err(format!("prerequisite '{key}' has JSON values, which rules cannot compare"));
+                return Ok(impossible(format!(
+                    "prerequisite '{key}' has JSON values, which rules cannot compare"
+                )));
             }
             let values =
                 flag.variants.into_iter().map(|(name, value)| (json!({"===": [flag.rule, name]}), value));
@@ -119,7 +128,18 @@ impl Export<'_> {
             "value" => Ok(value.clone()),
             _ => Err(format!("a prerequisite on '{name}' has no equivalent")),
         };
-        self.condition(parent.at("condition"), &lookup, out)
+        let variants =
+            out.variants.get(key).cloned().ok_or_else(|| format!("feature '{key}' is not in the file"));
+        let accepts = |value: &Value| satisfies(value, parent.at("condition").at("value"));
+        let native = variants.and_then(|variants| {
+            if accepts(&Value::Null)? || entries(parent.at("condition")).count() != 1 {
+                return Err(format!("prerequisite '{key}' also holds while that feature is off"));
+            }
+            let names =
+                variants.iter().map(|(name, value)| Ok(accepts(value)?.then(|| Value::from(name.as_str()))));
+            Ok(forms::requires(key, &names.filter_map(Result::transpose).collect::<Result<Vec<_>>>()?))
+        });
+        Ok(both(or_impossible(native), or_impossible(self.condition(parent.at("condition"), &lookup, out))))
     }
 
     fn condition(&self, condition: &Value, lookup: Lookup<'_>, out: &mut Builder) -> Result<Value> {
@@ -144,19 +164,77 @@ impl Export<'_> {
     fn test(&self, subject: &Value, expected: &Value, out: &mut Builder) -> Result<Value> {
         // The JavaScript SDK converts the attribute to the type of the expected value.
         match expected {
-            Value::String(_) => {
-                Ok(all([present(subject), json!({"===": [logic::as_text(subject), expected]})]))
+            Value::String(_) => Ok(both(
+                forms::spelled(subject, std::slice::from_ref(expected)),
+                all([present(subject), json!({"===": [logic::as_text(subject), expected]})]),
+            )),
+            Value::Number(number) => {
+                let logic = json!({"==": [subject, expected]});
+                Ok(both(or_missing(subject, number.as_f64() == Some(0.0), logic.clone()), logic))
             }
-            Value::Number(_) => Ok(json!({"==": [subject, expected]})),
-            Value::Bool(truth) => Ok(all([present(subject), negate_if(!truth, json!({"!!": [subject]}))])),
+            Value::Bool(truth) => {
+                let falsy = is(subject, Operator::In, &[false.into(), 0.into(), "".into()]);
+                Ok(all([present(subject), negate_if(!truth, both(not(falsy), json!({"!!": [subject]})))]))
+            }
             Value::Null => Ok(not(present(subject))),
             _ if has_operators(expected) => {
-                let tests =
-                    entries(expected).map(|(operator, value)| self.operator(subject, operator, value, out));
+                let tests = entries(expected).map(|(operator, value)| {
+                    let logic = or_impossible(self.operator(subject, operator, value, out));
+                    Ok(self
+                        .native(subject, operator, value)
+                        .map_or(logic.clone(), |native| both(native, logic)))
+                });
                 tests.collect::<Result<Vec<_>>>().map(all)
             }
             _ => Err("comparing objects or lists has no equivalent".to_owned()),
         }
+    }
+
+    /// The native form of an operator, unless that is an ordinary shape of JsonLogic.
+    fn native(&self, subject: &Value, operator: &str, value: &Value) -> Option<Value> {
+        let among = |values: &[Value]| {
+            with("any_item", subject.at("var").get(0).is_none(), is(subject, Operator::In, values))
+        };
+        let is_list = not(is(subject, Operator::StartsWith, &["".into()]));
+        let has = |values: &[Value]| all([is(subject, Operator::Contains, values), is_list.clone()]);
+        let one = std::slice::from_ref(value);
+        Some(match (operator, value) {
+            ("$in" | "$nin" | "$ini" | "$nini", Value::Array(values)) => negate_if(
+                operator.starts_with("$n"),
+                with("ignore_case", operator.ends_with("ni"), among(values)),
+            ),
+            ("$inGroup" | "$notInGroup", Value::String(id)) => {
+                negate_if(operator == "$notInGroup", among(self.groups.at(id).as_array()?))
+            }
+            ("$all", Value::Array(values)) if !values.is_empty() => all(values.chunks(1).map(has)),
+            ("$elemMatch", Value::Object(test)) if test.len() == 1 => has(&test
+                .get("$eq")
+                .map(|own| vec![own.clone()])
+                .or_else(|| value.at("$in").as_array().cloned())?),
+            ("$regex" | "$regexi", _) => {
+                with("ignore_case", operator == "$regexi", is(subject, Operator::Matches, one))
+            }
+            ("$lt" | "$lte" | "$gt" | "$gte", Value::String(text)) => {
+                let (relation, bound) =
+                    (logic::relation(operator.trim_start_matches('$')).ok()?, timestamp(value).ok());
+                match (bound.filter(|_| text.contains('-')), number(value)) {
+                    (Some(time), _) => forms::ordered(subject, relation, time.to_string().into()),
+                    (_, Ok(number)) => json!({relation: [subject, number]}),
+                    _ => impossible("the alphabetical order of text has no equivalent"),
+                }
+            }
+            ("$veq" | "$vne" | "$vlt" | "$vlte" | "$vgt" | "$vgte", _) => {
+                let (relation, target) =
+                    (logic::relation(operator.trim_start_matches("$v")).ok()?, plain(value));
+                // A missing version is 0, which is below any other.
+                or_missing(
+                    subject,
+                    matches!(relation, "<" | "<=" | "!="),
+                    forms::version(subject, relation, target.trim_start_matches('v')),
+                )
+            }
+            _ => return None,
+        })
     }
 
     fn operator(&self, subject: &Value, operator: &str, value: &Value, out: &mut Builder) -> Result<Value> {
@@ -202,6 +280,22 @@ impl Export<'_> {
     }
 }
 
+/// Whether a prerequisite's value meets a condition.
+fn satisfies(value: &Value, expected: &Value) -> Result<bool> {
+    if !has_operators(expected) {
+        return Ok(value == expected);
+    }
+    entries(expected).try_fold(true, |holds, (operator, operand)| {
+        let own = match operator {
+            "$exists" => *operand == !value.is_null(),
+            "$eq" | "$ne" => (value == operand) == (operator == "$eq"),
+            "$in" | "$nin" => expected.list(operator)?.contains(value) == (operator == "$in"),
+            _ => return Err(logic::unsupported(operator)),
+        };
+        Ok(holds && own)
+    })
+}
+
 fn has_operators(value: &Value) -> bool {
     value
         .as_object()
@@ -238,22 +332,47 @@ fn results(key: &str, rule: &Value, flag: &mut Flag, out: &mut Builder) -> Resul
     if rule.has("fallbackAttribute") {
         out.note("sticky bucketing and its fallback attribute are not imported");
     }
-    let mut within = |seed: &str, by: &Value, (from, to)| match out.in_range(seed, by, from, to) {
-        Value::Bool(true) => present(by),
-        test => test,
+    let version = |given: &Value, default: u64| {
+        if given.at("hashVersion").as_u64().unwrap_or(default) == 2 {
+            Function::Growthbook2
+        } else {
+            Function::Growthbook1
+        }
+    };
+    let own = forms::hashing(version(rule, 1), seed, &[&by]);
+    let mut within = |seed: &str, by: &Value, (from, to): (f64, f64), (hashing, end): (&Value, f64)| {
+        let logic = match out.in_range(seed, by, from, to) {
+            Value::Bool(true) => present(by),
+            test => test,
+        };
+        both(if from <= 0.0 && end >= 1.0 { present(by) } else { forms::buckets(hashing, from, end) }, logic)
     };
     let mut filters = each(rule.list("filters")?, |filter| {
         let by = attribute(filter.text("attribute"));
-        each(filter.list("ranges")?, |given| Ok(within(filter.text("seed"), &by, range(given)?))).map(any)
+        let hashing = forms::hashing(version(filter, 2), filter.text("seed"), &[&by]);
+        each(filter.list("ranges")?, |given| {
+            range(given).map(|range| within(filter.text("seed"), &by, range, (&hashing, range.1)))
+        })
+        .map(any)
     })?;
     if let Some(name) = rule.list("namespace")?.first() {
-        filters.push(within(&format!("namespace:{}", plain(name)), &by, range(rule.at("namespace"))?));
+        let (hashing, range) = (
+            forms::hashing(Function::Growthbook1, &format!("__{}", plain(name)), &[&by]),
+            range(rule.at("namespace"))?,
+        );
+        filters.push(within(&format!("namespace:{}", plain(name)), &by, range, (&hashing, range.1)));
     }
     if let Some(forced) = rule.get("force") {
         if rule.has("range") {
-            filters.push(within(seed, &by, range(rule.at("range"))?));
+            let range = range(rule.at("range"))?;
+            filters.push(within(seed, &by, range, (&own, range.1)));
         } else if rule.has("coverage") {
-            filters.push(within(seed, &by, (0.0, coverage)));
+            filters.push(within(
+                seed,
+                &by,
+                (0.0, coverage),
+                (&own, if coverage > 0.0 { forms::including(coverage) } else { 0.0 }),
+            ));
         }
         return Ok(vec![(all(filters), flag.variant("", forced))]);
     }
@@ -266,7 +385,10 @@ fn results(key: &str, rule: &Value, flag: &mut Flag, out: &mut Builder) -> Resul
         let share = rule.list("ranges")?.get(index).map_or(Ok((start, start + weight * coverage)), range)?;
         start += weight;
         if !rule.list("meta")?.get(index).is_some_and(|meta| meta.at("passthrough") == true) {
-            results.push((all([all(filters.clone()), within(seed, &by, share)]), flag.variant("", value)));
+            results.push((
+                all([all(filters.clone()), within(seed, &by, share, (&own, share.1))]),
+                flag.variant("", value),
+            ));
         }
     }
     Ok(results)

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::hashing::Function;
 use serde_json::{Value, json};
 
 use crate::builder::{Builder, Flag, timestamp};
 use crate::fields::{Fields, each, entries, plain};
+use crate::forms::{self, both, is, or_impossible, with};
 use crate::logic::{self, all, any, first_match, negate_if, not, one_of, present, relation, var};
 use crate::{Result, Vendor, choose};
 
@@ -34,6 +37,8 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         if !flag.is("deleted")? && !flag.is("archived")? {
             out.add(key, flag, |out| export.flag(key, out).map(|(flag, _)| flag));
             out.describe(key, Vendor::LaunchDarkly, flag, environment);
+        } else {
+            out.archived.push(key.to_owned());
         }
     }
     for (key, value) in entries(root.at("flagValues")) {
@@ -92,14 +97,15 @@ impl Export<'_> {
         off: &Value,
         out: &mut Builder,
     ) -> Result<Value> {
-        let mut branches = Vec::new();
+        let (mut branches, salt) = (Vec::new(), settings.text("salt"));
         for needed in settings.list("prerequisites")? {
             let parent = needed.text("key");
             let served = out.prerequisite(parent, |out| {
                 self.flag(parent, out).map(|(flag, on)| if on { flag.rule } else { Value::Bool(false) })
             })?;
             let wanted = variation(&self.find(parent)?.1, needed.at("variation"))?;
-            branches.push((json!({"!==": [served, wanted]}), off.clone()));
+            let unmet = not(forms::requires(parent, std::slice::from_ref(&wanted)));
+            branches.push((both(unmet, json!({"!==": [served, wanted]})), off.clone()));
         }
         // An empty user entry in `contextTargets` only gives the position of its counterpart in `targets`.
         let users = settings.list("targets")?;
@@ -121,10 +127,10 @@ impl Export<'_> {
         }
         for rule in settings.list("rules")? {
             if !rule.is("disabled")? {
-                branches.push((self.clauses(rule, out)?, serve(key, rule, names, out)?));
+                branches.push((self.clauses(rule, out)?, serve((key, salt), rule, names, out)?));
             }
         }
-        Ok(first_match(branches, serve(key, settings.at("fallthrough"), names, out)?))
+        Ok(first_match(branches, serve((key, salt), settings.at("fallthrough"), names, out)?))
     }
 
     fn clauses(&self, rule: &Value, out: &mut Builder) -> Result<Value> {
@@ -141,7 +147,25 @@ impl Export<'_> {
             }
             (_, name) => {
                 let subject = attribute(clause.text("contextKind"), name, out)?;
-                let test = logic::any_item(&subject, matches(operator, values, out)?);
+                let native = or_impossible(condition(&subject, operator, values));
+                let test = both(
+                    native,
+                    or_impossible(matches(operator, values, out).map(|test| logic::any_item(&subject, test))),
+                );
+                // Everyone who is not anonymous lacks that attribute, or has it as false.
+                if let Some(name) =
+                    subject.at("var").get(0).and_then(Value::as_str).filter(|_| operator == "in")
+                {
+                    let anonymous = is(&var(name), Operator::Equals, &[true.into()]);
+                    let native = any(values
+                        .iter()
+                        .filter_map(Value::as_bool)
+                        .map(|wanted| negate_if(!wanted, anonymous.clone())));
+                    return Ok(both(
+                        negate_if(negate, native),
+                        all([present(&subject), negate_if(negate, test)]),
+                    ));
+                }
                 // A missing attribute fails the clause even when it is negated.
                 return Ok(all([present(&subject), negate_if(negate, test)]));
             }
@@ -156,7 +180,7 @@ impl Export<'_> {
         if segment.is("unbounded")? {
             return Err(format!("the members of big segment '{key}' are not in the file"));
         }
-        out.shared(format!("segment:{key}"), |out| {
+        out.segment(key, key, |out| {
             let mut members = |field: &str| -> Result<Value> {
                 let others = each(segment.list(&format!("{field}Contexts"))?, |target| listed(target, out))?;
                 Ok(any([one_of(&var("targetingKey"), segment.list(field)?), any(others)]))
@@ -165,11 +189,55 @@ impl Export<'_> {
             let rules = each(segment.list("rules")?, |rule| {
                 let share = if rule.has("weight") { rule.number("weight")? / TOTAL_WEIGHT } else { 1.0 };
                 let by = attribute(rule.text("rolloutContextKind"), rule.text("bucketBy"), out)?;
-                Ok(all([self.clauses(rule, out)?, out.in_range(&format!("segment:{key}"), &by, 0.0, share)]))
+                let hashing = forms::hashing(
+                    Function::Launchdarkly,
+                    &format!("{key}.{}.", segment.text("salt")),
+                    &[&by],
+                );
+                let native = if share >= 1.0 { true.into() } else { forms::buckets(&hashing, 0.0, share) };
+                Ok(all([
+                    self.clauses(rule, out)?,
+                    both(native, out.in_range(&format!("segment:{key}"), &by, 0.0, share)),
+                ]))
             })?;
             Ok(any([included, all([not(excluded), any(rules)])]))
         })
     }
+}
+
+/// The native form of [`matches`], for the attribute or any of its items.
+fn condition(subject: &Value, operator: &str, values: &[Value]) -> Result<Value> {
+    let texts: Vec<Value> = values.iter().filter(|value| value.is_string()).cloned().collect();
+    let test = match (operator, operator.strip_prefix("semVer")) {
+        ("in", _) => is(subject, Operator::In, values),
+        ("startsWith", _) => is(subject, Operator::StartsWith, &texts),
+        ("endsWith", _) => is(subject, Operator::EndsWith, &texts),
+        ("contains", _) => is(subject, Operator::Contains, &texts),
+        ("matches", _) => is(subject, Operator::Matches, &texts),
+        ("before" | "after", _) => any(each(values, |value| match value.as_str() {
+            Some(text) if !text.contains(':') => {
+                Err(format!("{value} is not an RFC 3339 time, so LaunchDarkly never matches it"))
+            }
+            _ => Ok(forms::ordered(subject, relation(operator)?, timestamp(value)?.to_string().into())),
+        })?),
+        (_, Some(name)) => {
+            let prefixed = is(subject, Operator::StartsWith, &["v".into(), "V".into()]);
+            all([
+                any(each(&texts, |text| Ok(forms::version(subject, relation(name)?, &plain(text))))?),
+                not(prefixed),
+            ])
+        }
+        _ => {
+            let relation = relation(operator)?;
+            any(values
+                .iter()
+                .filter(|value| value.is_number())
+                .map(|limit| forms::ordered(subject, relation, limit.clone())))
+        }
+    };
+    let is_key =
+        subject.at("var").as_str().is_some_and(|name| name == "targetingKey" || name.ends_with(".key"));
+    Ok(with("any_item", !is_key, test))
 }
 
 fn matches(operator: &str, values: &[Value], out: &mut Builder) -> Result<Value> {
@@ -253,7 +321,7 @@ fn variation(names: &[Value], index: &Value) -> Result<Value> {
     name.cloned().ok_or_else(|| format!("variation {index} does not exist"))
 }
 
-fn serve(key: &str, rule: &Value, names: &[Value], out: &mut Builder) -> Result<Value> {
+fn serve((key, salt): (&str, &str), rule: &Value, names: &[Value], out: &mut Builder) -> Result<Value> {
     let rollout = rule.at("rollout");
     if rule.has("variation") || rollout.list("variations")?.is_empty() {
         return variation(names, rule.at("variation"));
@@ -271,6 +339,21 @@ fn serve(key: &str, rule: &Value, names: &[Value], out: &mut Builder) -> Result<
     }
     let first = shares.iter().find(|(_, weight)| *weight > 0.0).map(|(name, _)| name.clone());
     let by = attribute(rollout.text("contextKind"), rollout.text("bucketBy"), out)?;
+    let seed = if rollout.has("seed") {
+        format!("{}.", plain(rollout.at("seed")))
+    } else {
+        format!("{key}.{salt}.")
+    };
+    // An experiment always hashes the key.
+    let id = if rollout.text("kind") == "experiment" {
+        attribute(rollout.text("contextKind"), "key", out)?
+    } else {
+        by.clone()
+    };
+    let native = forms::split(
+        &forms::hashing(Function::Launchdarkly, &seed, &[&id]),
+        forms::accumulated(&shares, TOTAL_WEIGHT),
+    );
     let split = out.split(key, &by, shares);
-    Ok(if split.is_object() { json!({"if": [present(&by), split, first]}) } else { split })
+    Ok(both(native, if split.is_object() { json!({"if": [present(&by), split, first]}) } else { split }))
 }

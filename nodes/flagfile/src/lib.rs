@@ -1,13 +1,18 @@
-//! Reads JSON and YAML definition files, and converts other vendors' flag exports to flagd documents.
+//! Reads JSON and YAML definition files, and converts other vendors' flag exports to native rules or to flagd documents.
 
 mod builder;
+mod clauses;
 mod fields;
 mod flagd;
+mod flagsmith;
 mod flipt;
+mod forms;
 mod growthbook;
+mod import;
 mod launchdarkly;
 mod lifecycle;
 mod logic;
+mod rules;
 mod safe;
 mod syntax;
 mod unleash;
@@ -18,6 +23,11 @@ use std::fmt;
 use serde_json::Value;
 
 pub use syntax::parse;
+
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::import::{Import, Target, prepare};
+}
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -79,25 +89,42 @@ pub struct FlagFile {
 /// # Errors
 /// The text cannot be parsed, or it needs a selection that was not given.
 pub fn read(text: &str, select: Option<&str>) -> Result<FlagFile> {
-    let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
-    let mut file = match documents.iter().find_map(Vendor::of) {
-        Some(vendor) => convert(vendor, &documents, select).map_err(|e| format!("{vendor} export: {e}"))?,
-        None => FlagFile { document: flagd::combine(documents, select)?, ..FlagFile::default() },
-    };
-    file.notes.extend(notes);
+    let (mut file, converted) = parsed(text, select)?;
+    if let Some((_, out)) = converted {
+        out.finish(&mut file);
+    }
     Ok(file)
 }
 
-fn convert(vendor: Vendor, documents: &[Value], select: Option<&str>) -> Result<FlagFile> {
-    let mut out = builder::Builder::default();
-    match (vendor, documents) {
-        (Vendor::Flipt, _) => flipt::convert(documents, select, &mut out)?,
-        (Vendor::LaunchDarkly, [root]) => launchdarkly::convert(root, select, &mut out)?,
-        (Vendor::Unleash, [root]) => unleash::convert(root, select, &mut out)?,
-        (Vendor::GrowthBook, [root]) => growthbook::convert(root, select, &mut out)?,
-        _ => return Err(format!("has {} documents; import them one at a time", documents.len())),
-    }
-    Ok(out.finish(vendor))
+/// A flagd file, or else a vendor's name and its converted flags.
+fn parsed(text: &str, select: Option<&str>) -> Result<(FlagFile, Option<(&'static str, builder::Builder)>)> {
+    let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
+    let (vendor, mut out) = (documents.iter().find_map(Vendor::of), builder::Builder::default());
+    let (source, converted) = match (vendor, documents.as_slice()) {
+        (Some(Vendor::Flipt), _) => ("Flipt", flipt::convert(&documents, select, &mut out)),
+        (Some(Vendor::LaunchDarkly), [root]) => {
+            ("LaunchDarkly", launchdarkly::convert(root, select, &mut out))
+        }
+        (Some(Vendor::Unleash), [root]) => ("Unleash", unleash::convert(root, select, &mut out)),
+        (Some(Vendor::GrowthBook), [root]) => ("GrowthBook", growthbook::convert(root, select, &mut out)),
+        (Some(vendor), _) => {
+            return Err(format!(
+                "{vendor} export: has {} documents; import them one at a time",
+                documents.len()
+            ));
+        }
+        (None, [root]) if flagsmith::detect(root) => {
+            ("Flagsmith", flagsmith::convert(root, select, &mut out))
+        }
+        (None, _) => {
+            return Ok((
+                FlagFile { document: flagd::combine(documents, select)?, notes, ..FlagFile::default() },
+                None,
+            ));
+        }
+    };
+    converted.map_err(|error| format!("{source} export: {error}"))?;
+    Ok((FlagFile { vendor, notes, ..FlagFile::default() }, Some((source, out))))
 }
 
 /// The selected name, or the only one. Empty if the file names none.

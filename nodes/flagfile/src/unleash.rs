@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::hashing::Function;
 use serde_json::{Value, json};
 
 use crate::builder::{Builder, Flag, on_off, timestamp};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
+use crate::forms::{self, both, impossible, is, or_impossible, with};
 use crate::logic::{self, all, any, as_text, first_match, negate_if, not, one_of, present, relation, var};
 use crate::{Result, Vendor, choose};
 
@@ -36,6 +39,11 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
     let tags = by_feature(root.list("featureTags")?, environment);
     let mut export = Export { root, features: BTreeMap::new() };
     let live = sources.iter().filter(|source| source.at("archived") != true && !source.has("archivedAt"));
+    let archived = sources
+        .iter()
+        .filter(|source| source.at("archived") == true || source.has("archivedAt"))
+        .map(|source| source.text("name"));
+    out.archived.extend(archived.flat_map(|key| [key.to_owned(), format!("{key}.variant")]));
     for source in live.clone() {
         let key = source.text("name");
         let nested = source.list("environments")?.iter().find(|row| row.text("name") == environment);
@@ -150,10 +158,22 @@ impl Export<'_> {
             .prerequisite(key, |out| if parent.enabled { self.active(key, out) } else { Ok(false.into()) })?;
         let (negate, wanted) = (needed.at("enabled") == false, needed.list("variants")?);
         if negate || wanted.is_empty() {
-            return Ok(negate_if(negate, active));
+            return Ok(negate_if(negate, both(forms::requires(key, &[on_off(true)]), active)));
         }
         let served = out.shared(format!("variant:{key}"), |out| Ok(self.variants(key, false, out)?.rule))?;
-        Ok(all([active, one_of(&json!({"or": [served, "disabled"]}), wanted)]))
+        let known: Vec<Value> = wanted
+            .iter()
+            .filter(|name| parent.all_variants().any(|own| own.at("name") == *name))
+            .cloned()
+            .collect();
+        let native = match wanted.contains(&"disabled".into()) {
+            true => impossible("it depends on another flag having no variant"),
+            false => all([
+                forms::requires(key, &[on_off(true)]),
+                forms::requires(&format!("{key}.variant"), &known),
+            ]),
+        };
+        Ok(both(native, all([active, one_of(&json!({"or": [served, "disabled"]}), wanted)])))
     }
 
     fn variants(&self, key: &str, payloads: bool, out: &mut Builder) -> Result<Flag> {
@@ -175,7 +195,22 @@ impl Export<'_> {
             }
             let sticky = variants.first().filter(|variant| variant.has("stickiness")).unwrap_or(parameters);
             let by = stickiness(sticky.text("stickiness"), out);
-            Ok(first_match(overrides, out.split(&format!("{}:variant", group(parameters, key)), &by, shares)))
+            let total: f64 = shares.iter().map(|(_, weight)| weight).sum();
+            let mut hashing =
+                hashing(Function::UnleashVariant, group(parameters, key), sticky.text("stickiness"));
+            hashing
+                .as_object_mut()
+                .into_iter()
+                .for_each(|own| drop(own.insert("buckets".to_owned(), total.into())));
+            let native = match shares.as_slice() {
+                _ if total <= 0.0 => Value::Null,
+                [(only, _)] => only.clone(),
+                _ => forms::split(&hashing, forms::accumulated(&shares, total)),
+            };
+            Ok(first_match(
+                overrides,
+                both(native, out.split(&format!("{}:variant", group(parameters, key)), &by, shares)),
+            ))
         };
         let otherwise = pick(feature.variants, &Value::Null, out)?;
         let mut branches = vec![(not(self.active(key, out)?), Value::Null)];
@@ -186,7 +221,13 @@ impl Export<'_> {
             };
             branches.push((self.strategy(key, strategy, out)?, served));
         }
-        let rule = first_match(branches, otherwise);
+        let parents = all(each(feature.parents, |parent| self.parent(parent, out))?);
+        let last = if feature.strategies.is_empty() { otherwise.clone() } else { Value::Null };
+        let native = first_match(
+            [(not(parents), Value::Null)].into_iter().chain(branches.iter().skip(1).cloned()),
+            last,
+        );
+        let rule = both(native, first_match(branches, otherwise));
         flag.rule = if feature.enabled { rule } else { out.switched_off(Ok(rule), &Value::Null) };
         Ok(flag)
     }
@@ -202,12 +243,16 @@ impl Export<'_> {
         };
         let mut rollout = |sticky: &str, percent: &str| -> Result<Value> {
             let by = stickiness(sticky, out);
-            let share = out.in_range(group(parameters, key), &by, 0.0, parameters.number(percent)? / 100.0);
+            let (seed, percent) = (group(parameters, key), parameters.number(percent)?);
+            let share = out.in_range(seed, &by, 0.0, percent / 100.0);
             let falls_back_to_random = matches!(sticky, "" | "default" | "random");
             if falls_back_to_random && share.is_object() {
                 out.note("callers without a user or session ID are left out, not picked at random");
             }
-            Ok(all([if falls_back_to_random { true.into() } else { present(&by) }, share]))
+            let logic = all([if falls_back_to_random { true.into() } else { present(&by) }, share]);
+            let native =
+                forms::buckets(&hashing(Function::Unleash, seed, sticky), 0.0, percent.floor() / 100.0);
+            Ok(if percent >= 100.0 { logic } else { both(native, logic) })
         };
         let name =
             ["strategyName", "strategy", "name"].into_iter().find_map(|field| strategy.at(field).as_str());
@@ -218,9 +263,10 @@ impl Export<'_> {
             "gradualRolloutUserId" => rollout("userId", "percentage")?,
             "gradualRolloutSessionId" => rollout("sessionId", "percentage")?,
             "gradualRolloutRandom" => rollout("random", "percentage")?,
-            "remoteAddress" if parameters.text("IPs").contains('/') => {
-                return Err("IP ranges have no equivalent".to_owned());
-            }
+            "remoteAddress" if parameters.text("IPs").contains('/') => both(
+                networks(&var("remoteAddress"), &listed("IPs")),
+                impossible("IP ranges have no equivalent"),
+            ),
             "remoteAddress" => among("remoteAddress", &listed("IPs")),
             "applicationHostname" => {
                 out.note("send the host's name as the attribute 'hostname'");
@@ -238,7 +284,7 @@ impl Export<'_> {
             let segment = segment.ok_or_else(|| {
                 format!("the file lacks the constraints of segment {id}; export /api/client/features")
             })?;
-            tests.push(out.shared(format!("segment:{}", plain(id)), |out| {
+            tests.push(out.segment(&plain(id), segment.text("name"), |out| {
                 each(segment.list("constraints")?, |given| constraint(given, out)).map(all)
             })?);
         }
@@ -265,10 +311,66 @@ fn stickiness(name: &str, out: &mut Builder) -> Value {
     }
 }
 
+fn hashing(function: Function, seed: &str, stickiness: &str) -> Value {
+    match stickiness {
+        "" | "default" | "random" => forms::hashing(function, seed, &[&field("userId"), &var("sessionId")]),
+        name => forms::hashing(function, seed, &[&field(name)]),
+    }
+}
+
+/// Unleash ignores an entry that is no address or network.
+fn networks(subject: &Value, values: &[Value]) -> Value {
+    let is_valid = |value: &&Value| {
+        let text = plain(value);
+        let (address, length) = text.split_once('/').unwrap_or((&text, "0"));
+        let most =
+            address.parse::<std::net::IpAddr>().map(|address| if address.is_ipv4() { 32 } else { 128 });
+        most.is_ok_and(|most| length.parse::<u8>().is_ok_and(|length| length <= most))
+    };
+    is(subject, Operator::InNetwork, &values.iter().filter(is_valid).cloned().collect::<Vec<_>>())
+}
+
+/// The native form of a constraint that is not about a list of values.
+fn condition(
+    subject: &Value,
+    operator: &str,
+    (value, values): (&Value, &[Value]),
+    ignore_case: bool,
+) -> Result<Value> {
+    let texts: Vec<Value> = values.iter().map(|value| plain(value).into()).collect();
+    let is_numeric = texts.iter().any(|text| number(text).is_ok());
+    let textual = |operator, texts: &[Value]| {
+        with("convert", is_numeric, with("ignore_case", ignore_case, is(subject, operator, texts)))
+    };
+    Ok(match operator.split_once('_').unwrap_or((operator, "")) {
+        ("STR", "STARTS_WITH") => textual(Operator::StartsWith, &texts),
+        ("STR", "ENDS_WITH") => textual(Operator::EndsWith, &texts),
+        ("STR", "CONTAINS") => textual(Operator::Contains, &texts),
+        ("REGEX", "") => textual(Operator::Matches, &[plain(value).into()]),
+        ("IN", "CIDR") => networks(subject, values),
+        ("NUM", kind) => {
+            with("convert", true, forms::ordered(subject, relation(kind)?, number(value)?.into()))
+        }
+        // Unleash takes neither `v1.2.3` nor `1.2` for a version.
+        ("SEMVER", _) if plain(value).matches('.').count() < 2 || plain(value).starts_with(['v', 'V']) => {
+            false.into()
+        }
+        ("SEMVER", kind) => all([
+            forms::version(subject, relation(kind)?, &plain(value)),
+            is(subject, Operator::Matches, &[r"^\d+\.\d+\.".into()]),
+        ]),
+        ("DATE", kind) => forms::ordered(subject, relation(kind)?, timestamp(value)?.to_string().into()),
+        _ => return Err(logic::unsupported(operator)),
+    })
+}
+
 /// Unleash compares context fields as text.
 fn among(name: &str, values: &[Value]) -> Value {
     let texts: Vec<Value> = values.iter().map(|value| plain(value).into()).collect();
-    all([present(&field(name)), one_of(&as_text(&field(name)), &texts)])
+    both(
+        forms::spelled(&field(name), &texts),
+        all([present(&field(name)), one_of(&as_text(&field(name)), &texts)]),
+    )
 }
 
 fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
@@ -282,30 +384,38 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
     if matches!(name, "appName" | "environment") {
         out.note(format!("send '{name}' as an attribute; Unleash SDKs add it by themselves"));
     }
-    let test = match operator.split_once('_').unwrap_or((operator, "")) {
-        ("IN", "") => among(name, values),
-        ("NOT", "IN") => not(among(name, values)),
-        ("STR", kind) => any(each(values, |value| match (kind, ignore_case) {
-            ("STARTS_WITH" | "ENDS_WITH", true) => {
-                Ok(logic::affix_ignoring_case(&subject, &plain(value), kind == "ENDS_WITH"))
+    let mut logic = || {
+        Ok(match operator.split_once('_').unwrap_or((operator, "")) {
+            ("STR", kind) => any(each(values, |value| match (kind, ignore_case) {
+                ("STARTS_WITH" | "ENDS_WITH", true) => {
+                    Ok(logic::affix_ignoring_case(&subject, &plain(value), kind == "ENDS_WITH"))
+                }
+                ("STARTS_WITH" | "ENDS_WITH", false) => {
+                    Ok(json!({kind.to_ascii_lowercase(): [as_text(&subject), plain(value)]}))
+                }
+                ("CONTAINS", false) => Ok(json!({"in": [plain(value), as_text(&subject)]})),
+                ("CONTAINS", true) => Err("case-insensitive STR_CONTAINS has no equivalent".to_owned()),
+                _ => Err(logic::unsupported(operator)),
+            })?),
+            ("NUM", kind) => all([present(&subject), json!({relation(kind)?: [subject, number(value)?]})]),
+            ("SEMVER", kind) => out.compare_version(&subject, kind, &plain(value))?,
+            ("DATE", kind) => {
+                let time = timestamp(value)?;
+                let now = json!({relation(kind)?: [var("$flagd.timestamp"), time.as_millisecond() / 1_000]});
+                let otherwise = all([(name == "currentTime").into(), now]);
+                first_match([(present(&subject), out.compare_time(&subject, kind, time)?)], otherwise)
             }
-            ("STARTS_WITH" | "ENDS_WITH", false) => {
-                Ok(json!({kind.to_ascii_lowercase(): [as_text(&subject), plain(value)]}))
-            }
-            ("CONTAINS", false) => Ok(json!({"in": [plain(value), as_text(&subject)]})),
-            ("CONTAINS", true) => Err("case-insensitive STR_CONTAINS has no equivalent".to_owned()),
-            _ => Err(logic::unsupported(operator)),
-        })?),
-        ("NUM", kind) => all([present(&subject), json!({relation(kind)?: [subject, number(value)?]})]),
-        ("SEMVER", kind) => out.compare_version(&subject, kind, &plain(value))?,
-        ("DATE", kind) => {
-            let time = timestamp(value)?;
-            let now = json!({relation(kind)?: [var("$flagd.timestamp"), time.as_millisecond() / 1_000]});
-            let otherwise = all([(name == "currentTime").into(), now]);
-            first_match([(present(&subject), out.compare_time(&subject, kind, time)?)], otherwise)
-        }
-        ("REGEX", "") if !ignore_case => logic::regex(&subject, &plain(value))?,
-        _ => return Err(logic::unsupported(operator)),
+            ("REGEX", "") if !ignore_case => logic::regex(&subject, &plain(value))?,
+            _ => return Err(logic::unsupported(operator)),
+        })
+    };
+    let test = match operator {
+        "IN" => among(name, values),
+        "NOT_IN" => not(among(name, values)),
+        _ => both(
+            or_impossible(condition(&subject, operator, (value, values), ignore_case)),
+            or_impossible(logic()),
+        ),
     };
     Ok(negate_if(given.is("inverted")?, test))
 }

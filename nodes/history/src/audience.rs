@@ -150,6 +150,7 @@ fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
                 attribute: SEGMENTS.to_owned(),
                 operator: Operator::Contains.into(),
                 values: vec![key.into()],
+                options: None,
             };
             rules.push(Rule::attribute(&member)?);
         }

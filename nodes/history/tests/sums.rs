@@ -32,6 +32,7 @@ fn definition(key: &str) -> Option<Metric> {
         attribute: "category".into(),
         operator: Operator::Equals.into(),
         values: vec!["pricing".into()],
+        options: None,
     };
     let found = match key {
         "revenue" => order,

@@ -74,6 +74,7 @@ fn flag(id: &str, disabled: bool, rules: usize) -> Flag {
         attribute: attribute.to_owned(),
         operator: Operator::Equals.into(),
         values: vec![value.into()],
+        options: None,
     };
     let rules = (0..rules).map(|n| Rule {
         id: format!("rule-{n}"),

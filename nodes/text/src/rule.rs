@@ -11,6 +11,10 @@
 //! value      = "text" | 'text' | number | true | false
 //! serve      = variant | ( "split" | "sticky" ) variant "=" weight { "," variant "=" weight } [ "by" attribute ]
 //!            | "ramp" variant "from" [ weight "at" ] time "to" [ weight "at" ] time [ "else" variant ]
+//! condition  = also: attribute [ "or" "targetingKey" ] [ "not" ] operator value { "ignore-case" | "any-item" | "convert" }
+//!            | attribute ( "matches" | "in-network" ) text or list
+//!            | "bucket" [ "not" ] "from" share "to" share hashing
+//! hashing    = "hashed" function "seed" [ "of" buckets ] [ "by" attribute { "or" attribute } ] [ "exactly" list ], also after a split
 //! weight     = basis points, or a percentage as 12.5%
 //! time       = "2026-12-01T08:00:00Z", or unix seconds
 //! ```
@@ -18,6 +22,7 @@
 //! There is no `or`: rules are tried in order, so an alternative is another rule. Text is quoted, always: `DE` and
 //! `true` and `10` without quotes would otherwise mean different things by accident. Every error points to a character.
 
+mod options;
 mod ramp;
 
 use std::fmt;
@@ -338,6 +343,9 @@ impl Parser<'_> {
         if asks(self, 1) && self.keyword("not") {
             return self.segments(Operator::NotInSegment);
         }
+        if self.is_at_buckets() {
+            return self.buckets();
+        }
         let placed = self.take();
         let attribute = match placed.token {
             Token::Word(word) if !matches!(word.as_str(), "and" | "or" | "not" | "in") => word,
@@ -347,6 +355,17 @@ impl Parser<'_> {
                 return Err(self.error_at(placed.at, "expected an attribute of the context, such as country"));
             }
         };
+        let mut options = v1::condition::Options::default();
+        let is =
+            |parser: &Self, by: usize, word: &str| parser.ahead(by).token == Token::Word(word.to_owned());
+        if is(self, 0, "or") && is(self, 1, "targetingKey") {
+            options.or_targeting_key = true;
+            self.next = self.next.saturating_add(2);
+        }
+        let negatable = ["starts_with", "ends_with", "contains", "matches", "in-network"];
+        let is_negatable = negatable.iter().any(|word| is(self, 1, word))
+            || matches!(self.ahead(1).token, Token::Symbol("<" | "<=" | ">" | ">="));
+        options.negate = is_negatable && self.keyword("not");
         let placed = self.take();
         let (operator, values) = match placed.token {
             Token::Symbol("=") => (Operator::Equals, vec![self.value()?]),
@@ -360,6 +379,8 @@ impl Parser<'_> {
                 "ends_with" => (Operator::EndsWith, self.texts("ends_with")?),
                 "contains" => (Operator::Contains, self.texts("contains")?),
                 "in" => (Operator::In, self.list()?),
+                "matches" => (Operator::Matches, self.texts("matches")?),
+                "in-network" => (Operator::InNetwork, self.texts("in-network")?),
                 "exists" => (Operator::Exists, Vec::new()),
                 "not" if self.keyword("in") => (Operator::NotIn, self.list()?),
                 "not" if self.keyword("exists") => (Operator::NotExists, Vec::new()),
@@ -368,7 +389,7 @@ impl Parser<'_> {
             },
             _ => return Err(self.error_at(placed.at, OPERATORS)),
         };
-        Ok(v1::Condition { attribute, operator: operator.into(), values })
+        Ok(v1::Condition { attribute, operator: operator.into(), values, options: self.options(options) })
     }
 
     /// `in-segment(beta,staff)`.
@@ -386,7 +407,12 @@ impl Parser<'_> {
             }
             if self.peek().token == Token::Symbol(")") {
                 self.next = self.next.saturating_add(1);
-                return Ok(v1::Condition { attribute: String::new(), operator: operator.into(), values });
+                return Ok(v1::Condition {
+                    attribute: String::new(),
+                    operator: operator.into(),
+                    values,
+                    options: None,
+                });
             }
             self.symbol(",", "',' or ')'")?;
         }
@@ -483,7 +509,8 @@ impl Parser<'_> {
             ));
         }
         let attribute = if self.keyword("by") { self.variant()? } else { String::new() };
-        Ok(v1::rule::Serve::Split(v1::Split { variants, sticky, runs: Vec::new(), attribute }))
+        let hashing = if self.keyword("hashed") { Some(Box::new(self.hashing()?)) } else { None };
+        Ok(v1::rule::Serve::Split(v1::Split { variants, sticky, runs: Vec::new(), attribute, hashing }))
     }
 
     fn weight(&mut self) -> Result<u32, RuleError> {
@@ -507,8 +534,7 @@ impl Parser<'_> {
     }
 }
 
-const OPERATORS: &str =
-    "expected an operator: = != < <= > >= in, not in, starts_with, ends_with, contains, exists, not exists";
+const OPERATORS: &str = "expected an operator: = != < <= > >= in, not in, starts_with, ends_with, contains, exists, not exists, matches, in-network";
 
 /// A rule as the text that would parse to it, for tables.
 #[must_use]
@@ -534,7 +560,8 @@ fn describe_with(rule: &v1::Rule, weight: fn(u32) -> String) -> String {
                 .collect();
             let by = Some(&split.attribute)
                 .filter(|own| !own.is_empty())
-                .map(|own| format!(" by {}", quoted_unless_plain(own)));
+                .map(|own| format!(" by {}", quoted_unless_plain(own)))
+                .or_else(|| split.hashing.as_deref().map(options::describe_hashing));
             format!(
                 "{} {}{}",
                 if split.sticky { "sticky" } else { "split" },
@@ -550,10 +577,18 @@ fn describe_with(rule: &v1::Rule, weight: fn(u32) -> String) -> String {
 }
 
 fn describe_condition(condition: &v1::Condition) -> String {
-    let attribute = quoted_unless_plain(&condition.attribute);
+    let options = condition.options.as_deref().cloned().unwrap_or_default();
+    let (key, not) = (
+        if options.or_targeting_key { " or targetingKey" } else { "" },
+        if options.negate { " not" } else { "" },
+    );
+    let attribute = format!("{}{key}{not}", quoted_unless_plain(&condition.attribute));
     let values: Vec<String> = condition.values.iter().map(crate::format::value_text).collect();
     let first = if values.len() > 1 { format!("[{}]", values.join(",")) } else { values.concat() };
-    match condition.operator() {
+    let text = match condition.operator() {
+        Operator::Matches => format!("{attribute} matches {first}"),
+        Operator::InNetwork => format!("{attribute} in-network {first}"),
+        Operator::InBuckets => options::describe_buckets(condition, &options),
         Operator::Unspecified => format!("{attribute} ? {first}"),
         Operator::Equals => format!("{attribute} = {first}"),
         Operator::NotEquals => format!("{attribute} != {first}"),
@@ -570,7 +605,8 @@ fn describe_condition(condition: &v1::Condition) -> String {
         Operator::NotExists => format!("{attribute} not exists"),
         Operator::InSegment => format!("in-segment({})", segments_text(condition)),
         Operator::NotInSegment => format!("not in-segment({})", segments_text(condition)),
-    }
+    };
+    text + &options::describe_options(&options)
 }
 
 fn segments_text(condition: &v1::Condition) -> String {

@@ -76,18 +76,61 @@ fn condition(condition: &Condition) -> String {
         Operator::EndsWith => ["ends with"; 3],
         Operator::Contains => ["contains"; 3],
         Operator::Exists => ["is set"; 3],
+        Operator::Matches => ["matches"; 3],
+        Operator::InNetwork => ["is in the network"; 3],
+        Operator::InBuckets => return buckets(condition),
         Operator::NotExists => ["is not set"; 3],
         Operator::InSegment => ["the user is in segment"; 3],
         Operator::NotInSegment => ["the user is not in segment"; 3],
     };
     let verb = match bound {
+        None if featureops_proto::internal::flag::time_bound(condition).is_some() => date,
         None => number,
         Some(Bound::Version(_)) => version,
         Some(_) => date,
     };
     let separator =
         if matches!(condition.operator(), Operator::In | Operator::NotIn) { ", " } else { " or " };
-    format!("{} {verb} {}", condition.attribute, values.join(separator)).trim().to_owned()
+    let options = condition.options.as_deref().cloned().unwrap_or_default();
+    let key = if options.or_targeting_key { " (or else the user's key)" } else { "" };
+    let notes = [
+        (options.ignore_case, " in any case"),
+        (options.any_item, " (of a list, any item)"),
+        (options.convert, " (as text or number)"),
+    ];
+    let notes: String = notes.iter().filter(|(is_set, _)| *is_set).map(|(_, note)| *note).collect();
+    let text =
+        format!("{}{key} {verb} {}", condition.attribute, values.join(separator)).trim().to_owned() + &notes;
+    if options.negate { format!("not ({text})") } else { text }
+}
+
+fn buckets(condition: &Condition) -> String {
+    let options = condition.options.as_deref().cloned().unwrap_or_default();
+    let end = |at: usize| {
+        let share = condition.values.get(at).and_then(featureops_evaluation::as_float).unwrap_or(0.0);
+        basis_points((share * 1e4).round() as u32)
+    };
+    let (not, hashing) =
+        (if options.negate { " not" } else { "" }, options.hashing.as_ref().map(hashing).unwrap_or_default());
+    format!("the user is{not} in the buckets from {} to {}{hashing}", end(0), end(1))
+}
+
+fn hashing(hashing: &featureops_proto::v1::Hashing) -> String {
+    use featureops_proto::v1::hashing::Function;
+    let product = match hashing.function() {
+        Function::Unspecified => return String::new(),
+        Function::Launchdarkly => "LaunchDarkly",
+        Function::Unleash | Function::UnleashVariant => "Unleash",
+        Function::Growthbook1 | Function::Growthbook2 => "GrowthBook",
+        Function::Flipt | Function::FliptThreshold => "Flipt",
+        Function::Flagsmith => "Flagsmith",
+    };
+    let by = if hashing.attributes.is_empty() {
+        String::new()
+    } else {
+        format!(" by {}", hashing.attributes.join(" or "))
+    };
+    format!("{by}, hashed as in {product} with {:?}", hashing.seed)
 }
 
 #[must_use]
@@ -104,8 +147,11 @@ pub fn rule(rule: &Rule) -> String {
                 .variants
                 .iter()
                 .map(|part| format!("{} {}", basis_points(part.weight_basis_points), part.variant));
-            let by =
-                if split.attribute.is_empty() { String::new() } else { format!(" by {}", split.attribute) };
+            let by = if split.attribute.is_empty() {
+                split.hashing.as_deref().map(hashing).unwrap_or_default()
+            } else {
+                format!(" by {}", split.attribute)
+            };
             parts.collect::<Vec<_>>().join(", ") + &by + if split.sticky { "" } else { " (not sticky)" }
         }
         Some(Serve::Ramp(ramp)) => format!(

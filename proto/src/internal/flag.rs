@@ -1,7 +1,8 @@
 //! The one list of a flag's writable fields. Masks, differences, promotion, rebasing and approval derive from it.
 
+use crate::v1::condition::Operator;
 use crate::v1::rule::Serve;
-use crate::v1::{Flag, Rule, ValueType};
+use crate::v1::{Condition, Flag, Rule, ValueType};
 
 macro_rules! fields {
     ($($field:ident $name:literal $kind:ident,)*) => {
@@ -159,10 +160,45 @@ pub fn on_variant(flag: &Flag) -> Option<&String> {
 
 /// The attributes by which its rules split users.
 pub fn split_attributes(flag: &Flag) -> impl Iterator<Item = &String> {
-    flag.rules.iter().filter_map(|rule| match &rule.serve {
-        Some(Serve::Split(split)) if !split.attribute.is_empty() => Some(&split.attribute),
+    let splits = flag.rules.iter().filter_map(|rule| match &rule.serve {
+        Some(Serve::Split(split)) => Some(split),
         _ => None,
-    })
+    });
+    let options = flag
+        .rules
+        .iter()
+        .flat_map(|rule| &rule.conditions)
+        .filter_map(|own| own.options.as_ref()?.hashing.as_ref());
+    let hashed = splits
+        .clone()
+        .filter_map(|split| split.hashing.as_deref())
+        .chain(options)
+        .flat_map(|own| &own.attributes);
+    splits
+        .map(|split| &split.attribute)
+        .filter(|own| !own.is_empty())
+        .chain(hashed.filter(|own| *own != "targetingKey"))
+}
+
+/// Whether a condition has only what feature level 5 knows, and what filters and queries can evaluate.
+#[must_use]
+pub fn is_plain(condition: &Condition) -> bool {
+    condition.options.is_none()
+        && !matches!(condition.operator(), Operator::Matches | Operator::InNetwork | Operator::InBuckets)
+        && time_bound(condition).is_none()
+}
+
+/// The time that a condition orders by. A date alone is none.
+#[must_use]
+pub fn time_bound(condition: &Condition) -> Option<prost_types::Timestamp> {
+    use Operator::{Greater, GreaterOrEqual, Less, LessOrEqual};
+    let is_order = matches!(condition.operator(), Less | LessOrEqual | Greater | GreaterOrEqual);
+    match &condition.values.first()?.kind {
+        Some(prost_types::value::Kind::StringValue(text)) if is_order && text.contains(':') => {
+            text.parse().ok()
+        }
+        _ => None,
+    }
 }
 
 /// What people call a rule.

@@ -63,8 +63,7 @@ fn native(rules: usize, first: bool) -> v1::Flag {
             conditions: vec![v1::Condition {
                 attribute: attribute.to_owned(),
                 operator: Operator::Equals.into(),
-                values: vec![Value::from(value)],
-            }],
+                values: vec![Value::from(value)], options: None }],
             serve: Some(Serve::Variant("b".to_owned())), name: String::new() }
     };
     let entry = |(variant, weight_basis_points): (&str, u32)| v1::WeightedVariant {

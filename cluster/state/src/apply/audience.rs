@@ -37,6 +37,7 @@ impl State {
             attribute: String::new(),
             operator: Operator::NotInSegment.into(),
             values: vec![draft.audience.as_str().into()],
+            options: None,
         };
         flag.rules.push(Rule {
             id: format!("{RULE_PREFIX}{}", draft.number),

@@ -30,6 +30,7 @@ use crate::flags::check_etag;
 use crate::state::key;
 use crate::store::{ABSENT, Resource, Stored, parse_record_name, record_name};
 
+/// Of a timed change, and of any change below level 6.
 pub(super) const MAX_STEPS: usize = 64;
 const MAX_TEXT_BYTES: usize = 2_000;
 /// In one environment.
@@ -112,12 +113,18 @@ impl State {
         let (environment, id) = parse_record_name::<ChangeRecord>(&given.name)?;
         check_text(&given.reason, "change.reason")?;
         let earlier = self.replaced_change(ctx, (environment, id), &c.etag)?;
-        if !(1..=MAX_STEPS).contains(&record.steps.len()) {
+        let is_timed = record.steps.iter().any(|step| step.schedule.is_some());
+        let most = if is_timed || self.feature_level() < crate::changes::STRICT_LEVEL {
+            MAX_STEPS
+        } else {
+            crate::changes::MAX_OPERATIONS
+        };
+        if !(1..=most).contains(&record.steps.len()) {
             return refuse(
                 ErrorCode::InvalidArgument,
                 "change.operations",
                 "",
-                format!("must be 1 to {MAX_STEPS}"),
+                format!("must be 1 to {most}"),
             );
         }
         let entries =

@@ -89,7 +89,22 @@ impl State {
             touched
                 .extend(self.flag_written(ctx, &key, Change::Import, serves, String::new(), effects).touched);
         }
+        for (flag, base) in &c.bases {
+            let key = key(environment, flag);
+            if self.flags.get(&key).is_some_and(|record| record.import_base.as_ref() != Some(base))
+                && let Some(record) = self.flag_mut(&key)
+            {
+                record.import_base = Some(base.clone());
+            }
+        }
         for key in plan.archived {
+            // So that a later file can bring it back.
+            if self.feature_level() >= crate::changes::STRICT_LEVEL
+                && c.promoted_from.is_empty()
+                && let Some(record) = self.flag_mut(&key)
+            {
+                record.import_base.get_or_insert_default().archived = true;
+            }
             let serves = self.define(&key, None);
             touched.extend(
                 self.flag_written(ctx, &key, Change::Archive, serves, String::new(), effects).touched,
@@ -189,10 +204,11 @@ impl State {
             return refuse(ErrorCode::LimitReached, "flags", format!("{added} new"), message);
         }
         plan.changed.sort_by(|a, b| a.0.cmp(&b.0));
-        if c.prune {
+        if c.prune || !c.archive.is_empty() {
+            let named: BTreeSet<&String> = c.archive.iter().collect();
             for record in above(&self.flags, environment, "").filter(|record| !record.archived) {
                 let key = key(environment, &record.flag);
-                if seen.contains(&key) {
+                if seen.contains(&key) || !c.prune && !named.contains(&record.flag) {
                     continue;
                 }
                 if record.trip.is_some() || record.experiment != 0 {

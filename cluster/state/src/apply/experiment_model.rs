@@ -142,7 +142,7 @@ fn condition(model: &ContextModel, test: &ContextTest) -> Option<Condition> {
         Kind::NullValue(_) | Kind::ListValue(_) | Kind::StructValue(_) => false,
     };
     let attribute = model.attributes.get(test.attribute as usize)?.clone();
-    is_valid.then(|| Condition { attribute, operator: operator.into(), values: vec![value] })
+    is_valid.then(|| Condition { attribute, operator: operator.into(), values: vec![value], options: None })
 }
 
 /// The size of a flag without targeting, as evaluation counts it.

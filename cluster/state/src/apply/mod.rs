@@ -331,10 +331,12 @@ impl State {
             C::RotateReceiptKey(c) => self.rotate_receipt_key(ctx, c, effects),
             C::SetBudgets(c) => self.set_budgets(ctx, c, effects),
             C::SetEnvironment(c) => self.set_environment(ctx, c, effects),
-            C::ImportFlags(c) if !c.segments.is_empty() => self.atomically(effects, |state, effects| {
-                state.copy_segments(ctx, c, effects)?;
-                state.import_flags(ctx, c, effects)
-            }),
+            C::ImportFlags(c) if !c.segments.is_empty() || !c.imported_segments.is_empty() => self
+                .atomically(effects, |state, effects| {
+                    state.import_segments(ctx, c, effects)?;
+                    state.copy_segments(ctx, c, effects)?;
+                    state.import_flags(ctx, c, effects)
+                }),
             C::ImportFlags(c) => self.import_flags(ctx, c, effects),
             C::SetFlag(c) => self.set_flag(ctx, c, effects),
             C::SetSegment(c) => self.set_segment(ctx, c, effects),

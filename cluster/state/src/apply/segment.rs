@@ -60,6 +60,8 @@ impl State {
             version,
             definition_version: version,
             units_version: held.as_ref().map_or(0, |record| record.units_version),
+            import_digest: held.as_ref().map_or(0, |record| record.import_digest),
+            import_version: held.as_ref().map_or(0, |record| record.import_version),
             create_ms: held.as_ref().map_or(ctx.now_ms, |record| record.create_ms),
             update_ms: ctx.now_ms,
         };
@@ -121,6 +123,53 @@ impl State {
                 .get(&to)
                 .map(|own| SegmentRecord { units_version: own.version, ..own.as_ref().clone() });
             self.write_segment(&to, record.map(Arc::new), self.segment_units.get(&from).cloned());
+        }
+        Ok(())
+    }
+
+    /// Writes the segments of a file, each with its whole list.
+    pub(super) fn import_segments(
+        &mut self,
+        ctx: &Context,
+        c: &ImportFlags,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        for own in &c.imported_segments {
+            let set = own.set.clone().unwrap_or_default();
+            let name = set.segment.as_ref().map(|segment| segment.name.clone()).unwrap_or_default();
+            let key = parse(&name, Collection::Segments)?;
+            if !name.starts_with(&format!("{}/", c.parent)) {
+                return refuse(
+                    ErrorCode::InvalidArgument,
+                    "segments.name",
+                    &name,
+                    format!("is not a segment of {}", c.parent),
+                );
+            }
+            self.set_segment(ctx, &set, effects)?;
+            if self.segment_units.get(&key).is_some_and(|units| units.len() > 0) {
+                self.check_asked_by_held(ctx, &key)?;
+                let record = self
+                    .segments
+                    .get(&key)
+                    .map(|own| SegmentRecord { units_version: own.version, ..own.as_ref().clone() });
+                self.write_segment(&key, record.map(Arc::new), Some(Units::default()));
+            }
+            for add in own.units.chunks(MAX_CHANGED) {
+                let update = UpdateSegmentUnits {
+                    name: name.clone(),
+                    unit_key_id: own.unit_key_id,
+                    add: add.to_vec(),
+                    remove: Vec::new(),
+                };
+                self.update_segment_units(ctx, &update, effects)?;
+            }
+            let record = self.segments.get(&key).map(|record| SegmentRecord {
+                import_digest: own.digest,
+                import_version: record.version,
+                ..record.as_ref().clone()
+            });
+            self.write_segment(&key, record.map(Arc::new), self.segment_units.get(&key).cloned());
         }
         Ok(())
     }

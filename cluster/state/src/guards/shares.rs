@@ -73,7 +73,8 @@ pub fn capped(flag: &Flag, variant: &str, cap: u32, control: &str, now_ms: i64) 
         }
         let attribute =
             if let Some(Serve::Split(split)) = &old.serve { split.attribute.clone() } else { String::new() };
-        new.serve = Some(Serve::Split(Split { variants, sticky: true, runs: Vec::new(), attribute }));
+        new.serve =
+            Some(Serve::Split(Split { variants, sticky: true, runs: Vec::new(), attribute, hashing: None }));
     }
     crate::sticky::settle(&mut after, Some(&before))?;
     Ok(after)

@@ -104,6 +104,7 @@ fn a_segment_below_a_held_flag_and_what_the_environment_shares_take_a_person() {
             values: vec![prost_types::Value {
                 kind: Some(prost_types::value::Kind::StringValue(country.to_owned())),
             }],
+            options: None,
         };
         let clauses = vec![v1::SegmentClause { conditions: vec![condition] }];
         let name = "environments/production/segments/s".to_owned();

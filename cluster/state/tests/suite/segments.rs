@@ -22,7 +22,7 @@ fn text(text: &str) -> Value {
 
 fn asks(operator: Operator, segments: &[&str]) -> Condition {
     let values = segments.iter().map(|segment| text(segment)).collect();
-    Condition { attribute: String::new(), operator: operator.into(), values }
+    Condition { attribute: String::new(), operator: operator.into(), values, options: None }
 }
 
 /// A segment with a clause for each of these.

@@ -19,6 +19,7 @@ fn split(entries: &[(&str, u32)], sticky: bool) -> Split {
         sticky,
         runs: Vec::new(),
         attribute: String::new(),
+        hashing: None,
     }
 }
 

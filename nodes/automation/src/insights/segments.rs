@@ -320,7 +320,7 @@ fn others(name: &str, value: &str, control: &str) -> String {
     };
     let attribute = name.to_owned();
     describe_rule(&Rule {
-        conditions: vec![Condition { attribute, operator: operator.into(), values }],
+        conditions: vec![Condition { attribute, operator: operator.into(), values, options: None }],
         serve: Some(Serve::Variant(control.to_owned())),
         ..Rule::default()
     })

@@ -66,8 +66,9 @@ Rules: conditions joined by 'and', an arrow, and a variant, a split in percent (
 A ramp increases continuously, and a unit keeps the variant once it has it.
 Use 'sticky' instead of 'split' to preserve assignments: 'beta: always -> sticky new=10%,old=90%'. Changing the weights
 under the same rule id then moves as few units as possible, and a variant that grows loses none.
-Operators: = != < <= > >= in, not in, starts_with, ends_with, contains, exists, not exists;
+Operators: = != < <= > >= in, not in, starts_with, ends_with, contains, exists, not exists, matches, in-network;
 and in-segment(NAME,...), not in-segment(NAME,...).
+'not' also negates an order, a text operator or a network, and ignore-case may follow the value.
 'id: ...' names a rule. Strings must be quoted. For 'or', add another --rule.")]
 pub struct SetArgs {
     key: String,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use featureops_evaluation::flagd::asked;
 use featureops_evaluation::{Snapshot, UnitKey, UnitList, compile, compile_segment, flagd};
+use featureops_flagfile::internal::{Target, prepare};
 use featureops_proto::{Collection, Name, v1};
 use serde_json::Value as Json;
 
@@ -81,9 +82,10 @@ fn read(path: &Path, environment: &str, select: Option<&str>) -> Result<Definiti
 }
 
 fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, String> {
-    let file = featureops_flagfile::read(text, select)?;
+    let file = prepare(text, select, &Target { environment: id, takes_rules: true, ..Target::default() })?;
+    let document: Json = serde_json::from_str(&file.request.document).map_err(|error| error.to_string())?;
     let environment = v1::Environment { name: format!("environments/{id}"), ..v1::Environment::default() };
-    let is_document = match file.document.get("flags") {
+    let is_document = match document.get("flags") {
         Some(Json::Object(_)) => true,
         Some(Json::Array(flags)) => flags.first().is_none_or(|flag| flag.get("key").is_some()),
         _ => false,
@@ -92,10 +94,21 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
         for note in file.skipped.iter().chain(&file.notes) {
             progress(&format!("warning: {}: {}", note.path, note.message));
         }
-        let text = file.document.to_string();
-        let read = flagd::import(&text, id, &environment).map_err(|error| error.to_string())?;
-        let (environment, flags) = (read.environment, read.flags);
-        return Ok(Definitions { environment, flags, ..Definitions::default() });
+        let read =
+            flagd::import(&file.request.document, id, &environment).map_err(|error| error.to_string())?;
+        let (mut segments, mut units) = (Vec::new(), Units::new());
+        for own in file.request.segments {
+            let hashes: BTreeSet<u64> = own.units.iter().map(|unit| KEY.hash(unit.as_bytes())).collect();
+            let segment = v1::Segment { unit_count: hashes.len() as u64, ..own.segment.unwrap_or_default() };
+            units.extend((!hashes.is_empty()).then(|| (segment.name.clone(), hashes.into_iter().collect())));
+            segments.push(segment);
+        }
+        return Ok(Definitions {
+            environment: read.environment,
+            flags: [read.flags, file.request.flags].concat(),
+            segments,
+            units,
+        });
     }
     let given = match render::parse_object(text)? {
         Json::Array(flags) => flags,

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_flagfile::FlagFile;
+use featureops_api::internal::unary;
+use featureops_flagfile::internal::{Import, Target, prepare};
 use featureops_proto::v1;
-use serde_json::Value as Json;
+use featureops_proto::v1::import_flags_request::Conflicts;
+use prost::Message as _;
 
 use crate::failure::{Exit, Failure};
 use crate::page::Tone;
@@ -23,13 +25,14 @@ const NAMES_SHOWN: usize = 20;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Another vendor's export is converted first. A flag that cannot be converted is skipped and reported.
+    after_help = "Another vendor's export becomes rules and segments with that vendor's buckets. A flag that cannot be converted is
+skipped and reported. A repeated import keeps what was changed here, and stops if the file changed the same targeting.
 The import is atomic. Anything flagd would load is accepted: a flag that does not compile gets a warning
 and evaluates to PARSE_ERROR. After `flag set`, an imported flag is validated strictly.
 The size limit is 4 MiB; import a larger set in parts, without --prune."
 )]
 pub struct ImportArgs {
-    /// A flagd document, FeatureFlag manifests, or a LaunchDarkly, Unleash, GrowthBook or Flipt export; `-` reads standard input.
+    /// A flagd document, FeatureFlag manifests, or a LaunchDarkly, Unleash, GrowthBook, Flipt or Flagsmith export; `-` reads standard input.
     file: PathBuf,
     /// The environment, namespace, flag set or Kubernetes resource to take, if the file has several.
     #[arg(long, value_name = "NAME")]
@@ -43,16 +46,24 @@ pub struct ImportArgs {
     /// Archive flags that are not in the file, unless they are tripped or used by an experiment.
     #[arg(long)]
     prune: bool,
+    /// Turn JsonLogic into rules where they can say the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets.
+    #[arg(long)]
+    convert: bool,
+    /// Where the file and this environment both changed a flag or segment, keep it as it is here.
+    #[arg(long, conflicts_with = "overwrite")]
+    keep: bool,
+    /// Take the file's flags and segments, whatever was changed here.
+    #[arg(long)]
+    overwrite: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
 
-fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
+fn read(args: &ImportArgs, text: &str, target: &Target<'_>) -> Result<Import, Failure> {
     let fault = |exit, message: &str| Failure::new(exit, format!("{}: {message}", args.file.display()));
-    let text = render::read_text_within(&args.file, VENDOR_BYTES_MAX)?;
-    let file = featureops_flagfile::read(&text, args.select.as_deref());
+    let file = prepare(text, args.select.as_deref(), target);
     let bytes = match &file {
-        Ok(file) if file.vendor.is_some() => file.document.to_string().len(),
+        Ok(file) if !file.source.is_empty() => file.request.encoded_len(),
         Err(_) if !text.trim().is_empty() => 0,
         _ => text.len(),
     };
@@ -63,9 +74,10 @@ fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
     // Scripts see the same exit code for bad JSON whether it is rejected here or by the server.
     let exit = if text.trim_start().starts_with('{') { Exit::Invalid } else { Exit::Usage };
     let file = file.map_err(|error| fault(exit, &error))?;
-    let Some(vendor) = file.vendor else { return Ok(file) };
-    let problem = if file.document.get("flags").and_then(Json::as_object).is_none_or(|flags| flags.is_empty())
-    {
+    let vendor = file.source;
+    let problem = if vendor.is_empty() {
+        return Ok(file);
+    } else if file.flag_count == 0 && file.request.archived.is_empty() {
         "has no flag that can be converted"
     } else if !file.skipped.is_empty() && (args.prune || args.strict) {
         "cannot be converted in full, which --prune and --strict require"
@@ -80,19 +92,37 @@ fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
 }
 
 pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> {
-    let mut file = read(&args)?;
+    let text = render::read_text_within(&args.file, VENDOR_BYTES_MAX)?;
+    let target = Target {
+        environment: &session.settings.environment,
+        takes_rules: true,
+        convert: args.convert,
+        safe: &args.safe,
+        live: &[],
+    };
+    // A fault in the file shows without a server.
+    read(&args, &text, &target)?;
     let live = super::fetch_all(session, false).await?.flags;
-    let live =
-        live.iter().filter_map(|flag| Some((key_of(&flag.name), flag.safe_variant.clone()?))).collect();
-    let cannot_trip = file.set_safe_variants(&live, &args.safe);
-    let document = file.document.to_string();
-    let id = args.write.request.id()?;
+    let level = session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level;
+    let file = read(
+        &args,
+        &text,
+        &Target { live: &live, takes_rules: level >= featureops_state::changes::STRICT_LEVEL, ..target },
+    )?;
+    let (cannot_trip, id) = (file.without_safe, args.write.request.id()?);
+    let conflicts = if args.overwrite {
+        Conflicts::Overwrite
+    } else if args.keep {
+        Conflicts::Keep
+    } else {
+        Conflicts::Unspecified
+    };
     let request = v1::ImportFlagsRequest {
-        parent: session.parent(),
-        document,
         prune: args.prune,
+        conflicts: conflicts.into(),
         request_id: id.clone(),
         validate_only: args.write.dry_run,
+        ..file.request
     };
     let mut done = session
         .client
@@ -115,10 +145,10 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         progress(hint);
     }
     session.show(&done, |page| {
-        if let Some(vendor) = file.vendor {
+        if !file.source.is_empty() {
             page.line(
                 if skipped == 0 { Tone::Plain } else { Tone::Warn },
-                format!("converted from {vendor}: {skipped} skipped"),
+                format!("converted from {}: {skipped} skipped", file.source),
             );
         }
         let verb = verb(args.write.dry_run, "imported", "would import");

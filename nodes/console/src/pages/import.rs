@@ -1,6 +1,6 @@
 //! Imports flags from a flagd file or another tool's export.
 
-use std::collections::BTreeMap;
+use featureops_flagfile::internal::{Target, prepare};
 
 use super::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
@@ -15,7 +15,7 @@ struct Import {
 async fn read(cx: &Context) -> Result<Import> {
     let select = Some(cx.form.text("source")).filter(|source| !source.is_empty());
     let problem = |error: String| invalid("document", format!("The file {}.", error.trim_end_matches('.')));
-    let mut file = featureops_flagfile::read(cx.form.raw("document"), select.as_deref()).map_err(problem)?;
+
     let (mut live, mut page_token) = (Vec::new(), String::new());
     loop {
         let page = cx
@@ -26,14 +26,21 @@ async fn read(cx: &Context) -> Result<Import> {
                 ..Default::default()
             })
             .await?;
-        live.extend(page.flags.into_iter().filter_map(|flag| Some((flag.name, flag.safe_variant?))));
+        live.extend(page.flags);
         page_token = page.next_page_token;
         if page_token.is_empty() {
             break;
         }
     }
-    let live: BTreeMap<&str, String> = live.iter().map(|(name, safe)| (key_of(name), safe.clone())).collect();
-    let without_safe = file.set_safe_variants(&live, &cx.form.list("safe"));
+    let target = Target {
+        environment: &cx.environment,
+        live: &live,
+        takes_rules: cx.caller.feature_level >= 6,
+        convert: false,
+        safe: &cx.form.list("safe"),
+    };
+    let file = prepare(cx.form.raw("document"), select.as_deref(), &target).map_err(problem)?;
+    let without_safe = file.without_safe;
     let mut notes: Vec<_> =
         file.skipped.iter().map(|note| format!("Left out: `{}`: {}", note.path, note.message)).collect();
     notes.extend(file.notes.iter().map(|note| format!("`{}`: {}", note.path, note.message)));
@@ -44,11 +51,7 @@ async fn read(cx: &Context) -> Result<Import> {
         ));
     }
     Ok(Import {
-        request: v1::ImportFlagsRequest {
-            parent: cx.parent(),
-            document: file.document.to_string(),
-            ..Default::default()
-        },
+        request: v1::ImportFlagsRequest { conflicts: cx.form.choice("conflicts"), ..file.request },
         notes,
     })
 }
@@ -76,12 +79,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (cx.field("source", "Environment in the file").hint("For an export that holds several."))
                 (cx.field("safe", "Safe variants").initial("off, default").hint("For the kill switch, if the file names none. A flag gets the first of these that it has."))
             }
+            (cx.field("conflicts", "If a flag changed both here and in the file").select([(0, "Stop, and name it"), (1, "Keep it as it is here"), (2, "Take the file's, for all flags")]))
         }))
         div.actions { (submit("review", "Review import", if review.0.is_empty() { "primary" } else { "" })) }
         (review)
     });
     Ok(Page::new("Import flags", html! { div.narrow { (form) } })
-        .summary("From flagd, LaunchDarkly, Unleash, GrowthBook or Flipt. Flags with the same key are replaced, and no other flag changes."))
+        .summary("From flagd, LaunchDarkly, Unleash, GrowthBook, Flipt or Flagsmith. A repeated import keeps what was changed here."))
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {

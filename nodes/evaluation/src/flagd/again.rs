@@ -78,6 +78,7 @@ fn says(given: &v1::Flag, written: &v1::Flag, allocation: Option<&v1::Allocation
         owner: String::new(),
         purpose: 0,
         origin: None,
+        float_variants: written.float_variants,
         ..given.clone()
     };
     if given == written {

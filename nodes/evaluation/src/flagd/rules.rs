@@ -27,6 +27,7 @@
 //! * who is enrolled, and where a user first fell in a holdout: a client on its own hashes the ids in the context.
 
 use crate::bound::{self, Bound};
+use featureops_proto::internal::flag::{is_plain, time_bound};
 use featureops_proto::v1::{self, condition::Operator, rule};
 use prost_types::{Value, value::Kind};
 use serde_json::{Value as Json, json};
@@ -34,6 +35,7 @@ use serde_json::{Value as Json, json};
 use super::segments::{Inlining, every};
 use super::value::{number_to_json, to_json};
 use crate::bucket::BUCKETS;
+use crate::extended;
 use crate::personalized;
 use crate::placement;
 use crate::ramp::Shares;
@@ -46,6 +48,10 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
     for rule in &flag.rules {
         let served = match &rule.serve {
             Some(rule::Serve::Variant(variant)) => Json::from(variant.as_str()),
+            Some(rule::Serve::Split(split @ v1::Split { hashing: Some(hashing), .. })) => {
+                segments.is_exact.set(false);
+                hashed(hashing, salted(&hashing.seed, split::stretches(split)))
+            }
             Some(rule::Serve::Split(split)) if split.attribute.is_empty() => {
                 fractional(split::stretches(split))
             }
@@ -323,7 +329,51 @@ pub(super) fn matches(rule: &v1::Rule, segments: &Inlining<'_, '_>) -> Option<Js
 
 /// `None` when the condition is not well formed.
 pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> Option<Json> {
-    let x = attribute(&given.attribute);
+    if is_plain(given) {
+        return plain(given, attribute(&given.attribute), segments);
+    }
+    let ((positive, negate), options) =
+        (extended::positive(given), given.options.as_deref().cloned().unwrap_or_default());
+    let is_exact = is_plain(&positive) && !options.convert && !options.ignore_case;
+    segments.is_exact.set(segments.is_exact.get() && is_exact);
+    let mut x = attribute(&given.attribute);
+    if options.or_targeting_key {
+        x = json!({ "if": [is_there(&x), x, { "var": crate::TARGETING_KEY_ATTRIBUTE }] });
+    }
+    let holds = match (&options.hashing, time_bound(given), given.values.as_slice()) {
+        (Some(hashing), _, [from, to]) if given.operator() == Operator::InBuckets => {
+            let [from, to] = [from, to]
+                .map(|end| (crate::as_float(end).unwrap_or(0.0).clamp(0.0, 1.0) * f64::from(BUCKETS)) as u32);
+            json!({ "!!": [hashed(hashing, slotted(&hashing.seed, &[(from, to)], "in").unwrap_or(Json::Bool(true)))] })
+        }
+        (_, Some(time), _) if given.attribute == extended::CURRENT_TIME => {
+            json!({ bound::sign(given.operator())?: [{ "var": "$flagd.timestamp" }, time.seconds] })
+        }
+        _ if !is_plain(&positive) => return Some(Json::Bool(false)),
+        _ if options.any_item => {
+            json!({ "some": [{ "merge": [x] }, plain(&positive, json!({ "var": "" }), segments)?] })
+        }
+        _ => plain(&positive, x, segments)?,
+    };
+    Some(if negate { not(holds) } else { holds })
+}
+
+/// A rule about the targeting key, made to read the id that a hashing names. The shares are the same, but not the buckets.
+fn hashed(hashing: &v1::Hashing, rule: Json) -> Json {
+    let mut rule = json!({ "if": [super::prerequisites::has_unit(), rule] });
+    if !hashing.attributes.is_empty() {
+        let id = hashing
+            .attributes
+            .iter()
+            .rev()
+            .fold(json!(""), |otherwise, name| json!({ "var": [name, otherwise] }));
+        replace_key(&mut rule, &json!({ "cat": ["", id] }));
+    }
+    rule
+}
+
+/// A condition without options, about the value `x`.
+fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<Json> {
     let first = given.values.first();
     if let Some(forms) = crate::identity::both_key_forms(given) {
         let found = is_in(&x, &forms)?;
@@ -341,7 +391,7 @@ pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> O
         if tests.len() > 1 { Some(json!({ "or": tests })) } else { tests.pop() }
     };
     Some(match given.operator() {
-        Operator::Unspecified => return None,
+        Operator::Unspecified | Operator::Matches | Operator::InNetwork | Operator::InBuckets => return None,
         Operator::InSegment | Operator::NotInSegment => segments.condition(given)?,
         Operator::Equals => equals(&x, first?)?,
         Operator::NotEquals => not(equals(&x, first?)?),

@@ -207,7 +207,8 @@ mod tests {
         assert_eq!(why("a = 1 and b = 1 and a = 2"), "conditions 0 and 2 contradict each other");
         assert_eq!(why("a in [1, 2] and a != 1 and a != 2"), "conditions 0, 1 and 2 contradict each other");
         assert_eq!(why("a in [1, 2] and a != 1"), "Sometimes");
-        let empty = Condition { operator: Op::In.into(), attribute: "a".to_owned(), values: vec![] };
+        let empty =
+            Condition { operator: Op::In.into(), attribute: "a".to_owned(), values: vec![], options: None };
         assert!(matches!(natures.clause(std::slice::from_ref(&empty)), Nature::Never(_)));
         let unless = Condition { operator: Op::NotIn.into(), ..empty };
         assert_eq!(natures.clause(&[unless]), Nature::Always);

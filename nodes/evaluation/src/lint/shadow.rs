@@ -4,6 +4,7 @@
 //! `a = "x"` implies itself, `a in ["x","y"]`, `a exists` and `a != "z"`. Operators behave as in evaluation:
 //! types never convert, and `!=`, `not in` and `not exists` hold for a missing attribute.
 
+use featureops_proto::internal::flag::is_plain;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator as Op;
 use prost_types::{Value, value::Kind};
@@ -25,7 +26,7 @@ pub fn contradiction(conditions: &[Condition]) -> Option<Vec<usize>> {
             let others: Vec<(usize, &Condition)> = conditions
                 .iter()
                 .enumerate()
-                .filter(|(nth, other)| *nth != at && other.attribute == one.attribute)
+                .filter(|(nth, other)| *nth != at && other.attribute == one.attribute && is_plain(other))
                 .collect();
             let survives = |value: &Value| others.iter().all(|(_, c)| holds(c.operator(), &c.values, value));
             let none = !only(one)?.iter().any(survives);
@@ -39,6 +40,9 @@ pub fn contradiction(conditions: &[Condition]) -> Option<Vec<usize>> {
 
 /// Whether `wanted` holds wherever `given` does.
 fn implies(given: &Condition, wanted: &Condition) -> bool {
+    if !is_plain(given) || !is_plain(wanted) {
+        return given == wanted;
+    }
     if given.attribute != wanted.attribute {
         return false;
     }
@@ -78,6 +82,9 @@ fn implies(given: &Condition, wanted: &Condition) -> bool {
 
 /// Whether the two can never both hold.
 fn excludes(one: &Condition, other: &Condition) -> bool {
+    if !is_plain(one) || !is_plain(other) {
+        return false;
+    }
     if one.attribute != other.attribute {
         return false;
     }
@@ -133,7 +140,8 @@ const fn is_of_numbers(operator: Op) -> bool {
 
 /// The values an attribute has if the condition holds, if they can be listed.
 fn only(condition: &Condition) -> Option<&[Value]> {
-    matches!(condition.operator(), Op::Equals | Op::In).then_some(condition.values.as_slice())
+    (is_plain(condition) && matches!(condition.operator(), Op::Equals | Op::In))
+        .then_some(condition.values.as_slice())
 }
 
 /// Whether a condition is known to hold for a scalar.
@@ -143,7 +151,13 @@ fn holds(operator: Op, values: &[Value], seen: &Value) -> bool {
         Op::Equals | Op::In => values.contains(seen),
         Op::NotEquals | Op::NotIn => !values.contains(seen),
         Op::Exists => true,
-        Op::NotExists | Op::Unspecified | Op::InSegment | Op::NotInSegment => false,
+        Op::NotExists
+        | Op::Unspecified
+        | Op::InSegment
+        | Op::NotInSegment
+        | Op::Matches
+        | Op::InNetwork
+        | Op::InBuckets => false,
         Op::StartsWith | Op::EndsWith | Op::Contains => {
             values.iter().any(|part| match (text(Some(seen)), text(Some(part))) {
                 (Some(seen), Some(part)) => match operator {

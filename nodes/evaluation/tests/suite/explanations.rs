@@ -18,6 +18,7 @@ fn flag() -> Flag {
                 attribute: "country".to_owned(),
                 operator: Operator::In.into(),
                 values: ["DE", "FR"].map(Value::from).into(),
+                options: None,
             }],
             serve: Some(Serve::Variant("b".to_owned())),
             name: String::new(),

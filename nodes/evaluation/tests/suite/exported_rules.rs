@@ -36,7 +36,7 @@ fn exported(flag: v1::Flag) -> Json {
 
 fn condition(attribute: &str, operator: Operator, values: impl IntoIterator<Item = Value>) -> v1::Condition {
     let values = values.into_iter().collect();
-    v1::Condition { attribute: attribute.to_owned(), operator: operator.into(), values }
+    v1::Condition { attribute: attribute.to_owned(), operator: operator.into(), values, options: None }
 }
 
 fn rule(conditions: Vec<v1::Condition>, serve: rule::Serve) -> v1::Rule {

@@ -64,6 +64,7 @@ fn the_document_checks_layer_and_holdouts_before_the_arms() {
             attribute: "beta".to_owned(),
             operator: v1::condition::Operator::Exists.into(),
             values: vec![],
+            options: None,
         }],
         serve: Some(rule::Serve::Variant("a".to_owned())),
         name: String::new(),
@@ -156,6 +157,7 @@ fn a_map_that_is_not_its_weights_is_refused() {
             sticky: true,
             runs: runs.iter().map(|(arm, length)| v1::Run { arm: *arm, length: *length }).collect(),
             attribute: String::new(),
+            hashing: None,
         };
         let rule = v1::Rule {
             id: "r".to_owned(),

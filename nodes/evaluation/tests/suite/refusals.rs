@@ -12,6 +12,7 @@ fn good() -> Flag {
         attribute: attribute.to_owned(),
         operator: operator.into(),
         values: values.to_vec(),
+        options: None,
     };
     let half = |variant: &str| WeightedVariant { variant: variant.to_owned(), weight_basis_points: 5_000 };
     Flag {

@@ -32,7 +32,7 @@ fn name(id: &str) -> String {
 }
 
 fn condition(attribute: &str, operator: Operator, values: Vec<Value>) -> v1::Condition {
-    v1::Condition { attribute: attribute.to_owned(), operator: operator.into(), values }
+    v1::Condition { attribute: attribute.to_owned(), operator: operator.into(), values, options: None }
 }
 
 fn asks(operator: Operator, ids: &[&str]) -> v1::Condition {

@@ -51,8 +51,10 @@ fn any_ramp() -> impl Strategy<Value = rule::Serve> {
 }
 
 fn any_rule() -> impl Strategy<Value = v1::Rule> {
-    let condition = ("[a-c.]{0,6}", -2i32..16, vec(any_value(), 0..3))
-        .prop_map(|(attribute, operator, values)| v1::Condition { attribute, operator, values });
+    let condition =
+        ("[a-c.]{0,6}", -2i32..16, vec(any_value(), 0..3)).prop_map(|(attribute, operator, values)| {
+            v1::Condition { attribute, operator, values, options: None }
+        });
     let entry = ("[a-c]", any::<u32>())
         .prop_map(|(variant, weight_basis_points)| v1::WeightedVariant { variant, weight_basis_points });
     let serve = prop_oneof![
@@ -181,6 +183,7 @@ fn deep_and_long_inputs_are_answered() {
                 attribute: ["account"; 16].join("."),
                 operator: v1::condition::Operator::NotExists.into(),
                 values: vec![],
+                options: None,
             }],
             serve: Some(rule::Serve::Split(v1::Split {
                 variants: vec![v1::WeightedVariant { variant: "a".to_owned(), weight_basis_points: 10_000 }],

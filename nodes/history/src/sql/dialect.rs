@@ -203,7 +203,12 @@ impl Property<'_> {
             Operator::Exists | Operator::NotExists => {
                 format!("{} or {} is not null", self.exists(), self.number())
             }
-            Operator::InSegment | Operator::NotInSegment | Operator::Unspecified => "false".to_owned(),
+            Operator::InSegment
+            | Operator::NotInSegment
+            | Operator::Unspecified
+            | Operator::Matches
+            | Operator::InNetwork
+            | Operator::InBuckets => "false".to_owned(),
         };
         let negation = if matches!(operator, Operator::NotEquals | Operator::NotIn | Operator::NotExists) {
             "not "

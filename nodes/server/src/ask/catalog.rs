@@ -103,6 +103,7 @@ impl Values {
             attribute: if is_segment { String::new() } else { condition.attribute.clone() },
             operator: operator.into(),
             values: condition.values.iter().map(|text| self.typed(&condition.attribute, text)).collect(),
+            options: None,
         }
     }
 }

@@ -233,6 +233,7 @@ fn members(caller: &Caller, step: &Step) -> Planned {
                 attribute: "email".to_owned(),
                 operator: v1::condition::Operator::In.into(),
                 values,
+                options: None,
             }],
         });
         return set_segment(caller, format!("Add users whose email is {list} to the segment {key}"), segment);

@@ -21,7 +21,7 @@ use featureops_proto::v1::{
 use featureops_proto::v1::{ChangeRequest, Schedule, ScheduledChange, schedule};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
-use featureops_state::changes::STRICT_LEVEL;
+use featureops_state::changes::{MAX_OPERATIONS, STRICT_LEVEL};
 use featureops_text::format::key_of;
 use prost::Message as _;
 use prost_types::{FieldMask, Timestamp};
@@ -33,7 +33,8 @@ use crate::caller::Caller;
 use crate::refusal;
 use crate::services::required;
 
-const MAX_OPERATIONS: usize = 64;
+/// Half of the operations that any feature level allows.
+const MAX_CANCELLED: usize = 32;
 
 /// The key of the one flag that an operation is about, or nothing.
 fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
@@ -221,12 +222,10 @@ fn overtaken(caller: &Caller, state: &State, flag: &Flag) -> impl Iterator<Item 
             || schedule.author.as_ref().is_some_and(|author| author.id == caller.principal.id)
     };
     let pending = state.schedules(&caller.environment, "", usize::MAX, key_of(&flag.name), false);
-    pending.into_iter().filter(move |own| enables(own) && may_cancel(own)).take(MAX_OPERATIONS / 2).map(
-        |own| {
-            let request = CancelScheduleRequest { name: own.name, ..Default::default() };
-            Expanded { operation: Operation::CancelSchedule(request), end: None }
-        },
-    )
+    pending.into_iter().filter(move |own| enables(own) && may_cancel(own)).take(MAX_CANCELLED).map(|own| {
+        let request = CancelScheduleRequest { name: own.name, ..Default::default() };
+        Expanded { operation: Operation::CancelSchedule(request), end: None }
+    })
 }
 
 /// The schedule that takes an edit back.
@@ -327,6 +326,8 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     for step in &mut request.operations {
         if let Some(Operation::ImportFlags(import)) = &mut step.request {
             import.document.clear();
+            import.flags.clear();
+            import.segments.clear();
         }
     }
     let owned = caller.clone();

@@ -67,8 +67,17 @@ pub fn of(
         Command::ImportFlags(import) => import.segments.as_slice(),
         _ => &[],
     });
-    let segments: BTreeSet<&str> =
-        commands.iter().filter_map(segment_of).chain(promoted.map(|own| own.segment.as_str())).collect();
+    let imported = commands.iter().flat_map(|command| match command {
+        Command::ImportFlags(import) => import.imported_segments.as_slice(),
+        _ => &[],
+    });
+    let imported = imported.filter_map(|own| Some(key_of(&own.set.as_ref()?.segment.as_ref()?.name)));
+    let segments: BTreeSet<&str> = commands
+        .iter()
+        .filter_map(segment_of)
+        .chain(promoted.map(|own| own.segment.as_str()))
+        .chain(imported)
+        .collect();
     for key in segments {
         let [old, new] = [before, after].map(|state| state.segment(environment, key));
         add_diff(

@@ -171,6 +171,7 @@ impl Target {
             sticky: self.keeps_users,
             attribute: self.attribute.clone(),
             runs: Vec::new(),
+            hashing: None,
         };
         match before {
             Some(Serve::Split(before)) => {

@@ -12,6 +12,8 @@ use featureops_evaluation::flagd::{self, LeftOut, What};
 use featureops_flagfile::Vendor;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::Purpose;
+
+use super::import_merge::{self, Merge};
 use featureops_proto::v1::{
     Environment, ExportFlagsRequest, ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest,
     ImportFlagsResponse, ImportWarning, ListEnvironmentsRequest, ListEnvironmentsResponse,
@@ -122,12 +124,20 @@ impl EnvironmentService for Environments {
             }
             // Read after the flags, so that every segment they reference is included.
             let segments = replica.read(|state| state.segments(&id, "", MAX_SEGMENTS));
+            let mut notes = Vec::new();
+            let form = flagd::SyncForm::of(&environment).with_segments(&segments);
+            for flag in &mut flags {
+                let tripped = flag.trip.take().map(|_| "is tripped here; the export has its definition, which serves more than the safe variant");
+                let inexact = (!form.says_rules(flag)).then_some("has rules that flagd's format cannot say exactly; 'featureops export' keeps them");
+                let path = format!("flags.{}", id_of(&flag.name, Collection::Flags));
+                notes.extend(tripped.into_iter().chain(inexact).map(|message| ImportWarning { path: path.clone(), message: message.to_owned() }));
+            }
             let document = flagd::export_with_segments(&flags, &environment, &segments);
-            Ok((format!("{document:#}\n"), flagd::left_out(&flags, &environment, &segments)))
+            Ok((format!("{document:#}\n"), flagd::left_out(&flags, &environment, &segments), notes))
         });
         match written.await? {
-            Ok((document, left_out)) => {
-                let warnings = left_out.into_iter().map(warning_of).collect();
+            Ok((document, left_out, notes)) => {
+                let warnings = left_out.into_iter().map(warning_of).chain(flagd::bounded(notes, 0)).collect();
                 Ok(Response::new(ExportFlagsResponse { document, warnings }))
             }
             Err(bytes) => Err(refusal::coded(
@@ -159,7 +169,7 @@ fn imported(
 ) -> ImportFlagsResponse {
     let told = done.imported.clone().unwrap_or_default();
     for id in &told.kept {
-        let message = "not in the document, but kept because it is tripped or used by an experiment or another flag; \
+        let message = "not in the document or archived there, but kept because it is tripped or used by an experiment or another flag; \
          resolve that, then prune";
         warnings.push(ImportWarning { path: format!("flags.{id}"), message: message.to_owned() });
     }
@@ -208,11 +218,33 @@ impl Environments {
     ) -> Result<ImportFlagsResponse, Status> {
         let (present, definitions) =
             self.0.replica.read(|state| (state.environment(id), state.definitions(id)));
-        let (document, into, replica) = (request.document.clone(), id.to_owned(), self.0.replica.clone());
-        let (version, prune) = (present.environment_version, request.prune);
-        let read = self.0.beside(move || taken_in(&replica, &document, &into, &present, prune)).await?;
-        let (read, replaced) =
+        let (given, into, replica) = (request.clone(), id.to_owned(), self.0.replica.clone());
+        let unit_key = if request.segments.is_empty() { None } else { Some(self.0.unit_key()?.clone()) };
+        let version = present.environment_version;
+        let read = self.0.beside(move || taken_in(&replica, &given, &into, &present)).await?;
+        let (mut read, replaced, mut merge) =
             read.map_err(|error| refusal::invalid(&error.path, &error.value, &error.message))?;
+        let (imported_segments, archive) = self.0.replica.read(|state| {
+            let segments = unit_key.iter().flat_map(|key| request.segments.iter().map(move |own| (own, key)));
+            let segments = segments.filter_map(|(own, key)| merge.segment(state, id, own, key)).collect();
+            (
+                segments,
+                request.archived.iter().filter(|key| merge.archives(state, id, key)).cloned().collect(),
+            )
+        });
+        if !merge.conflicting.is_empty() {
+            let (count, names) = (
+                merge.conflicting.len(),
+                merge.conflicting.iter().take(20).cloned().collect::<Vec<_>>().join(", "),
+            );
+            let message = format!(
+                "nothing was imported, because {count} changed both here and in the file since the last import: {names}; \
+                 repeat it with --keep to keep those as they are here, or with --overwrite to take the file's"
+            );
+            return Err(refusal::coded(ErrorCode::WrongState, message));
+        }
+        let bases = merge.bases(&read.flags);
+        read.warnings.splice(..0, merge.warnings);
         let (environment, against) = self.keeps_compiling(id, definition(read.environment), replaced).await?;
         // The document was read with the environment and its flags as they were.
         let against =
@@ -225,6 +257,9 @@ impl Environments {
             etag: String::new(),
             promoted_from: String::new(),
             segments: Vec::new(),
+            imported_segments,
+            bases,
+            archive,
         });
         let write =
             Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
@@ -276,17 +311,36 @@ impl Environments {
 /// export is kept unchanged.
 fn taken_in(
     replica: &Replica,
-    document: &str,
+    request: &ImportFlagsRequest,
     environment: &str,
     present: &Environment,
-    prune: bool,
-) -> Result<(flagd::Imported, BTreeSet<String>), CompileError> {
+) -> Result<(flagd::Imported, BTreeSet<String>, Merge), CompileError> {
+    // Without a document, flags are written as they are given.
+    let is_file = !request.document.is_empty() || request.flags.is_empty();
+    let (document, prune) =
+        (if is_file { request.document.as_str() } else { r#"{"flags":{}}"# }, request.prune);
     if let Some(vendor) = serde_json::from_str(document).ok().and_then(|parsed| Vendor::of(&parsed)) {
         let message = "this export is not a flagd document; `featureops flag import` converts it".to_owned();
         return Err(CompileError { path: "document".to_owned(), value: vendor.to_string(), message });
     }
     let mut read = flagd::import(document, environment, present)?;
     let (mut warnings, more) = read.take_warnings();
+    let native: BTreeSet<&String> = request.flags.iter().map(|flag| &flag.name).collect();
+    read.flags.retain(|flag| !native.contains(&flag.name));
+    for given in &request.flags {
+        let flag =
+            Flag { origin: given.origin.clone(), ..featureops_proto::internal::flag::definition(given) };
+        let located = |error: CompileError| CompileError {
+            path: format!("flags.{}.{}", id_of(&flag.name, Collection::Flags), error.path),
+            ..error
+        };
+        featureops_evaluation::check(&flag, &read.environment).map_err(located)?;
+        read.flags.push(flag);
+    }
+    for own in &request.segments {
+        featureops_evaluation::check_segment(&own.segment.clone().unwrap_or_default())?;
+    }
+    let said: Vec<_> = read.flags.iter().map(import_merge::digests).collect();
     let mut held = BTreeMap::new();
     for some in read.flags.chunks(READ_MAX) {
         let found = replica.read(|state| {
@@ -339,12 +393,14 @@ fn taken_in(
                 format!("moves from flag set '{old}' to '{new}'; to keep both, use one environment per set");
             warnings.push(ImportWarning { path: path.clone(), message });
         }
-        if again.is_none() {
+        if again.is_none() || native.contains(&flag.name) {
             replaced.insert(flag.name.clone());
             // An edited export that is reimported already has this omission.
             let lost = left_out(&held).into_iter().filter(|lost| lost.what == What::Prerequisite);
-            warnings.extend(lost.map(warning_of));
-            warnings.extend(goes(flag, &held, &read.environment, &path));
+            if !native.contains(&flag.name) {
+                warnings.extend(lost.map(warning_of));
+                warnings.extend(goes(flag, &held, &read.environment, &path));
+            }
             continue;
         }
         if again == Some(&flagd::Again::OtherWeights) {
@@ -368,12 +424,17 @@ fn taken_in(
         }
         flag.origin = given.origin;
     }
+    let mut merge = Merge::new(request.conflicts());
+    if is_file && level >= featureops_state::changes::STRICT_LEVEL {
+        let (state, mut said) = (replica.copy(), said.into_iter());
+        read.flags.retain_mut(|flag| merge.flag(&state, environment, flag, said.next().unwrap_or_default()));
+    }
     if read.environment.evaluators != present.evaluators || read.environment.metadata != present.metadata {
         let others = staying(replica, environment, &read.flags, prune);
         warnings.extend(flagd::confine(&mut read, present, &others));
     }
     (read.warnings, read.more) = (warnings, more);
-    Ok((read, replaced))
+    Ok((read, replaced, merge))
 }
 
 /// The live flags that an import neither replaces nor archives.
@@ -410,6 +471,15 @@ fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec
     if !held.prerequisites.is_empty() || !held.forced.is_empty() {
         let message = "its prerequisites and user overrides are replaced by the document's targeting";
         warnings.push(ImportWarning { path: path.to_owned(), message: message.to_owned() });
+    }
+    let segments: BTreeSet<&str> =
+        held.rules.iter().flat_map(|rule| &rule.conditions).flat_map(flagd::asked).collect();
+    if !segments.is_empty() {
+        let names = segments.into_iter().collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "no longer uses the segment {names}: its list and later changes to it stop applying; edit the flag with 'flag set' to keep that"
+        );
+        warnings.push(ImportWarning { path: path.to_owned(), message });
     }
     if held.allocation.is_some() && flagd::always_decides(&given.targeting, environment) {
         let message = "matches all users, so none can enter the running experiment; stop it, or return null from \

@@ -25,6 +25,7 @@ pub mod guardrail;
 pub mod health;
 pub mod history;
 pub mod impact;
+mod import_merge;
 mod inbox;
 pub mod incident;
 pub mod insights;

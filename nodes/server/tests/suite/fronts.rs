@@ -56,6 +56,7 @@ fn german(flag: Flag, variant: &str) -> Flag {
         attribute: "country".into(),
         operator: Operator::Equals.into(),
         values: vec!["DE".into()],
+        options: None,
     };
     let serve = Some(Serve::Variant(variant.to_owned()));
     let rule = Rule { id: "de".into(), conditions: vec![condition], serve, name: String::new() };

@@ -248,7 +248,13 @@ async fn a_sticky_split_keeps_who_has_what_over_its_writes() {
         let variants = ["on", "off"].into_iter().zip(weights).map(entry).collect();
         // A map sent by the client is ignored.
         let runs = vec![featureops_proto::v1::Run { arm: 9, length: 1 }];
-        let serve = Some(rule::Serve::Split(Split { variants, sticky, runs, attribute: String::new() }));
+        let serve = Some(rule::Serve::Split(Split {
+            variants,
+            sticky,
+            runs,
+            attribute: String::new(),
+            hashing: None,
+        }));
         Flag { rules: vec![Rule { id: "rollout".to_owned(), serve, ..Rule::default() }], ..flag("banner") }
     };
     let on = async |world: &World| -> BTreeSet<usize> {
@@ -278,6 +284,7 @@ async fn a_sticky_split_keeps_who_has_what_over_its_writes() {
                 sticky: true,
                 runs: vec![],
                 attribute: String::new(),
+                hashing: None,
             })),
             ..Rule::default()
         }],

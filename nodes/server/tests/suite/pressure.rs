@@ -300,6 +300,7 @@ fn laborious(id: usize) -> Flag {
         attribute: "text".into(),
         operator: condition::Operator::Contains.into(),
         values: vec![Value::from(format!("{n:03}y"))],
+        options: None,
     };
     let rule = |n: usize| Rule {
         id: format!("r{n}"),

@@ -16,4 +16,6 @@ pub mod slice;
 pub mod slots;
 pub mod tls;
 
+#[doc(hidden)]
+pub use json::schemas;
 pub(crate) use json::stored_json;

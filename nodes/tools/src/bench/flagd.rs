@@ -85,6 +85,7 @@ fn flag() -> v1::Flag {
         attribute: "country".to_owned(),
         operator: Operator::Equals.into(),
         values: vec!["DE".into()],
+        options: None,
     };
     let rule = v1::Rule {
         id: "at-home".to_owned(),

@@ -195,11 +195,13 @@ fn flag(number: usize) -> Flag {
                 attribute: "country".to_owned(),
                 operator: Operator::In.into(),
                 values: ["DE", "FR", "NL"].map(Value::from).to_vec(),
+                options: None,
             },
             Condition {
                 attribute: "plan".to_owned(),
                 operator: Operator::Equals.into(),
                 values: vec!["enterprise".into()],
+                options: None,
             },
         ],
         serve: Some(Serve::Variant("new".to_owned())),

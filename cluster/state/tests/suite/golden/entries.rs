@@ -34,6 +34,7 @@ pub fn segment() -> v1::Segment {
         attribute: String::new(),
         operator: operator.into(),
         values: vec![asked.clone()],
+        options: None,
     };
     v1::Segment {
         name: text("environments/production/segments/staff"),
@@ -86,6 +87,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 values: vec![prost_types::Value {
                     kind: Some(prost_types::value::Kind::StringValue(text("DE"))),
                 }],
+                options: None,
             }],
             serve: Some(v1::rule::Serve::Variant(text("blue"))),
             name: String::new(),
@@ -406,6 +408,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 etag: text("n1"),
                 promoted_from: String::new(),
                 segments: Vec::new(),
+                ..Default::default()
             }),
         ),
         (

@@ -30,6 +30,7 @@ fn staff_rule(id: &str) -> v1::Rule {
         attribute: "staff".to_owned(),
         operator: Operator::Equals.into(),
         values: vec![true.into()],
+        options: None,
     };
     v1::Rule {
         id: id.to_owned(),

@@ -16,7 +16,7 @@ const CHIPS_MAX: usize = 50;
 const SUGGESTIONS_MAX: usize = 12;
 const ATTRIBUTES: &str = "attributes";
 
-const OPERATORS: [(Operator, &str); 15] = [
+const OPERATORS: [(Operator, &str); 16] = [
     (Operator::In, "is one of"),
     (Operator::NotIn, "is not one of"),
     (Operator::Equals, "equals"),
@@ -32,6 +32,7 @@ const OPERATORS: [(Operator, &str); 15] = [
     (Operator::NotExists, "is not set"),
     (Operator::InSegment, "is in segment"),
     (Operator::NotInSegment, "is not in segment"),
+    (Operator::Matches, "follows the rule text"),
 ];
 
 /// What conditions can be about.

@@ -133,6 +133,13 @@ fn version(text: &str) -> Option<String> {
 impl ConditionForm {
     /// The simplest fields that are saved as this very condition.
     pub fn of(condition: &v1::Condition) -> Self {
+        // The fields have no place for options, so such a condition is edited as its text.
+        if !featureops_proto::internal::flag::is_plain(condition) {
+            let attribute =
+                if condition.attribute.is_empty() { "bucket" } else { &condition.attribute }.to_owned();
+            let values = featureops_text::rule::describe_clause(std::slice::from_ref(condition));
+            return Self { attribute, operator: Operator::Matches, kind: Kind::Automatic, values };
+        }
         let form = |kind, values: Vec<String>| Self {
             attribute: condition.attribute.clone(),
             operator: condition.operator(),
@@ -229,6 +236,12 @@ impl ConditionForm {
     }
 
     pub fn parse(&self) -> Result<v1::Condition, String> {
+        if self.operator == Operator::Matches {
+            let parsed = featureops_text::rule::parse_clause(&self.values).map_err(|error| error.message)?;
+            let [condition] = <[_; 1]>::try_from(parsed)
+                .map_err(|_| r#"Write one condition, as: email matches "@example[.]com$""#)?;
+            return Ok(condition);
+        }
         let attribute = match self.attribute.trim() {
             _ if self.is_about_segments() => "",
             "" => return Err("Name the attribute, or remove the condition.".to_owned()),
@@ -246,7 +259,12 @@ impl ConditionForm {
             }
             (operator, _) => operator,
         };
-        Ok(v1::Condition { attribute: attribute.to_owned(), operator: operator.into(), values })
+        Ok(v1::Condition {
+            attribute: attribute.to_owned(),
+            operator: operator.into(),
+            values,
+            options: None,
+        })
     }
 }
 

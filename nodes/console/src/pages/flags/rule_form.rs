@@ -125,6 +125,7 @@ impl RuleForm {
                 sticky: self.sticky,
                 attribute: self.attribute.clone(),
                 runs: Vec::new(),
+                hashing: None,
             }),
             total => Err(invalid(field, format!("The shares add up to {}, not 100%.", text::share(total)))),
         }

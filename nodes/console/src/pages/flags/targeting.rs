@@ -79,6 +79,7 @@ fn lints(flag: &v1::Flag, rules: &[RuleForm], known: &Known) -> Vec<lint::Findin
                 attribute: format!("unfinished {index}"),
                 operator: v1::condition::Operator::Exists.into(),
                 values: Vec::new(),
+                options: None,
             }]
         };
         v1::Rule {

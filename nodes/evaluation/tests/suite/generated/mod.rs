@@ -100,7 +100,12 @@ fn condition() -> impl Strategy<Value = v1::Condition> {
                 }
                 _ => values.truncate(1),
             }
-            v1::Condition { attribute: attribute.to_owned(), operator: operator.into(), values }
+            v1::Condition {
+                attribute: attribute.to_owned(),
+                operator: operator.into(),
+                values,
+                options: None,
+            }
         },
     )
 }
@@ -141,7 +146,7 @@ fn sticky_split(names: Vec<String>) -> impl Strategy<Value = v1::Split> {
                 variants[arm].weight_basis_points += length;
                 runs.push(v1::Run { arm: arm as u32, length });
             }
-            v1::Split { variants, sticky: true, runs, attribute: String::new() }
+            v1::Split { variants, sticky: true, runs, attribute: String::new(), hashing: None }
         })
 }
 

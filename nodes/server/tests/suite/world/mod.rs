@@ -156,7 +156,12 @@ pub async fn reached<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
 
 /// A condition with one text.
 pub fn condition(attribute: &str, operator: condition::Operator, value: &str) -> Condition {
-    Condition { attribute: attribute.into(), operator: operator.into(), values: vec![Value::from(value)] }
+    Condition {
+        attribute: attribute.into(),
+        operator: operator.into(),
+        values: vec![Value::from(value)],
+        options: None,
+    }
 }
 
 /// One HTTP/1.1 exchange: status, headers and body as text.

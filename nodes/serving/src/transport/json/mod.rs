@@ -5,6 +5,8 @@
 
 mod error;
 pub mod openapi;
+#[doc(hidden)]
+pub use openapi::schemas;
 mod request;
 mod response;
 

@@ -67,6 +67,19 @@ fn operation(path: &str, method: &MethodDescriptor, schemas: &mut Schemas) -> Va
     with_comment(operation, &method.parent_file(), method.path())
 }
 
+/// The schemas of these messages and of those that they contain, by name.
+#[doc(hidden)]
+#[must_use]
+pub fn schemas(names: &[&str]) -> Map<String, Value> {
+    let mut schemas = Schemas(Map::new());
+    for message in names.iter().filter_map(|name| {
+        DESCRIPTORS.iter().find_map(|pool| pool.get_message_by_name(&format!("{NATIVE_PACKAGE}.{name}")))
+    }) {
+        schemas.message(&message);
+    }
+    schemas.0
+}
+
 /// The named schemas that operations refer to.
 struct Schemas(Map<String, Value>);
 

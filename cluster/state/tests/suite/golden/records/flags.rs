@@ -15,6 +15,7 @@ pub fn flag_definition() -> v1::Flag {
         attribute: text("country"),
         operator: operator as i32,
         values,
+        options: None,
     };
     v1::Flag {
         name: text(FLAG),
@@ -71,6 +72,7 @@ pub fn flag() -> FlagRecord {
         origin: None,
         cool_down_until_ms: 1_780_272_120_000,
         guard: None,
+        ..Default::default()
     }
 }
 
@@ -146,6 +148,7 @@ pub fn flag_sticky() -> FlagRecord {
         sticky: true,
         runs: runs.into(),
         attribute: String::new(),
+        hashing: None,
     };
     let rule = v1::Rule {
         id: text("all"),
@@ -166,6 +169,7 @@ pub fn segment() -> SegmentRecord {
         units_version: 3,
         create_ms: 1_780_272_000_000,
         update_ms: 1_780_272_060_000,
+        ..Default::default()
     }
 }
 

@@ -1,0 +1,282 @@
+//! The flags file: an environment's definitions as YAML.
+//!
+//! Entries are the API's messages without their output fields. Rules and clauses are written as text wherever that reads back
+//! as the same rule.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::Collection::{Flags, Metrics, Segments};
+use featureops_proto::internal::flag::definition;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{self, Environment, Flag, Guard, Metric, Rule, Segment, ValueType};
+use featureops_text::json;
+use featureops_text::rule::{describe_clause, describe_rule_in_percent, parse_clause, parse_rule};
+use serde_json::{Map, Value as Json, json};
+
+use crate::failure::Failure;
+use crate::render::{self, Named, key_of};
+
+pub const SECTIONS: [&str; 5] = ["environment", "segments", "metrics", "flags", "guardrails"];
+/// Says that a segment has a list, which is kept as hashes and so cannot be in the file.
+pub const HAS_LIST: &str = "hasList";
+
+/// Everything in a file, or in an environment, by key.
+#[derive(Debug, Default)]
+pub struct Definitions {
+    pub environment: Option<Environment>,
+    pub segments: BTreeMap<String, Segment>,
+    pub metrics: BTreeMap<String, Metric>,
+    pub flags: BTreeMap<String, Flag>,
+    pub guardrails: BTreeMap<String, Guard>,
+}
+
+fn fields<M: Named>(message: &M) -> Result<Map<String, Json>, Failure> {
+    let mut fields: Map<String, Json> = serde_json::from_str(&render::json_line(message)?)
+        .map_err(|error| Failure::internal(error.to_string()))?;
+    fields.remove("name");
+    Ok(fields)
+}
+
+fn inferred_type(flag: &Flag) -> ValueType {
+    use prost_types::value::Kind;
+    match flag.variants.values().next().and_then(|value| value.kind.as_ref()) {
+        Some(Kind::BoolValue(_)) => ValueType::Boolean,
+        Some(Kind::NumberValue(_)) => ValueType::Number,
+        Some(Kind::StringValue(_)) => ValueType::String,
+        Some(Kind::StructValue(_)) => ValueType::Object,
+        _ => ValueType::Unspecified,
+    }
+}
+
+fn default_id(at: usize) -> String {
+    format!("rule-{}", at + 1)
+}
+
+/// Text; or text with the name and the buckets that it has no place for; or else `whole`, the message.
+fn write_rule(at: usize, rule: &Rule, whole: Json) -> Json {
+    let (mut plain, mut runs) = (Rule { name: String::new(), ..rule.clone() }, Vec::new());
+    if let Some(Serve::Split(split)) = &mut plain.serve {
+        runs = std::mem::take(&mut split.runs).iter().map(|run| [run.arm, run.length]).collect();
+        let fresh = (0..)
+            .zip(&split.variants)
+            .map(|(arm, own)| [arm, own.weight_basis_points])
+            .filter(|[_, length]| *length > 0);
+        if runs.iter().copied().eq(fresh) {
+            runs.clear();
+        }
+    }
+    let described = describe_rule_in_percent(rule);
+    let ids = [
+        (rule.id == default_id(at)).then(String::new),
+        Some(format!("{}: ", rule.id)),
+        Some(format!("{}: ", Json::from(rule.id.as_str()))),
+    ];
+    let mut texts = ids.into_iter().flatten().map(|id| id + &described);
+    let Some(text) = texts.find(|text| parse_rule(text, &default_id(at)).as_ref() == Ok(&plain)) else {
+        return whole;
+    };
+    let more = [
+        (!rule.name.is_empty()).then(|| ("name", json!(rule.name))),
+        (!runs.is_empty()).then(|| ("buckets", json!(runs))),
+    ];
+    match more {
+        [None, None] => text.into(),
+        _ => more.into_iter().flatten().chain([("rule", text.into())]).collect(),
+    }
+}
+
+fn write_flag(flag: &Flag) -> Result<Json, Failure> {
+    let mut entry = fields(&definition(flag))?;
+    if flag.r#type() == inferred_type(flag) {
+        entry.remove("type");
+    } else {
+        entry.insert("type".to_owned(), flag.r#type().as_str_name().into());
+    }
+    entry.remove("floatVariants");
+    let value = |own: &prost_types::Value| {
+        featureops_evaluation::as_float(own)
+            .filter(|_| flag.float_variants)
+            .map_or_else(|| json!(json::Json(own)), Json::from)
+    };
+    entry.insert(
+        "variants".to_owned(),
+        flag.variants.iter().map(|(name, own)| (name.clone(), value(own))).collect(),
+    );
+    if let Some(Json::Array(rules)) = entry.get_mut("rules") {
+        for (at, (written, rule)) in rules.iter_mut().zip(&flag.rules).enumerate() {
+            *written = write_rule(at, rule, written.take());
+        }
+    }
+    let is_same_text = |logic: &Json| {
+        logic.is_object() && serde_json::to_string(logic).is_ok_and(|text| text == flag.targeting)
+    };
+    entry.extend(
+        serde_json::from_str(&flag.targeting)
+            .ok()
+            .filter(is_same_text)
+            .map(|logic| ("targeting".to_owned(), logic)),
+    );
+    Ok(entry.into())
+}
+
+fn write_segment(segment: &Segment) -> Result<Json, Failure> {
+    let mut entry = fields(&featureops_core::definition::segment(segment.clone()))?;
+    if let Some(Json::Array(clauses)) = entry.get_mut("clauses") {
+        for (written, clause) in clauses.iter_mut().zip(&segment.clauses) {
+            let text = describe_clause(&clause.conditions);
+            if parse_clause(&text).as_ref() == Ok(&clause.conditions) {
+                *written = text.into();
+            }
+        }
+    }
+    entry.extend((segment.unit_count > 0).then(|| (HAS_LIST.to_owned(), true.into())));
+    Ok(entry.into())
+}
+
+/// Takes the entries of a list that are text, or have it under `rule`, and leaves empty messages in their places.
+fn take_texts(entry: &mut Json, field: &str) -> Vec<(usize, Json)> {
+    let all = entry.get_mut(field).and_then(Json::as_array_mut).into_iter().flatten().enumerate();
+    all.filter(|(_, own)| own.is_string() || own.get("rule").is_some())
+        .map(|(at, own)| (at, std::mem::replace(own, json!({}))))
+        .collect()
+}
+
+fn read_rule(at: usize, given: &Json) -> Result<Rule, String> {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Written {
+        rule: String,
+        #[serde(default)]
+        name: String,
+        #[serde(default)]
+        buckets: Vec<[u32; 2]>,
+    }
+    let written: Written =
+        serde_json::from_value(if given.is_string() { json!({ "rule": given }) } else { given.clone() })
+            .map_err(|error| error.to_string())?;
+    let mut rule = Rule {
+        name: written.name,
+        ..parse_rule(&written.rule, &default_id(at)).map_err(|error| error.to_string())?
+    };
+    if let Some(Serve::Split(split)) = &mut rule.serve {
+        split.runs = written.buckets.into_iter().map(|[arm, length]| v1::Run { arm, length }).collect();
+    }
+    Ok(rule)
+}
+
+fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
+    let has_type = entry.get("type").is_some();
+    let has_point =
+        entry.get("variants").and_then(Json::as_object).is_some_and(|all| all.values().any(Json::is_f64));
+    let texts = take_texts(&mut entry, "rules");
+    crate::flag::definition::easier(&mut entry);
+    let mut flag = definition(&Flag { name, ..render::message_of(entry)? });
+    for (at, given) in texts {
+        let rule = read_rule(at, &given).map_err(|error| format!("rule {}: {error}", at + 1))?;
+        flag.rules.get_mut(at).into_iter().for_each(|own| *own = rule.clone());
+    }
+    flag.float_variants =
+        has_point && flag.variants.values().all(|value| featureops_evaluation::as_integer(value).is_some());
+    if !has_type {
+        flag.set_type(inferred_type(&flag));
+    }
+    Ok(flag)
+}
+
+fn read_segment(name: String, mut entry: Json) -> Result<Segment, String> {
+    let has_list =
+        entry.as_object_mut().and_then(|fields| fields.remove(HAS_LIST)).is_some_and(|own| own == true);
+    let texts = take_texts(&mut entry, "clauses");
+    let mut segment = Segment {
+        name,
+        unit_count: has_list.into(),
+        ..featureops_core::definition::segment(render::message_of(entry)?)
+    };
+    for (at, given) in texts {
+        let conditions = parse_clause(given.as_str().unwrap_or_default())
+            .map_err(|error| format!("clause {}: {error}", at + 1))?;
+        segment.clauses.get_mut(at).into_iter().for_each(|own| own.conditions.clone_from(&conditions));
+    }
+    Ok(segment)
+}
+
+/// Resources by the last part of their names.
+pub fn by_key<T>(all: Vec<T>, name: impl Fn(&T) -> &str) -> BTreeMap<String, T> {
+    all.into_iter().map(|own| (key_of(name(&own)).to_owned(), own)).collect()
+}
+
+impl Definitions {
+    /// The file's sections, in their order.
+    pub fn write(&self) -> Result<Vec<(&'static str, Json)>, Failure> {
+        fn section<T>(
+            all: &BTreeMap<String, T>,
+            write: impl Fn(&T) -> Result<Json, Failure>,
+        ) -> Result<Json, Failure> {
+            all.iter().map(|(key, own)| Ok((key.clone(), write(own)?))).collect()
+        }
+        use featureops_core::definition::{environment, guard, metric};
+        let sections = [
+            fields(&environment(self.environment.clone().unwrap_or_default()))?.into(),
+            section(&self.segments, write_segment)?,
+            section(&self.metrics, |own| fields(&metric(own.clone())).map(Json::from))?,
+            section(&self.flags, write_flag)?,
+            section(&self.guardrails, |own| fields(&guard(own.clone())).map(Json::from))?,
+        ];
+        Ok(SECTIONS
+            .into_iter()
+            .zip(sections)
+            .filter(|(name, own)| *name == "flags" || *own != json!({}))
+            .collect())
+    }
+
+    /// Reads a file for the environment with this id.
+    pub fn read(text: &str, id: &str) -> Result<Self, String> {
+        fn section<T>(
+            root: &Json,
+            field: &str,
+            read: impl Fn(&str, Json) -> Result<T, String>,
+        ) -> Result<BTreeMap<String, T>, String> {
+            let entries = match root.get(field) {
+                None | Some(Json::Null) => return Ok(BTreeMap::new()),
+                Some(given) => given.as_object().ok_or_else(|| {
+                    format!("{field}: must list its entries by key, as 'featureops export' does")
+                })?,
+            };
+            let one = |(key, entry): (&String, &Json)| {
+                let checked = featureops_proto::check_id(key).map_err(|error| error.to_string());
+                let read =
+                    checked.and_then(|_| read(key, if entry.is_null() { json!({}) } else { entry.clone() }));
+                Ok((key.clone(), read.map_err(|error| format!("{field}.{key}: {error}"))?))
+            };
+            entries.iter().map(one).collect()
+        }
+        let root = render::parse_object(text)?;
+        let names = root
+            .as_object()
+            .filter(|fields| fields.contains_key("flags"))
+            .ok_or("has no 'flags'; 'featureops export' writes such a file")?
+            .keys();
+        if let Some(unknown) =
+            names.into_iter().find(|name| !SECTIONS.contains(&name.as_str()) && *name != "$schema")
+        {
+            return Err(format!("'{unknown}' is no section; a file has {}", SECTIONS.join(", ")));
+        }
+        let name = |collection, key: &str| featureops_proto::Name::format(id, collection, key);
+        let environment = root
+            .get("environment")
+            .map(|own| render::message_of(own.clone()).map_err(|error| format!("environment: {error}")));
+        Ok(Self {
+            environment: environment
+                .transpose()?
+                .map(|own| Environment { name: format!("environments/{id}"), ..own }),
+            segments: section(&root, "segments", |key, entry| read_segment(name(Segments, key), entry))?,
+            metrics: section(&root, "metrics", |key, entry| {
+                Ok(Metric { name: name(Metrics, key), ..render::message_of(entry)? })
+            })?,
+            flags: section(&root, "flags", |key, entry| read_flag(name(Flags, key), entry))?,
+            guardrails: section(&root, "guardrails", |key, entry| {
+                Ok(Guard { name: format!("environments/{id}/guards/{key}"), ..render::message_of(entry)? })
+            })?,
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! The JSON Schema of the flags file, made from the API's messages.
+
+use featureops_proto::internal::flag::FIELDS;
+use serde_json::{Value as Json, json};
+
+use super::file::HAS_LIST;
+
+fn reference(name: &str) -> Json {
+    json!({ "$ref": format!("#/components/schemas/{name}") })
+}
+
+fn by_key(name: &str) -> Json {
+    json!({ "type": "object", "additionalProperties": reference(name) })
+}
+
+pub fn schema() -> Json {
+    let mut schemas =
+        featureops_server::transport::schemas(&["Environment", "Segment", "Metric", "Flag", "Guard"]);
+    let snake_case = |name: &str| {
+        name.chars()
+            .flat_map(|c| c.is_uppercase().then_some('_').into_iter().chain(c.to_lowercase()))
+            .collect::<String>()
+    };
+    let is_written = |message: &str, field: &str| match message {
+        "Flag" => field == "imported" || FIELDS.iter().any(|(name, _)| *name == snake_case(field)),
+        "Segment" => ["description", "owner", "tags", "clauses"].contains(&field),
+        "Environment" | "Metric" | "Guard" => {
+            !["name", "etag", "number", "status", "environmentVersion", "updateTime"].contains(&field)
+        }
+        _ => true,
+    };
+    for (message, schema) in &mut schemas {
+        let Some(Json::Object(properties)) = schema.get_mut("properties") else { continue };
+        properties.retain(|field, _| is_written(message, field));
+        for property in properties
+            .values_mut()
+            .filter(|own| own.get("format").is_some_and(|format| format == "int64" || format == "uint64"))
+        {
+            property
+                .as_object_mut()
+                .into_iter()
+                .for_each(|own| drop(own.insert("type".to_owned(), json!(["string", "integer"]))));
+        }
+        let text = json!({ "type": "string", "description": "As for --rule or --clause." });
+        let named = json!({ "type": "object", "required": ["rule"], "additionalProperties": false, "properties": {
+            "rule": text,
+            "name": { "type": "string" },
+            "buckets": { "type": "array", "description": "A sticky split's runs, each a variant's place and a length." },
+        } });
+        let own = match message.as_str() {
+            "Flag" => json!({
+                "rules": { "type": "array", "items": { "anyOf": [text, named, reference("Rule")] } },
+                "targeting": { "type": ["object", "string"], "description": "JsonLogic, instead of rules." },
+            }),
+            "Segment" => json!({
+                "clauses": { "type": "array", "items": { "anyOf": [text, reference("SegmentClause")] } },
+                HAS_LIST: { "type": "boolean", "description": "It also has a list of users, which is not in the file." },
+            }),
+            _ => json!({}),
+        };
+        properties.extend(own.as_object().cloned().unwrap_or_default());
+        schema
+            .as_object_mut()
+            .into_iter()
+            .for_each(|own| drop(own.insert("additionalProperties".to_owned(), false.into())));
+    }
+    let properties = json!({
+        "$schema": { "type": "string" },
+        "environment": reference("Environment"),
+        "segments": by_key("Segment"),
+        "metrics": by_key("Metric"),
+        "flags": by_key("Flag"),
+        "guardrails": by_key("Guard"),
+    });
+    // Without the messages that only output fields use.
+    let (mut used, mut waiting) = (serde_json::Map::new(), vec![properties.to_string()]);
+    while let Some(text) = waiting.pop() {
+        let found: Vec<String> =
+            schemas.keys().filter(|name| text.contains(&format!("/schemas/{name}\""))).cloned().collect();
+        for (name, schema) in found.iter().filter_map(|name| schemas.remove_entry(name)) {
+            waiting.push(schema.to_string());
+            used.insert(name, schema);
+        }
+    }
+    json!({
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": "featureops flags file",
+        "type": "object",
+        "required": ["flags"],
+        "additionalProperties": false,
+        "properties": properties,
+        "components": { "schemas": used },
+    })
+}

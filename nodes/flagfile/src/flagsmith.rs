@@ -1,0 +1,227 @@
+//! Converts Flagsmith's environment document. Its flags have no JsonLogic form.
+
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::hashing::Function;
+use serde_json::{Value, json};
+
+use crate::builder::{Builder, Flag, on_off, timestamp};
+use crate::fields::{Fields, each, embedded, number, plain};
+use crate::forms::{self, both, impossible, is, with};
+use crate::logic::{all, any, first_match, negate_if, not, present, unsupported, var};
+use crate::{Result, choose};
+
+pub(crate) fn detect(root: &Value) -> bool {
+    root.at("feature_states").is_array() && root.has("api_key")
+}
+
+/// A feature's state for an identity, for a segment, or for everyone else.
+struct Case<'a> {
+    audience: Value,
+    state: &'a Value,
+}
+
+fn name_of(state: &Value) -> &str {
+    state.at("feature").text("name")
+}
+
+pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> Result<()> {
+    choose("environment", [], select)?;
+    for state in root.list("feature_states")? {
+        let key = name_of(state);
+        let only_native = |rule| both(rule, impossible("flags from Flagsmith need feature level 6"));
+        out.add(key, state.at("feature"), |out| {
+            let cases = overrides(root, key, out)?;
+            let branches =
+                cases.iter().map(|case| Ok((case.audience.clone(), on_off(case.state.is("enabled")?))));
+            Ok(Flag::boolean(only_native(first_match(
+                branches.collect::<Result<Vec<_>>>()?,
+                on_off(state.is("enabled")?),
+            ))))
+        });
+        let has_value = |state: &Value| {
+            !plain(state.at("feature_state_value")).is_empty()
+                || state.list("multivariate_feature_state_values").is_ok_and(|all| !all.is_empty())
+        };
+        if has_value(state)
+            || overrides(root, key, &mut Builder::default())
+                .is_ok_and(|cases| cases.iter().any(|case| has_value(case.state)))
+        {
+            out.add(&format!("{key}.value"), state.at("feature"), |out| {
+                out.note(format!("serves the value of '{key}', whether or not that is enabled"));
+                let mut flag = Flag::default();
+                flag.off = flag.variant("", state.at("feature_state_value"));
+                let cases = overrides(root, key, out)?;
+                let branches = cases
+                    .iter()
+                    .map(|case| Ok((case.audience.clone(), value(root, case.state, &mut flag)?)))
+                    .collect::<Result<Vec<_>>>()?;
+                flag.rule = only_native(first_match(branches, value(root, state, &mut flag)?));
+                Ok(flag)
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Identities with equal states, and then segments by priority.
+fn overrides<'a>(root: &'a Value, key: &str, out: &mut Builder) -> Result<Vec<Case<'a>>> {
+    let own = |holder: &'a Value, field: &str| {
+        holder.list(field).unwrap_or_default().iter().find(|state| name_of(state) == key)
+    };
+    let mut identities: Vec<(&Value, Vec<Value>)> = Vec::new();
+    for (identity, state) in root
+        .list("identity_overrides")?
+        .iter()
+        .filter_map(|identity| Some((identity, own(identity, "identity_features")?)))
+    {
+        let is_equal = |other: &Value| {
+            ["enabled", "feature_state_value"].iter().all(|field| other.at(field) == state.at(field))
+        };
+        match identities.iter_mut().find(|(other, _)| is_equal(other)) {
+            Some((_, keys)) => keys.push(identity.at("identifier").clone()),
+            None => identities.push((state, vec![identity.at("identifier").clone()])),
+        }
+    }
+    let mut cases: Vec<Case<'a>> = identities
+        .into_iter()
+        .map(|(state, keys)| Case { audience: forms::spelled(&var("targetingKey"), &keys), state })
+        .collect();
+    let mut segments: Vec<_> = root
+        .at("project")
+        .list("segments")?
+        .iter()
+        .filter_map(|segment| Some((segment, own(segment, "feature_states")?)))
+        .collect();
+    segments
+        .sort_by_key(|(_, state)| state.at("feature_segment").at("priority").as_i64().unwrap_or(i64::MAX));
+    for (segment, state) in segments {
+        let (id, rules) = (plain(segment.at("id")), segment.list("rules")?);
+        let audience = out.segment(&id, segment.text("name"), |out| {
+            Ok(all([(!rules.is_empty()).into(), all(each(rules, |given| rule(root, &id, given, out))?)]))
+        })?;
+        cases.push(Case { audience, state });
+    }
+    Ok(cases)
+}
+
+/// Flagsmith's SDKs hash an object's id with the environment's key and the user's identifier.
+fn hashing(root: &Value, object: &str) -> Value {
+    forms::hashing(Function::Flagsmith, &format!("{object},{}_", root.text("api_key")), &[])
+}
+
+fn value(root: &Value, state: &Value, flag: &mut Flag) -> Result<Value> {
+    let control = flag.variant("", state.at("feature_state_value"));
+    let mut options: Vec<&Value> = state.list("multivariate_feature_state_values")?.iter().collect();
+    if options.is_empty() {
+        return Ok(control);
+    }
+    options.sort_by_key(|option| {
+        (option.at("id").as_u64().unwrap_or(u64::MAX), option.text("mv_fs_value_uuid"))
+    });
+    let shares = options.iter().map(|option| {
+        Ok((
+            flag.variant("", option.at("multivariate_feature_option").at("value")),
+            option.number("percentage_allocation")?,
+        ))
+    });
+    let shares = shares.collect::<Result<Vec<_>>>()?;
+    let object = plain(
+        Some(state.at("django_id")).filter(|id| !id.is_null()).unwrap_or(state.at("featurestate_uuid")),
+    );
+    let split = forms::split(
+        &hashing(root, &object),
+        forms::accumulated(&shares, 100.0).chain([(control.clone(), 1.0)]),
+    );
+    Ok(if control == flag.off {
+        split
+    } else {
+        json!({"if": [present(&var("targetingKey")), split, control]})
+    })
+}
+
+fn rule(root: &Value, segment: &str, given: &Value, out: &mut Builder) -> Result<Value> {
+    let conditions = each(given.list("conditions")?, |own| condition(root, segment, own, out))?;
+    let rules = each(given.list("rules")?, |own| rule(root, segment, own, out))?;
+    let joined = [conditions, rules].into_iter().filter(|tests| !tests.is_empty()).map(|tests| {
+        match given.text("type") {
+            "ALL" => Ok(all(tests)),
+            "ANY" => Ok(any(tests)),
+            "NONE" => Ok(not(any(tests))),
+            other => Err(unsupported(other)),
+        }
+    });
+    joined.collect::<Result<Vec<_>>>().map(all)
+}
+
+fn condition(root: &Value, segment: &str, given: &Value, out: &mut Builder) -> Result<Value> {
+    let (operator, text) = (given.text("operator"), plain(given.at("value")));
+    let name =
+        match Some(given.text("property_")).filter(|name| !name.is_empty()).unwrap_or(given.text("property"))
+        {
+            "$.identity.identifier" => "targetingKey",
+            "" | "$.identity.key" if operator == "PERCENTAGE_SPLIT" => "",
+            name if name.is_empty() || name.contains('.') => {
+                return Err(format!("trait '{name}' is empty or has a dot in its name"));
+            }
+            name => name,
+        };
+    let (subject, one) = (var(name), [Value::from(text.as_str())]);
+    let unless = |negate: bool, test: Value| all([present(&subject), negate_if(negate, test)]);
+    let relation = match operator {
+        "EQUAL" => "==",
+        "NOT_EQUAL" => "!=",
+        "LESS_THAN" => "<",
+        "LESS_THAN_INCLUSIVE" => "<=",
+        "GREATER_THAN" => ">",
+        "GREATER_THAN_INCLUSIVE" => ">=",
+        _ => "",
+    };
+    Ok(match (operator, text.strip_suffix(":semver")) {
+        ("PERCENTAGE_SPLIT", _) => {
+            if root.at("use_identity_composite_key_for_hashing") == false {
+                out.note("has the buckets of local evaluation; Flagsmith's API hashes its own ids, which the file lacks");
+            }
+            let by_trait = forms::hashing(Function::Flagsmith, &format!("{segment},"), &[&subject]);
+            forms::buckets(
+                &if name.is_empty() { hashing(root, segment) } else { by_trait },
+                0.0,
+                forms::including(number(given.at("value"))? / 100.0),
+            )
+        }
+        ("IS_SET" | "IS_NOT_SET", _) => negate_if(operator == "IS_NOT_SET", present(&subject)),
+        (_, Some(version)) if !relation.is_empty() => forms::version(&subject, relation, version),
+        ("EQUAL" | "NOT_EQUAL", _) => {
+            // The value is read in the type of each user's trait.
+            let truth = matches!(text.as_str(), "true" | "True" | "false" | "False")
+                .then(|| Value::from(text.eq_ignore_ascii_case("true")));
+            let forms: Vec<Value> = one
+                .into_iter()
+                .chain(truth)
+                .chain(text.parse::<f64>().ok().and_then(serde_json::Number::from_f64).map(Value::Number))
+                .collect();
+            unless(operator == "NOT_EQUAL", is(&subject, Operator::In, &forms))
+        }
+        _ if !relation.is_empty() => match number(given.at("value")) {
+            Ok(limit) => with("convert", true, forms::ordered(&subject, relation, limit.into())),
+            Err(_) => forms::ordered(
+                &subject,
+                relation,
+                timestamp(given.at("value"))
+                    .map_err(|_| format!("'{text}' is no number, version or time"))?
+                    .to_string()
+                    .into(),
+            ),
+        },
+        ("CONTAINS" | "NOT_CONTAINS", _) => {
+            unless(operator == "NOT_CONTAINS", is(&subject, Operator::Contains, &one))
+        }
+        ("REGEX", _) => {
+            with("convert", true, is(&subject, Operator::Matches, &[format!("^(?:{text})").into()]))
+        }
+        ("IN", _) => {
+            let listed = embedded(given.at("value")).ok().and_then(|list| list.as_array().cloned());
+            forms::spelled(&subject, &listed.unwrap_or_else(|| text.split(',').map(Value::from).collect()))
+        }
+        _ => return Err(unsupported(operator)),
+    })
+}

@@ -1,0 +1,226 @@
+//! Decides for each flag of a file whether it is imported as native rules or as JsonLogic, and builds the request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_evaluation::{check, check_segment, flagd};
+use featureops_proto::v1::import_flags_request::ImportedSegment;
+use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, Segment, SegmentClause};
+use featureops_proto::{Collection, Name, id_of};
+use serde_json::{Value, json};
+
+use crate::builder::{Builder, Converted};
+use crate::fields::{Fields, entries};
+use crate::{FlagFile, Note, Result, rules};
+
+/// Where a file is imported, and how.
+#[derive(Debug, Default)]
+pub struct Target<'a> {
+    /// Its id.
+    pub environment: &'a str,
+    pub live: &'a [Flag],
+    /// The cluster has the feature level for native imports.
+    pub takes_rules: bool,
+    /// Also turn JsonLogic into rules: a flagd document's, and that of flags which are here already.
+    pub convert: bool,
+    /// Safe variants for flags without one; see [`FlagFile::set_safe_variants`].
+    pub safe: &'a [String],
+}
+
+#[derive(Debug, Default)]
+pub struct Import {
+    /// The product that the file is from. Empty for flagd.
+    pub source: &'static str,
+    pub request: ImportFlagsRequest,
+    pub flag_count: usize,
+    pub notes: Vec<Note>,
+    pub skipped: Vec<Note>,
+    pub without_safe: Vec<String>,
+}
+
+/// Reads an entry of a flagd document as the server would.
+fn flag_of(key: &str, entry: &Value, environment: &str) -> Result<Flag> {
+    let read =
+        flagd::import(&json!({"flags": {key: entry}}).to_string(), environment, &Environment::default());
+    read.map_err(|error| error.message)?.flags.pop().ok_or_else(|| "it is no flag".to_owned())
+}
+
+/// The flag with rules. It stays `imported` only if its variants need that.
+fn with_rules(mut flag: Flag, expression: &Value) -> Result<Flag> {
+    rules::lower(expression, &mut flag)?;
+    flag.imported = false;
+    flag.imported = check(&flag, &Environment::default()).is_err();
+    check(&flag, &Environment::default()).map_err(|error| error.message)?;
+    Ok(flag)
+}
+
+/// Adds the segments that conditions name, each after those that it names.
+fn add_segments<'c>(
+    out: &Builder,
+    environment: &str,
+    conditions: impl Iterator<Item = &'c featureops_proto::v1::Condition>,
+    found: &mut Vec<ImportedSegment>,
+) -> Result<()> {
+    for id in conditions.flat_map(flagd::asked) {
+        let name = Name::format(environment, Collection::Segments, id);
+        if found.iter().filter_map(|own| own.segment.as_ref()).all(|own| own.name != name) {
+            let of_segment = |reason: String| format!("segment '{id}': {reason}");
+            let (clauses, units) =
+                rules::members(&out.segment_test(id).map_err(of_segment)?).map_err(of_segment)?;
+            add_segments(out, environment, clauses.iter().flatten(), found)?;
+            let clauses = clauses.into_iter().map(|conditions| SegmentClause { conditions }).collect();
+            let segment = Segment { name, clauses, ..Segment::default() };
+            check_segment(&segment).map_err(|error| of_segment(error.message))?;
+            found.push(ImportedSegment { segment: Some(segment), units });
+        }
+    }
+    Ok(())
+}
+
+fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
+    let has_logic: BTreeSet<&str> = target
+        .live
+        .iter()
+        .filter(|own| !own.targeting.is_empty())
+        .map(|own| id_of(&own.name, Collection::Flags))
+        .collect();
+    let mut segments = Vec::new();
+    let mut native = |own: &Converted| {
+        if !target.takes_rules {
+            return Err("rules need feature level 6".to_owned());
+        }
+        if has_logic.contains(own.key.as_str()) && own.logic.is_ok() && !target.convert {
+            return Err(
+                "it was imported as JsonLogic before, and keeps its buckets; --convert gives it the vendor's"
+                    .to_owned(),
+            );
+        }
+        let flag = with_rules(
+            flag_of(&own.key, &own.entry, target.environment)?,
+            own.native.as_ref().map_err(Clone::clone)?,
+        )?;
+        add_segments(
+            out,
+            target.environment,
+            flag.rules.iter().flat_map(|rule| &rule.conditions),
+            &mut segments,
+        )?;
+        Ok(flag)
+    };
+    let mut flags: BTreeMap<&str, (Result<Flag>, bool)> =
+        out.flags.iter().map(|own| (own.key.as_str(), (native(own), own.logic.is_ok()))).collect();
+    // A prerequisite that is skipped takes the rules of its dependants with it.
+    while let Some((key, missing)) = flags.iter().find_map(|(key, (flag, _))| {
+        let is_there = |key: &str| flags.get(key).is_some_and(|(flag, has_logic)| flag.is_ok() || *has_logic);
+        Some((*key, flag.as_ref().ok()?.prerequisites.iter().find(|own| !is_there(&own.flag))?.flag.clone()))
+    }) {
+        flags.entry(key).and_modify(|own| own.0 = Err(format!("its prerequisite '{missing}' is skipped")));
+    }
+    let mut document = serde_json::Map::new();
+    for own in &out.flags {
+        let note = |message: String| Note { path: format!("flags.{}", own.key), message };
+        match (flags.remove(own.key.as_str()).map_or(Err(String::new()), |(flag, _)| flag), &own.logic) {
+            (Ok(flag), _) => {
+                import.request.flags.push(flag);
+                import.notes.extend(
+                    own.notes.iter().filter(|own| !own.is_of_logic).map(|own| note(own.text.clone())),
+                );
+            }
+            (Err(reason), Ok(entry)) => {
+                document.insert(own.key.clone(), entry.clone());
+                import.notes.extend(target.takes_rules.then(|| note(format!("stays JsonLogic: {reason}"))));
+                import.notes.extend(own.notes.iter().map(|own| note(own.text.clone())));
+            }
+            (Err(reason), Err(other)) => import
+                .skipped
+                .push(note(format!("skipped: {}", if target.takes_rules { &reason } else { other }))),
+        }
+    }
+    // Without those of flags that fell back to JsonLogic.
+    let conditions =
+        import.request.flags.iter().flat_map(|flag| &flag.rules).flat_map(|rule| &rule.conditions);
+    let _ = add_segments(out, target.environment, conditions, &mut import.request.segments);
+    for key in &out.archived {
+        if target.takes_rules {
+            import.request.archived.push(key.clone());
+        } else if target.live.iter().any(|own| id_of(&own.name, Collection::Flags) == key) {
+            import.notes.push(Note {
+                path: format!("flags.{key}"),
+                message: "is archived in the file; archive it here too".to_owned(),
+            });
+        }
+    }
+    import.skipped.extend(out.skipped.iter().cloned());
+    out.document(document)
+}
+
+/// Puts shared rules where they are named, while `room` lasts.
+fn expanded(rule: &Value, shared: &Value, room: &mut usize, depth: usize) -> Result<Value> {
+    *room = room.checked_sub(1).filter(|_| depth < 64).ok_or("its targeting is too large")?;
+    match (rule, rule.at("$ref").as_str()) {
+        (_, Some(name)) => {
+            expanded(shared.get(name).ok_or("it names an unknown shared rule")?, shared, room, depth + 1)
+        }
+        (Value::Array(items), _) => {
+            items.iter().map(|item| expanded(item, shared, room, depth + 1)).collect()
+        }
+        (Value::Object(fields), _) if fields.is_empty() => Ok(Value::Null),
+        (Value::Object(fields), _) => fields
+            .iter()
+            .map(|(key, inner)| Ok((key.clone(), expanded(inner, shared, room, depth + 1)?)))
+            .collect(),
+        _ => Ok(rule.clone()),
+    }
+}
+
+fn convert_flagd(document: &Value, target: &Target<'_>, import: &mut Import) {
+    for (key, entry) in
+        entries(document.at("flags")).filter(|(_, entry)| entries(entry.at("targeting")).next().is_some())
+    {
+        let rule = expanded(entry.at("targeting"), document.at("$evaluators"), &mut 100_000, 0);
+        match rule.and_then(|rule| with_rules(flag_of(key, entry, target.environment)?, &rule)) {
+            Ok(flag) => import.request.flags.push(flag),
+            Err(reason) => import
+                .notes
+                .push(Note { path: format!("flags.{key}"), message: format!("stays JsonLogic: {reason}") }),
+        }
+    }
+}
+
+/// Reads a flag file for an import. `select` is as for [`crate::read`].
+///
+/// # Errors
+/// The text cannot be parsed, or it needs a selection that was not given.
+pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<Import> {
+    let (mut file, converted) = crate::parsed(text, select)?;
+    let mut import = Import::default();
+    match &converted {
+        Some((source, out)) => (import.source, file.document) = (source, of_vendor(out, target, &mut import)),
+        None if target.convert && target.takes_rules => convert_flagd(&file.document, target, &mut import),
+        None if target.convert => {
+            return Err("cannot be converted below feature level 6; see 'featureops upgrade plan'".to_owned());
+        }
+        None => {}
+    }
+    let live = target
+        .live
+        .iter()
+        .filter_map(|flag| Some((id_of(&flag.name, Collection::Flags), flag.safe_variant.clone()?)))
+        .collect();
+    import.without_safe = FlagFile::set_safe_variants(&mut file, &live, target.safe);
+    import.flag_count = entries(file.document.at("flags")).count();
+    for flag in &mut import.request.flags {
+        let key = id_of(&flag.name, Collection::Flags).to_owned();
+        let wanted = target.safe.iter().flat_map(|name| {
+            [Some(name.clone()), flag.default_variant.clone().filter(|_| name == "default")]
+        });
+        let mut names =
+            [flag.safe_variant.clone(), live.get(key.as_str()).cloned()].into_iter().chain(wanted).flatten();
+        flag.safe_variant = names.find(|name| flag.variants.contains_key(name));
+        import.flag_count += usize::from(converted.is_some());
+        import.without_safe.extend(Some(key).filter(|_| flag.safe_variant.is_none() && converted.is_some()));
+    }
+    import.notes.extend(file.notes);
+    import.request.parent = format!("environments/{}", target.environment);
+    import.request.document = file.document.to_string();
+    Ok(import)
+}

@@ -1,0 +1,199 @@
+//! Merges a repeated import with what was changed here since the last one.
+//!
+//! Each part of a flag is compared with two digests: of what the file said then, and of what the flag had then.
+//!
+//! | the file changed it | it changed here | result |
+//! |---|---|---|
+//! | either way | no | the file's |
+//! | no | yes | it stays |
+//! | yes | yes | a conflict if it is the targeting; otherwise it stays |
+
+use std::collections::BTreeMap;
+
+use featureops_evaluation::UnitKey;
+use featureops_proto::internal::flag::{FIELDS, Kind, clear_maps, copy};
+use featureops_proto::log::{self, ImportBase};
+use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
+use featureops_proto::v1::{Flag, ImportWarning, Segment};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+const TARGETING: &str = "targeting";
+
+/// Fields that make sense only together are one part.
+fn part_of(field: &str) -> &str {
+    match field {
+        "type" | "variants" | "float_variants" | "default_variant" | "rules" | "prerequisites" => TARGETING,
+        "disabled" | "disabled_serves_safe" => "state",
+        _ => field,
+    }
+}
+
+pub(super) fn digests(flag: &Flag) -> BTreeMap<String, u64> {
+    let mut parts = BTreeMap::<&str, Flag>::new();
+    for (field, _) in FIELDS {
+        copy(parts.entry(part_of(field)).or_default(), flag, field);
+    }
+    let digest = |(name, mut part): (&str, Flag)| {
+        clear_maps(&mut part.rules);
+        part.disabled_serves_safe &= part.disabled;
+        (name.to_owned(), xxh3_64(&part.encode_to_vec()))
+    };
+    parts.into_iter().map(digest).collect()
+}
+
+/// A flag that a release without digests imported is compared with that version, as long as its history has it.
+fn base_of(state: &State, environment: &str, key: &str) -> Option<ImportBase> {
+    let stored = state.import_base(environment, key);
+    if stored.as_ref().is_some_and(|base| !base.file.is_empty()) {
+        return stored;
+    }
+    let history = state.flag_history(environment, key)?;
+    let imported = history.newest_first().find(|version| version.change == "import")?.definition?;
+    let here = digests(&imported);
+    imported.imported.then(|| ImportBase {
+        file: here.clone(),
+        here,
+        archived: stored.is_some_and(|base| base.archived),
+    })
+}
+
+/// One import's merge.
+pub(super) struct Merge {
+    conflicts: Conflicts,
+    /// By key. `here` lacks the parts that agree with the file, until [`Self::bases`].
+    bases: BTreeMap<String, ImportBase>,
+    pub warnings: Vec<ImportWarning>,
+    /// The paths of what both sides changed.
+    pub conflicting: Vec<String>,
+}
+
+impl Merge {
+    pub fn new(conflicts: Conflicts) -> Self {
+        Self { conflicts, bases: BTreeMap::new(), warnings: Vec::new(), conflicting: Vec::new() }
+    }
+
+    fn warn(&mut self, path: String, what: &str) {
+        self.warnings.push(ImportWarning { path, message: format!("{what}; --overwrite takes the file's") });
+    }
+
+    /// Gives `flag` what stays of the live one. `file` has the digests of what the file says. False if it stays archived.
+    pub fn flag(
+        &mut self,
+        state: &State,
+        environment: &str,
+        flag: &mut Flag,
+        file: BTreeMap<String, u64>,
+    ) -> bool {
+        let key = key_of(&flag.name).to_owned();
+        let (path, live) = (format!("flags.{key}"), state.flag(environment, &key));
+        let base = base_of(state, environment, &key).filter(|_| self.conflicts != Conflicts::Overwrite);
+        let mut next = ImportBase { file, ..ImportBase::default() };
+        if let Some(live) = &live {
+            if live.archived && base.as_ref().is_some_and(|base| !base.archived) {
+                self.warn(path, "stays archived, as it was here");
+                return false;
+            }
+            let (ours, theirs, empty) = (digests(live), digests(flag), digests(&Flag::default()));
+            let mut kept = Vec::new();
+            for (field, kind) in FIELDS {
+                let part = part_of(field);
+                let known =
+                    base.as_ref().and_then(|base| Some((*base.file.get(part)?, *base.here.get(part)?)));
+                // Files have no place for these, or often leave them out.
+                let is_optional = *kind == Kind::Label
+                    || ["safe_variant", "stale_after_seconds", "for_clients"].contains(field);
+                let is_unsaid = is_optional && theirs.get(part) == empty.get(part);
+                match known
+                    .filter(|(_, here)| ours.get(part) != Some(here) && ours.get(part) != theirs.get(part))
+                {
+                    Some((said, here)) => {
+                        let is_conflict = part == TARGETING && next.file.get(part) != Some(&said);
+                        if is_conflict
+                            && self.conflicts == Conflicts::Unspecified
+                            && !self.conflicting.contains(&path)
+                        {
+                            self.conflicting.push(path.clone());
+                        }
+                        next.here.insert(part.to_owned(), here);
+                        kept.extend(
+                            Some(part.replace('_', " ")).filter(|name| !is_unsaid && !kept.contains(name)),
+                        );
+                    }
+                    None if is_unsaid => {}
+                    None => continue,
+                }
+                copy(flag, live, field);
+                flag.imported = if part == TARGETING { live.imported } else { flag.imported };
+            }
+            flag.safe_variant.take_if(|safe| !flag.variants.contains_key(safe));
+            if !kept.is_empty() {
+                self.warn(path, &format!("keeps its {}, changed here", kept.join(" and ")));
+            }
+        }
+        self.bases.insert(key, next);
+        true
+    }
+
+    /// What the next import compares with, given the flags as they are written.
+    pub fn bases(&mut self, written: &[Flag]) -> BTreeMap<String, ImportBase> {
+        for flag in written {
+            if let Some(base) = self.bases.get_mut(key_of(&flag.name)) {
+                base.here = digests(flag).into_iter().chain(std::mem::take(&mut base.here)).collect();
+            }
+        }
+        std::mem::take(&mut self.bases)
+    }
+
+    /// Whether a flag that is archived in the file is archived here now.
+    pub fn archives(&mut self, state: &State, environment: &str, key: &str) -> bool {
+        if state.flag(environment, key).is_none_or(|live| live.archived) {
+            return false;
+        }
+        let is_ours = base_of(state, environment, key).is_none_or(|base| base.archived)
+            && self.conflicts != Conflicts::Overwrite;
+        if is_ours {
+            self.warn(
+                format!("flags.{key}"),
+                "is archived in the file, but was created or restored here, and stays",
+            );
+        }
+        !is_ours
+    }
+
+    /// The write of a segment, unless it stays as it is.
+    pub fn segment(
+        &mut self,
+        state: &State,
+        environment: &str,
+        given: &ImportedSegment,
+        key: &UnitKey,
+    ) -> Option<log::ImportedSegment> {
+        let (name, clauses) = given.segment.clone().map(|own| (own.name, own.clauses))?;
+        let mut units: Vec<u64> = given.units.iter().map(|unit| key.hash(unit.as_bytes())).collect();
+        units.sort_unstable();
+        units.dedup();
+        let (id, mut own) =
+            (key_of(&name), log::ImportedSegment { units, unit_key_id: key.id(), ..Default::default() });
+        let said = Segment { clauses, ..Segment::default() };
+        own.digest = xxh3_64(&[said.encode_to_vec(), own.encode_to_vec()].concat());
+        let live = state.segment(environment, id).unwrap_or_default();
+        let is_equal = live.clauses == said.clauses && live.unit_count == 0 && own.units.is_empty();
+        match state.segment_import(environment, id) {
+            Some((digest, false)) if digest == own.digest => return None,
+            Some((digest, true)) if self.conflicts != Conflicts::Overwrite && !is_equal => {
+                if digest != own.digest && self.conflicts == Conflicts::Unspecified {
+                    self.conflicting.push(format!("segments.{id}"));
+                }
+                self.warn(format!("segments.{id}"), "stays as it was changed here");
+                return None;
+            }
+            _ => {}
+        }
+        let etag = live.etag.clone();
+        let segment = Segment { name, clauses: said.clauses, ..featureops_core::definition::segment(live) };
+        Some(log::ImportedSegment { set: Some(log::SetSegment { segment: Some(segment), etag }), ..own })
+    }
+}
