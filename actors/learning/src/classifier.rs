@@ -41,6 +41,7 @@ pub struct Factor {
 
 /// A prediction problem and its prior.
 pub(crate) struct Task {
+    pub min_examples: usize,
     pub intercept: f64,
     /// Name and prior weight. Stored models and decisions depend on this order.
     pub features: &'static [(&'static str, f64)],

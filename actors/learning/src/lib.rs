@@ -17,7 +17,7 @@ pub use classifier::{Algorithm, Factor};
 pub use logistic::Linear;
 pub use model::{Kind, MAX_MODEL_BYTES, Model};
 pub use scores::Scores;
-pub use training::{MAX_EXAMPLES, MIN_EXAMPLES, Training};
+pub use training::{MAX_EXAMPLES, MIN_CLEANUP_EXAMPLES, MIN_EXAMPLES, Training};
 
 /// Returns true when training should stop. Polled between solver rounds.
 pub type Cancel<'a> = &'a dyn Fn() -> bool;

@@ -9,6 +9,9 @@ use crate::scores::log_loss;
 use crate::{Algorithm, Cancel, Error, Model, Scores, check_cancelled};
 
 pub const MIN_EXAMPLES: usize = 40;
+/// For removals. A team removes few flags, and a challenger must still be clearly better to serve.
+#[doc(hidden)]
+pub const MIN_CLEANUP_EXAMPLES: usize = 20;
 /// Training uses only this many of the newest examples.
 pub const MAX_EXAMPLES: usize = 20_000;
 /// The standard normal distribution's 95th percentile.
@@ -76,11 +79,11 @@ pub(crate) fn compete_unless(
     // One damaged record must not block training forever.
     let given = examples.len();
     examples.retain(|e| e.features.len() == task.features.len() && e.features.iter().copied().all(bounded));
-    if examples.len() < MIN_EXAMPLES {
+    if examples.len() < task.min_examples {
         return Err(Error::NotEnoughData {
             what: task.examples,
             found: examples.len(),
-            needed: MIN_EXAMPLES,
+            needed: task.min_examples,
         });
     }
     examples.sort_by_key(|example| example.day);

@@ -50,6 +50,9 @@ pub enum FlagCommand {
     /// Archive a flag. It evaluates as not found, and its history is kept.
     Archive {
         key: String,
+        /// In a terminal, do not ask before archiving a flag that is in use.
+        #[arg(long, short)]
+        yes: bool,
         /// Fail if the flag changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
@@ -130,7 +133,8 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::List { archived } => list(session, archived).await,
         FlagCommand::Usage(args) => usage::run(session, args).await,
         FlagCommand::Set(args) => definition::set(session, *args).await,
-        FlagCommand::Archive { key, etag, write } => {
+        FlagCommand::Archive { key, etag, yes, write } => {
+            consequences::confirm_archive(session, &key, yes || write.dry_run).await?;
             let id = write.request.id()?;
             let request = v1::ArchiveFlagRequest {
                 name: session.name(Flags, &key)?,

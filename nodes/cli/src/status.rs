@@ -46,6 +46,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Incident => ("open", "incident show"),
         item::Kind::RolledBack | item::Kind::Unspecified => ("rolled back", "flag get"),
         item::Kind::Rollout => ("waits", "rollout status"),
+        item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),
         item::Kind::Campaign => ("needs approval", "campaign show"),

@@ -8,6 +8,7 @@ use crate::classifier::{Feature, Task};
 const FRIDAY_NOON: u32 = 4 * 24 + 12;
 
 pub(crate) const RISK: Task = Task {
+    min_examples: crate::MIN_EXAMPLES,
     intercept: -2.8,
     features: &[
         ("reach", 0.8),

@@ -16,6 +16,7 @@ const SWITCH_WORDS: [&str; 8] =
     ["kill", "killswitch", "disable", "emergency", "maintenance", "breaker", "failover", "fallback"];
 
 pub(crate) const SAFETY: Task = Task {
+    min_examples: crate::MIN_CLEANUP_EXAMPLES,
     intercept: -3.5,
     features: &[
         ("fixed_value", 3.5),

@@ -12,6 +12,7 @@ const PERIOD_DAYS: i64 = 30;
 const MAX_PERIODS: i64 = 60;
 
 pub(crate) const HAZARD: Task = Task {
+    min_examples: crate::MIN_EXAMPLES,
     intercept: -2.2,
     features: &[
         ("first_month", 0.0),

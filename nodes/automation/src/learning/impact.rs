@@ -34,6 +34,9 @@ use crate::history::History;
 pub(super) const REVENUE: &str = "revenue";
 /// Smaller segments are not reported.
 const MIN_SEGMENT_USERS: u64 = 5;
+/// A change for fewer daily users, and a smaller share of them, needs no stages.
+const FEW_USERS: f64 = 20.0;
+const FEW_SHARE: f64 = 0.01;
 const RECENT_EXPERIMENTS: usize = 20;
 const MAX_GUARDRAILS: usize = 16;
 const MAX_LISTED_ATTRIBUTES: usize = 1_000;
@@ -195,6 +198,8 @@ struct Replay {
     percentage: Option<Percentage>,
     sampled: Sampled,
     from_listed_users: bool,
+    /// What the draft changes besides the replayed users.
+    unseen: Option<String>,
 }
 
 /// Replays the flag's sampled users, or takes the listed users where those tell more.
@@ -259,7 +264,32 @@ fn replay(
         population_error: audience.error,
         ..impact::Request::default()
     };
-    Ok(Replay { inputs, percentage, sampled, from_listed_users: listed.is_some() })
+    let unseen = unseen_change(core, environment, flags, &sampled.users.keyless)?;
+    Ok(Replay { inputs, percentage, sampled, from_listed_users: listed.is_some(), unseen })
+}
+
+/// A change that no sample of users at this moment can show.
+fn unseen_change(
+    core: &Core,
+    environment: &str,
+    flags @ [before, after]: [&Flag; 2],
+    keyless: &[Struct],
+) -> Result<Option<String>, Status> {
+    let comparison = Comparison::new(core, environment, before, after)?;
+    let changed = keyless.iter().filter(|context| comparison.change(context).is_some()).count();
+    let reads_clock = |part: &Flag| {
+        let mut conditions = part.rules.iter().flat_map(|rule| &rule.conditions);
+        part.targeting.contains("$flagd.timestamp") || conditions.any(|own| own.attribute == "currentTime")
+    };
+    Ok(if changed > 0 {
+        Some(format!(
+            "Requests without a targeting key get another value too, in {changed} of the {} contexts that they sent. They are in none of the shares; send a key to have them counted.",
+            keyless.len()
+        ))
+    } else {
+        let note = "The draft depends on the time, so it may change more later than it does now. Assess it without that condition.";
+        differences(flags).iter().any(reads_clock).then(|| note.to_owned())
+    })
 }
 
 /// A sample with the listed users' share of changes. One that is larger than a day's users would be taken for them.
@@ -480,11 +510,15 @@ pub fn assess_with(
         ..ImpactAssessment::default()
     };
     let no_change = no_change.map(str::to_owned).or_else(|| match forecast.reach {
-        Reach::Nobody { at_most } if !is_hidden && replay.sampled.ignored.is_empty() => Some(format!(
-            "None of {} replayed users gets another value. Up to {:.2}% of all users could.",
-            count_text(subject.sampled_users),
-            at_most * 100.0
-        )),
+        Reach::Nobody { at_most }
+            if replay.unseen.is_none() && !is_hidden && replay.sampled.ignored.is_empty() =>
+        {
+            Some(format!(
+                "None of {} replayed users gets another value. Up to {:.2}% of all users could.",
+                count_text(subject.sampled_users),
+                at_most * 100.0
+            ))
+        }
         _ => None,
     });
     if let Some(note) = no_change {
@@ -507,12 +541,30 @@ fn why_nobody_is_affected(current: &Flag, next: &Flag, has_same_value: bool) -> 
 }
 
 fn message(forecast: Forecast, replay: &Replay, mut subject: ImpactAssessment) -> ImpactAssessment {
-    let Forecast { assessment: assessed, reach, exposed_revenue, .. } = forecast;
+    let Forecast { assessment: mut assessed, reach, exposed_revenue, .. } = forecast;
     subject.risk_level = assessed.level.as_str().to_owned();
     if let Reach::Unknown { lowest_risk } = reach {
         (subject.risk_level, subject.lowest_risk) = ("unknown".to_owned(), Some(lowest_risk));
         subject.unknown_reason = replay.why_unknown();
         subject.notes.insert(0, subject.unknown_reason.clone());
+    }
+    if let Some(note) = &replay.unseen {
+        subject.notes.insert(0, note.clone());
+        if matches!(reach, Reach::Nobody { .. }) {
+            (subject.risk_level, subject.lowest_risk) = ("unknown".to_owned(), Some(assessed.risk));
+            subject.unknown_reason.clone_from(note);
+        }
+    }
+    let is_few = assessed.stages.last().is_some_and(|own| {
+        own.affected_users.estimate < FEW_USERS && own.affected_share.estimate < FEW_SHARE
+    });
+    if replay.unseen.is_none() && subject.lowest_risk.is_none() && replay.percentage.is_none() && is_few {
+        (assessed.start_share, assessed.plan) =
+            (1.0, vec![impact::PlannedStage { share: 1.0, hold_hours: 0 }]);
+        subject.notes.insert(0, "So few users are affected that stages would show nothing.".to_owned());
+        if assessed.from_prior {
+            "low".clone_into(&mut subject.risk_level);
+        }
     }
     let is_blind = subject.lowest_risk.is_some() && replay.inputs.sample.is_empty();
     let served = |share| replay.percentage.as_ref().map_or(share, |percentage| percentage.served(share));

@@ -189,6 +189,28 @@ impl<'a> Evidence<'a> {
         }
     }
 
+    /// Why a patch that keeps this environment's value is not safe.
+    fn objections(&self, state: &State, flag: &Flag) -> Vec<String> {
+        let (key, value) = (key_of(flag), fixed_value(flag, &self.shared, self.now_ms));
+        let mut found = Vec::new();
+        for other in state.environments() {
+            let Some(there) = state.flag(&other, key).filter(|there| !there.archived) else { continue };
+            if matches!(there.purpose(), v1::Purpose::Operational | v1::Purpose::Permanent) {
+                found.push(format!(
+                    "it is marked as {} in {other}",
+                    there.purpose().as_str_name().to_lowercase()
+                ));
+            }
+            if !state.schedules(&other, "", 1, key, false).is_empty() {
+                found.push(format!("a change to it is scheduled in {other}"));
+            }
+            if value.is_some() && fixed_value(&there, &state.environment(&other), self.now_ms) != value {
+                found.push(format!("it serves another value in {other}"));
+            }
+        }
+        found
+    }
+
     /// # Errors
     /// The model is not a stale-flag model.
     pub fn explain(&self, flag: &Flag) -> Result<StaleAssessment, Status> {
@@ -235,6 +257,7 @@ impl<'a> Evidence<'a> {
             code,
             factors: assessed.factors.into_iter().map(factor).collect(),
             notes,
+            objections: self.replica.read(|state| self.objections(state, flag)),
         })
     }
 
@@ -271,8 +294,12 @@ impl<'a> Evidence<'a> {
             ..StaleReport::default()
         };
         for flag in flags {
-            let mut assessed =
-                StaleAssessment { factors: Vec::new(), notes: Vec::new(), ..self.explain(&flag)? };
+            let mut assessed = StaleAssessment {
+                factors: Vec::new(),
+                notes: Vec::new(),
+                objections: Vec::new(),
+                ..self.explain(&flag)?
+            };
             if let Some(code) = &mut assessed.code {
                 code.locations.clear();
             }

@@ -90,7 +90,12 @@ fn is_scheduled(record: &v1::Model, examples: u64, now_ms: i64) -> bool {
             >= if run.available_examples == examples { DAY_MS } else { INTERVAL_MS }
     };
     !record.schedule_paused
-        && examples >= MIN_EXAMPLES as u64
+        && examples
+            >= if record.name.ends_with(Kind::Stale.as_str()) {
+                featureops_learning::MIN_CLEANUP_EXAMPLES
+            } else {
+                MIN_EXAMPLES
+            } as u64
         && record.last_run.as_ref().is_none_or(is_outdated)
 }
 

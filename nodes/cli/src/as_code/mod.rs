@@ -14,8 +14,9 @@ use featureops_text::format::plural;
 use serde_json::{Value as Json, json};
 
 use crate::failure::{Exit, Failure};
+use crate::listing::{MAX_LISTED, listed};
 use crate::page::Tone;
-use crate::session::{MAX_LISTED, RequestArgs, Session, WriteArgs, listed, print, progress};
+use crate::session::{RequestArgs, Session, WriteArgs, print, progress};
 use crate::settings::Output;
 use crate::{change, render};
 use file::{Definitions, by_key};

@@ -150,7 +150,11 @@ impl Plan {
         for (key, wanted) in &file.guardrails {
             let mut guard = wanted.clone();
             // The server would take a metric that this change creates for telemetry.
-            for rule in guard.rules.iter_mut().filter(|rule| rule.source == 0 && file.metrics.contains_key(&rule.metric)) {
+            for rule in guard
+                .rules
+                .iter_mut()
+                .filter(|rule| rule.source == 0 && file.metrics.contains_key(&rule.metric))
+            {
                 rule.set_source(v1::guard_rule::Source::Outcomes);
             }
             let request = v1::SetGuardRequest { guard: Some(guard), ..Default::default() };

@@ -1,6 +1,12 @@
 //! What a write to a flag does beyond the options that were typed.
 
+use std::io::IsTerminal as _;
+
+use crate::failure::{Exit, Failure};
+use crate::session::{Session, progress};
+use featureops_api::internal::unary;
 use featureops_proto::v1;
+use featureops_text::format::plural;
 
 use crate::render::key_of;
 
@@ -29,6 +35,39 @@ pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
     }
     warnings.extend(featureops_text::internal::review::idle_prerequisites(before, after));
     warnings
+}
+
+/// Shows how a flag is still used. A person at a terminal must then confirm; a script goes on.
+pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -> Result<(), Failure> {
+    let name = session.name(featureops_proto::Collection::Flags, key)?;
+    // The archive itself reports a missing flag or right.
+    let usage =
+        session.client.read(v1::GetFlagUsageRequest { name, days: 7 }, unary).await.unwrap_or_default();
+    let references = crate::stale::references(session, key).await;
+    let uses = [
+        (usage.evaluations, "evaluation", "in the last 7 days"),
+        (references, "reference", "in scanned code"),
+    ];
+    let uses = uses
+        .iter()
+        .filter(|(count, ..)| *count > 0)
+        .map(|(count, what, place)| format!("{} {place}", plural(*count, what)));
+    let uses = uses.collect::<Vec<_>>().join(" and ");
+    if uses.is_empty() {
+        return Ok(());
+    }
+    progress(&format!(
+        "warning: {key} has {uses}; once it is archived, callers get the default in their code"
+    ));
+    if is_confirmed || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+    progress("Archive it? [y/N]");
+    let mut reply = String::new();
+    match std::io::stdin().read_line(&mut reply).map(|_| reply.trim().to_lowercase()).as_deref() {
+        Ok("y" | "yes") => Ok(()),
+        _ => Err(Failure::new(Exit::Refused, "the archive was not confirmed; nothing was changed")),
+    }
 }
 
 #[cfg(test)]

@@ -209,6 +209,14 @@ fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<I
 fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     let v1::ImpactAssessment { flag, risk_level, risk, .. } = assessed;
     match assessed.lowest_risk {
+        // Until a model has learned from this cluster, a percentage would be an assumption.
+        lowest if assessed.from_prior => {
+            page.line(
+                if lowest.is_some() { Tone::Warn } else { Tone::Plain },
+                format!("{flag}: {risk_level} risk"),
+            );
+            lowest.iter().for_each(|_| page.line(Tone::Plain, &assessed.unknown_reason));
+        }
         Some(lowest) => {
             let range = format!("{} to {}", percent(lowest), percent(*risk));
             page.line(Tone::Warn, format!("{flag}: unknown risk, {range} chance of a trip or rollback"));
@@ -240,7 +248,11 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
         let rows = assessed.stages.iter().map(|stage| {
             vec![
                 Cell::number(percent(stage.share)),
-                Cell::number(amount(stage.expected_loss())),
+                Cell::number(if assessed.from_prior {
+                    "-".to_owned()
+                } else {
+                    amount(stage.expected_loss())
+                }),
                 interval(stage.revenue_at_risk, amount),
                 interval(stage.exposed_revenue, amount),
             ]

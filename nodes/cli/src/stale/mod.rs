@@ -21,6 +21,16 @@ pub enum StaleCommand {
     Code(CodeCommand),
 }
 
+/// How often uploaded scans found a flag. 0 if that cannot be told.
+pub async fn references(session: &Session, key: &str) -> u64 {
+    live::assessment(session, key)
+        .await
+        .ok()
+        .flatten()
+        .and_then(|own| own.code)
+        .map_or(0, |code| code.count.into())
+}
+
 pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure> {
     match command {
         StaleCommand::Live(command) => live::run(session, command).await,

@@ -41,6 +41,13 @@ pub fn value(
         Err(Failure::new(Exit::Refused, message)
             .note("change the flag first, or pass --force to change the behavior with this patch"))
     };
+    if let Some(flag) = flag.filter(|flag| !flag.objections.is_empty()) {
+        let message = format!("'{key}' is not safe to remove: {}", flag.objections.join("; "));
+        if !args.force {
+            return refusal(message);
+        }
+        progress(&format!("warning: {message}"));
+    }
     match (args.value.as_deref(), served) {
         (Some(typed), _) if args.force => Ok(typed.to_owned()),
         (None, Some(served)) => {

@@ -75,6 +75,7 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
             Kind::Incident | Kind::Unspecified => ui::state("open"),
             Kind::RolledBack => ui::state("rolled back"),
             Kind::Rollout => ui::state("held"),
+            Kind::Removal => ui::badge(Tone::Good, "Finished"),
             Kind::Change => ui::badge(Tone::Warning, "Awaiting approval"),
             Kind::Proposal | Kind::Campaign => ui::state("proposed"),
             Kind::RejectedChange => ui::state("rejected"),

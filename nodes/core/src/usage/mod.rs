@@ -4,6 +4,7 @@ mod attributes;
 mod counters;
 mod distinct;
 pub mod read;
+mod requests;
 pub mod rule_attributes;
 pub mod sample;
 

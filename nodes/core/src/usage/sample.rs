@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::attributes::Names;
 use super::day_of;
 use super::distinct::{self, Registers};
+use super::requests::{Keyless, Requests};
 use super::rule_attributes::{ByEnvironment, RuleAttributes, covers};
 use crate::concurrent::RecentHashes;
 use crate::publish::view::View;
@@ -33,6 +34,8 @@ const MAX_CONTEXT_BYTES: usize = 1_024;
 /// A user who requests more flags counts as a user of all flags.
 const MAX_FLAGS_PER_USER: usize = 128;
 const MAX_RULE_ATTRIBUTES: usize = 32;
+const KEYLESS_FIRST: u64 = 4_096;
+const KEYLESS_ONE_IN: u64 = 64;
 const SEEN_SLOTS: usize = 1 << 15;
 const DEFAULT_ATTRIBUTES: [&str; 12] = [
     "country",
@@ -56,12 +59,8 @@ struct User {
     context: Arc<[u8]>,
     /// Hashes of the requested keys. `None` stands for all flags.
     flags: Option<Vec<u32>>,
-    /// The attributes that are kept only because rules read them.
-    rule_context: Arc<[u8]>,
-    /// How many of the day's rule attributes there were at the user's last request. Later ones are unknown, not absent.
-    rule_attributes: usize,
-    /// One bit per hash of the flags that were requested since that number changed.
-    reread: u64,
+    /// With the attributes that are kept only because rules read them.
+    requests: Requests,
 }
 
 struct Day {
@@ -77,6 +76,8 @@ struct Day {
     users: Mutex<BTreeMap<u64, User>>,
     registers: Registers,
     names: Mutex<Names>,
+    keyless: Mutex<Keyless>,
+    keyless_requests: AtomicU64,
 }
 
 impl Day {
@@ -91,6 +92,8 @@ impl Day {
             users: Mutex::default(),
             registers: Registers::new(),
             names: Mutex::default(),
+            keyless: Mutex::default(),
+            keyless_requests: AtomicU64::new(0),
         })
     }
 
@@ -120,20 +123,14 @@ impl Day {
             unit: unit(),
             context: Arc::default(),
             flags: Some(Vec::new()),
-            rule_context: Arc::default(),
-            rule_attributes: 0,
-            reread: 0,
+            requests: Requests::default(),
         });
-        let (rule_attributes, bit) = (self.rule_attributes.load(), 1 << (flag.unwrap_or(0) % 64));
-        if user.rule_attributes < rule_attributes.len() {
-            (user.rule_attributes, user.reread) = (rule_attributes.len(), 0);
-        }
-        let is_new_flag =
-            user.flags.as_ref().is_some_and(|flags| flag.is_none_or(|flag| !flags.contains(&flag)));
-        if !rule_attributes.is_empty() && (is_new_flag || user.reread & bit == 0) {
-            user.reread |= bit;
-            let kept = Struct::decode(&*user.rule_context).unwrap_or_default();
-            user.rule_context = with_attributes(kept, &rule_attributes, context);
+        let (count, own) = (self.rule_attribute_count.load(Relaxed), flag.unwrap_or(0));
+        if !user.requests.has(own, count) {
+            // A user of all flags has one context for those that have none of their own.
+            let is_listed = user.flags.as_ref().is_some_and(|flags| flags.len() < MAX_FLAGS_PER_USER);
+            let own = if is_listed || user.requests.has(own, 0) { own } else { 0 };
+            user.requests.put(own, count, self.as_sent(context));
         }
         match (&mut user.flags, flag) {
             (None, _) => return,
@@ -152,6 +149,25 @@ impl Day {
             && let Some((largest, _)) = users.pop_last()
         {
             self.threshold.fetch_min(largest - 1, Relaxed);
+        }
+    }
+
+    /// The listed attributes and those that rules read.
+    fn as_sent(&self, context: &Context<'_>) -> Arc<[u8]> {
+        with_attributes(
+            Struct::default(),
+            &[self.attributes.as_slice(), &self.rule_attributes.load()].concat(),
+            context,
+        )
+    }
+
+    /// Takes the first requests without a targeting key, and then some.
+    fn offer_keyless(&self, flag: Option<&str>, context: &Context<'_>) {
+        let number = self.keyless_requests.fetch_add(1, Relaxed);
+        if (number < KEYLESS_FIRST || xxh3_64(&number.to_le_bytes()).is_multiple_of(KEYLESS_ONE_IN))
+            && let Some(mut keyless) = self.keyless.try_lock()
+        {
+            keyless.put(flag.map_or(0, flag_hash), self.as_sent(context));
         }
     }
 
@@ -265,6 +281,8 @@ pub struct Replayable {
     pub units: Vec<u64>,
     /// The same for the environment's sampled users, whichever flags they request.
     pub all_units: Vec<u64>,
+    /// Different contexts that asked for the flag without a targeting key.
+    pub keyless: Vec<Struct>,
 }
 
 /// The samples of all environments.
@@ -274,9 +292,10 @@ pub struct Samples(ArcSwap<Environments>, Mutex<RuleAttributes>);
 impl Samples {
     pub(super) fn offer(&self, view: &View<'_>, flag: Option<&str>, context: &Context<'_>) {
         let unit = context.unit().filter(|unit| unit.len() <= MAX_CONTEXT_BYTES / 2);
-        let (Some(unit), Some(key)) = (unit, view.host().unit_key.get()) else { return };
+        let Some(key) = view.host().unit_key.get() else { return };
         let (environment, all) = (view.environment(), self.0.load());
         if let Some(day) = all.today.get(environment) {
+            let Some(unit) = unit else { return day.offer_keyless(flag, context) };
             let hash = xxh3_64_with_seed(unit.as_bytes(), view.cluster_seed());
             day.offer(hash, flag, context, || key.hash(unit.as_bytes()));
         } else if all.can_start(environment) {
@@ -368,10 +387,10 @@ impl Samples {
 
     /// At most `limit` users of a flag, with the listed attributes.
     pub fn audience(&self, replica: &Replica, environment: &str, flag: &str, limit: usize) -> Audience {
-        self.replayable(replica, environment, flag, &[], limit).audience
+        self.sampled(replica, (environment, flag), None, limit).audience
     }
 
-    /// The same, of the users for whom the named rule attributes are known too.
+    /// The same as the flag's callers sent them, of the users for whom the named rule attributes are known too.
     pub fn replayable(
         &self,
         replica: &Replica,
@@ -380,6 +399,18 @@ impl Samples {
         rule_attributes: &[String],
         limit: usize,
     ) -> Replayable {
+        self.sampled(replica, (environment, flag), Some(rule_attributes), limit)
+    }
+
+    /// Without `rule_attributes`, a context has what any service sent about its user.
+    fn sampled(
+        &self,
+        replica: &Replica,
+        (environment, flag): (&str, &str),
+        rule_attributes: Option<&[String]>,
+        limit: usize,
+    ) -> Replayable {
+        let (is_replay, rule_attributes) = (rule_attributes.is_some(), rule_attributes.unwrap_or_default());
         let users = replica.read(|state| distinct::daily_users(state, environment));
         let all = self.0.load_full();
         // How many of a day's rule attributes a user must have been seen with.
@@ -399,8 +430,19 @@ impl Samples {
         let (flag, needed) = (flag_hash(flag), needed(day));
         let requested = |user: &User| user.flags.as_ref().is_none_or(|flags| flags.contains(&flag));
         let copy = |user: &User| {
-            let contexts = [&user.context, &user.rule_context].map(Arc::clone);
-            (requested(user), user.rule_attributes >= needed, user.unit, contexts)
+            let sent = match is_replay {
+                true if requested(user) => {
+                    user.requests.of([flag, 0], needed).map(|own| vec![Arc::clone(own)])
+                }
+                true => user.requests.all(needed),
+                false => Some(vec![Arc::clone(&user.context)]),
+            };
+            (
+                requested(user),
+                sent.is_some(),
+                user.unit,
+                (Arc::clone(&user.context), sent.unwrap_or_default()),
+            )
         };
         let mut sample: Vec<_> = day.users.lock().values().map(copy).collect();
         let all_units = sample.iter().filter(|user| user.1).map(|user| user.2).collect();
@@ -408,19 +450,22 @@ impl Samples {
         sample.retain(|user| user.0 || whole_environment);
         let (users, share) = (users.max(total), sample.len() as f64 / total);
         let share_variance = (1.0 - share) * (1.0 - total / users) / sample.len().max(1) as f64;
+        let paths = [day.attributes.as_slice(), rule_attributes].concat();
+        let add = |mut context: Struct, sent: &Arc<[u8]>| {
+            let sent = Struct::decode(&**sent).unwrap_or_default();
+            paths
+                .iter()
+                .filter_map(|path| Some((path, attribute(&sent, path)?)))
+                .for_each(|(path, value)| insert(&mut context, path, value));
+            context
+        };
         let decoded =
-            sample.iter().filter(|user| user.1).take(limit).filter_map(|(_, _, unit, [listed, read])| {
-                let mut context = Struct::decode(&**listed).ok()?;
-                if needed > 0 {
-                    let read = Struct::decode(&**read).ok()?;
-                    for path in rule_attributes {
-                        attribute(&read, path)
-                            .into_iter()
-                            .for_each(|value| insert(&mut context, path, value));
-                    }
-                }
-                Some((*unit, context))
+            sample.iter().filter(|user| user.1).take(limit).filter_map(|(_, _, unit, (merged, sent))| {
+                let mut key = Struct::decode(&**merged).ok()?;
+                key.fields.retain(|name, _| name == TARGETING_KEY_ATTRIBUTE);
+                Some((*unit, sent.iter().fold(key, add)))
             });
+        let keyless = day.keyless.lock().of([flag, 0]).map(|sent| add(Struct::default(), sent)).collect();
         let (units, contexts) = decoded.unzip();
         let audience = Audience {
             contexts,
@@ -428,7 +473,7 @@ impl Samples {
             error: distinct::ERROR.hypot(share_variance.sqrt()).min(1.0),
             whole_environment,
         };
-        Replayable { audience, units, all_units }
+        Replayable { audience, units, all_units, keyless }
     }
 }
 

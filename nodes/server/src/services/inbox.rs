@@ -35,6 +35,23 @@ fn visible(state: &State, grant: Option<&Grant>) -> Vec<String> {
     grant.and_then(Grant::environments).map_or_else(|| environments(state, "", usize::MAX), <[_]>::to_vec)
 }
 
+/// How long a removal is offered. The stale-flag report takes over after that.
+const REMOVAL_MS: i64 = 30 * 86_400_000;
+
+/// When the rollout ended that has left a temporary flag on for everyone, if that was recently.
+fn finished(state: &State, record: &featureops_proto::log::FlagRecord) -> Option<prost_types::Timestamp> {
+    let rollout = record
+        .rollout
+        .as_ref()
+        .filter(|own| own.state() == v1::rollout::State::Completed && own.conditions.is_empty())?;
+    let end_time =
+        rollout.end_time.filter(|time| state.log_time_ms() - featureops_proto::unix_ms(time) < REMOVAL_MS)?;
+    let flag = state.flag(&record.environment, &record.flag)?;
+    let stays = matches!(flag.purpose(), v1::Purpose::Operational | v1::Purpose::Permanent);
+    (!stays && lint::status(&flag, state.log_time_ms()).kind() == v1::flag_status::Kind::On)
+        .then_some(end_time)
+}
+
 /// The flags whose key is above `after`, by key.
 pub fn statuses(state: &State, grant: Option<&Grant>, after: &str) -> impl Iterator<Item = Row> {
     let (environments, prefix) = (visible(state, grant), grant.map_or("", Grant::flag_prefix));
@@ -78,6 +95,20 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                     format!("The rollout of {} waits", record.flag),
                     why,
                     record.rollout.as_ref().and_then(|own| own.stage_time),
+                );
+            }
+            if let Some(end_time) = finished(state, record) {
+                let name = format!("environments/{environment}/stale/{}", record.flag);
+                let detail = format!(
+                    "Its rollout is complete. 'featureops stale remove . --flag {}' writes the patch.",
+                    record.flag
+                );
+                add(
+                    Kind::Removal,
+                    name,
+                    format!("{} can be removed from the code", record.flag),
+                    detail,
+                    Some(end_time),
                 );
             }
             let Some(trip) = &record.trip else { continue };

@@ -45,13 +45,17 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
     });
     let risk = match assessment.lowest_risk {
         Some(_) => "Unknown".to_owned(),
+        None if assessment.from_prior => text::label(&assessment.risk_level),
         None => format!("{}, {}", text::probability(assessment.risk), assessment.risk_level),
     };
     let mut figures = vec![
         ("Users affected", affected),
         ("Per day", text::number(estimate(stage.affected_users).round())),
         ("Rollback risk", risk),
-        ("Expected daily loss", text::number(stage.expected_loss.unwrap_or(f64::NAN))),
+        (
+            "Expected daily loss",
+            text::number(stage.expected_loss.filter(|_| !assessment.from_prior).unwrap_or(f64::NAN)),
+        ),
         ("Daily revenue at risk", text::number(estimate(stage.revenue_at_risk))),
         ("Worst case per day", text::number(estimate(stage.exposed_revenue))),
     ];

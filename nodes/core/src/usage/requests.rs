@@ -1,0 +1,97 @@
+//! What each flag's callers sent. Two services may describe one user differently, and a replay needs the flag's own view.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Different contexts of one user. A flag with a further one has no known context.
+const MAX_CONTEXTS: usize = 4;
+const MAX_KEYLESS_FLAGS: usize = 256;
+const MAX_KEYLESS_CONTEXTS: usize = 16;
+
+/// One user's encoded contexts, by the hash of the requested flag.
+#[derive(Default)]
+pub(super) struct Requests {
+    contexts: Vec<Arc<[u8]>>,
+    /// A flag, the place of its context, and how many rule attributes were kept then.
+    flags: Vec<(u32, u8, u8)>,
+}
+
+impl Requests {
+    pub fn has(&self, flag: u32, rule_attributes: usize) -> bool {
+        self.flags.iter().any(|(own, _, kept)| *own == flag && usize::from(*kept) >= rule_attributes)
+    }
+
+    pub fn put(&mut self, flag: u32, rule_attributes: usize, context: Arc<[u8]>) {
+        self.flags.retain(|(own, ..)| *own != flag);
+        let is_unused = |at: &usize| self.flags.iter().all(|(_, own, _)| usize::from(*own) != *at);
+        let known = self.contexts.iter().position(|own| *own == context);
+        let Some(at) = known.or_else(|| (0..MAX_CONTEXTS).find(is_unused)) else { return };
+        match self.contexts.get_mut(at) {
+            Some(place) => *place = context,
+            None => self.contexts.push(context),
+        }
+        self.flags.push((flag, at as u8, rule_attributes as u8));
+    }
+
+    /// All contexts that were sent with so many rule attributes, if any.
+    pub fn all(&self, rule_attributes: usize) -> Option<Vec<Arc<[u8]>>> {
+        let is_known = |at: usize| {
+            self.flags
+                .iter()
+                .any(|(_, own, kept)| usize::from(*own) == at && usize::from(*kept) >= rule_attributes)
+        };
+        let known: Vec<_> = self
+            .contexts
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| is_known(*at))
+            .map(|(_, own)| Arc::clone(own))
+            .collect();
+        (!known.is_empty()).then_some(known)
+    }
+
+    /// The context of the first of these flags that was requested with so many rule attributes.
+    pub fn of(&self, flags: [u32; 2], rule_attributes: usize) -> Option<&Arc<[u8]>> {
+        let (_, at, kept) = flags.iter().find_map(|flag| self.flags.iter().find(|(own, ..)| own == flag))?;
+        self.contexts.get(usize::from(*at)).filter(|_| usize::from(*kept) >= rule_attributes)
+    }
+}
+
+/// The latest different contexts without a targeting key, by the hash of the requested flag.
+#[derive(Default)]
+pub(super) struct Keyless(BTreeMap<u32, Vec<Arc<[u8]>>>);
+
+impl Keyless {
+    pub fn put(&mut self, flag: u32, context: Arc<[u8]>) {
+        if self.0.len() < MAX_KEYLESS_FLAGS || self.0.contains_key(&flag) {
+            let contexts = self.0.entry(flag).or_default();
+            contexts.retain(|own| *own != context);
+            contexts.insert(0, context);
+            contexts.truncate(MAX_KEYLESS_CONTEXTS);
+        }
+    }
+
+    pub fn of(&self, flags: [u32; 2]) -> impl Iterator<Item = &Arc<[u8]>> {
+        flags.into_iter().filter_map(|flag| self.0.get(&flag)).flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_flag_keeps_its_own_context_within_the_bound() {
+        let mut requests = Requests::default();
+        for flag in 1..=5_u8 {
+            requests.put(flag.into(), 1, [flag].into());
+        }
+        requests.put(6, 1, [2].into());
+        requests.put(1, 2, [9].into());
+        let of = |flag, needed| requests.of([flag, 0], needed).map(|own| own[0]);
+        assert_eq!(
+            [of(1, 2), of(2, 1), of(2, 2), of(5, 1), of(6, 1)],
+            [Some(9), Some(2), None, None, Some(2)]
+        );
+    }
+}
