@@ -43,15 +43,24 @@ class Agreement(NodeTest):
         self.cli(f"{there} segment set adults --clause 'age >= 18'")
         self.cli(f"{there} segment set listed")
         name = f"environments/{environment}"
-        self.post("/featureops.v1.SegmentService/UpdateSegmentUnits", {"name": f"{name}/segments/listed", "add": generated.LISTED})
+        self.post(
+            "/featureops.v1.SegmentService/UpdateSegmentUnits",
+            {"name": f"{name}/segments/listed", "add": generated.LISTED},
+        )
         native: dict[str, Json] = {}
         for number in range(16 * SIZE):
             native[f"rules-{number}"] = generated.native_flag(rng, list(native))
-        others = {f"logic-{n}": generated.plain_flag(rng) | {"targeting": json.dumps(generated.logic(rng))} for n in range(8 * SIZE)}
+        others = {
+            f"logic-{n}": generated.plain_flag(rng) | {"targeting": json.dumps(generated.logic(rng))}
+            for n in range(8 * SIZE)
+        }
         experiments = {"even": "", "accounts": "--randomize-by accountId", "bandit": "--policy thompson"}
         others |= {key: generated.plain_flag(rng) | {"defaultVariant": "a"} for key in experiments}
         for key, flag in (native | others).items():
-            self.post("/featureops.v1.FlagService/SetFlag", {"flag": flag | {"name": f"{name}/flags/{key}", "forClients": True}})
+            self.post(
+                "/featureops.v1.FlagService/SetFlag",
+                {"flag": flag | {"name": f"{name}/flags/{key}", "forClients": True}},
+            )
         self.cli(f"{there} metric set orders --kind count")
         for key, options in experiments.items():
             policy = "" if key == "bandit" else "--policy fixed"
@@ -111,7 +120,9 @@ class Agreement(NodeTest):
     def test_a_linked_user_keeps_the_variant_in_process_and_gets_one_in_an_outage(self) -> None:
         flag, relay = self.experiment("linked"), self.relay()
         provider, client = self.connect(relay.url, in_process=True)
-        visitors = {f"visitor-{n}": client.get_string_value(flag, "", EvaluationContext(f"visitor-{n}")) for n in range(20)}
+        visitors = {
+            f"visitor-{n}": client.get_string_value(flag, "", EvaluationContext(f"visitor-{n}")) for n in range(20)
+        }
         self.assertTrue(provider.flush(60))
         self.expect_counts(flag, visitors, 0)
         for visitor, variant in visitors.items():

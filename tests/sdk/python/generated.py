@@ -150,7 +150,10 @@ def expected(flags: dict[str, Json], key: str, fields: Json, version: int) -> st
     if fields.get("targetingKey") in flag.get("forced", {}):
         return "c"
     for needed in flag.get("prerequisites", []):
-        if flags[needed["flag"]].get("disabled") or expected(flags, needed["flag"], fields, version) not in needed["variants"]:
+        if (
+            flags[needed["flag"]].get("disabled")
+            or expected(flags, needed["flag"], fields, version) not in needed["variants"]
+        ):
             return default
     for rule in flag["rules"]:
         if all(holds(condition, fields) for condition in rule["conditions"]):

@@ -89,4 +89,4 @@ class Clients(NodeTest):
         report = {"environment": "production", "batchId": str(uuid.uuid4()), "evaluations": shown}
         self.post("/featureops.v1.TrackingService/ReportActivity", report, self.token)
         self.assertEqual(["variant_mismatch" in self.findings(flag) for flag in (honest, wrong)], [False, True])
-        self.assertIn("flags/wrong", json.dumps(self.post("/featureops.v1.AdministrationService/Doctor", {})))
+        self.assertIn("flags/wrong", json.dumps(self.post("/featureops.v1.AdministrationService/GetNodeHealth", {})))

@@ -102,7 +102,10 @@ class InProcess:
     def answer(self, flag: str, fields: dict[str, Any], *, approximate: bool = False) -> dict[str, Any] | None:
         """None if it takes a node."""
         if self._rules is None:
-            return {"errorCode": "PROVIDER_NOT_READY", "errorDetails": f"the flags are not loaded yet ({self._problem})"}
+            return {
+                "errorCode": "PROVIDER_NOT_READY",
+                "errorDetails": f"the flags are not loaded yet ({self._problem})",
+            }
         return self._rules.answer(flag, fields | self._context, approximate=approximate)
 
     def _run(self, stop: threading.Event, *, follow: bool = True) -> None:

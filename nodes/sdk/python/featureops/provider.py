@@ -286,7 +286,12 @@ class FeatureOpsProvider(AbstractProvider):
         fields, rules = flatten(context), self._in_process
         deadline = (queued_at or time.monotonic()) + self._timeout
         return self._remote.resolve(
-            kind, flag, default, fields, deadline, lambda: rules.answer(flag, fields, approximate=True) if rules else None
+            kind,
+            flag,
+            default,
+            fields,
+            deadline,
+            lambda: rules.answer(flag, fields, approximate=True) if rules else None,
         )
 
     def _resolve_here(

@@ -104,10 +104,18 @@ class Remote:
         """The flags that are marked for clients. None while no node answers."""
         if self._outage and self._outage.busy:
             return None
-        body, headers = encode({"context": fields}).encode(), {"flagd-selector": self._nodes.selector("audience=clients")}
+        body, headers = (
+            encode({"context": fields}).encode(),
+            {"flagd-selector": self._nodes.selector("audience=clients")},
+        )
         try:
             flags: list[dict[str, Any]] | None = self._nodes.post(
-                PATH, lambda: body, lambda response: response.json().get("flags"), self._timeout, headers, repeatable=True
+                PATH,
+                lambda: body,
+                lambda response: response.json().get("flags"),
+                self._timeout,
+                headers,
+                repeatable=True,
             )
         except Unavailable as error:
             self._failed(error)
@@ -143,7 +151,14 @@ class Remote:
         return details
 
     def _recall(
-        self, kind: Kind, flag: str, default: object, fields: dict[str, Any], body: bytes, approximate: Approximate, outage: Unavailable
+        self,
+        kind: Kind,
+        flag: str,
+        default: object,
+        fields: dict[str, Any],
+        body: bytes,
+        approximate: Approximate,
+        outage: Unavailable,
     ) -> FlagResolutionDetails[Any]:
         content = self._last_known.get(flag, body)
         answer = json.loads(content) if content else approximate()

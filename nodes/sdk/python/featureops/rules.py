@@ -58,7 +58,9 @@ class Rules:
             return None
         if chosen is None and not flag.get("defaultVariant"):
             return {"reason": "DEFAULT", "metadata": metadata}
-        variant = str(chosen).lower() if isinstance(chosen, bool) else flag["defaultVariant"] if chosen is None else chosen
+        variant = (
+            str(chosen).lower() if isinstance(chosen, bool) else flag["defaultVariant"] if chosen is None else chosen
+        )
         if not isinstance(variant, str) or (value := flag["variants"].get(variant)) is None:
             return None
         ruled = "SPLIT" if is_split and self._limits[key]["native"] else "TARGETING_MATCH"

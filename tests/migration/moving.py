@@ -1,0 +1,45 @@
+"""What the tests of imports and the flags file share."""
+
+import json
+import tempfile
+import unittest
+from contextlib import ExitStack
+from pathlib import Path
+
+from session import Node
+
+
+class MovingTest(unittest.TestCase):
+    """Its tests share a node, and each has an environment of its own."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.node = Node(cls.enterClassContext(ExitStack()))
+
+    def setUp(self):
+        self.environment = self._testMethodName.replace("_", "-")[5:60].strip("-")
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def command(self, line):
+        return self.node.command(f"--environment {self.environment} {line}")
+
+    def ok(self, line):
+        return self.node.ok(f"--environment {self.environment} {line}")
+
+    def json(self, line):
+        return json.loads(self.ok(f"-o json {line}"))
+
+    def file(self, content):
+        path = self.folder / "flags"
+        path.write_text(content if isinstance(content, str) else json.dumps(content))
+        return path
+
+    def values(self, fields):
+        request = {"environment": self.environment, "context": fields, "noExposure": True}
+        return {
+            own["flag"]: own.get("value")
+            for own in self.node.call("EvaluationService/EvaluateAll", request).get("evaluations", [])
+        }
+
+    def holders(self, flag, count=300):
+        return {number for number in range(count) if self.values({"targetingKey": f"user-{number}"}).get(flag) is True}

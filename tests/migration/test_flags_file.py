@@ -1,0 +1,111 @@
+"""The flags file loses nothing, shows drift, and never undoes a trip or a rollout."""
+
+import json
+import random
+from contextlib import ExitStack
+from pathlib import Path
+
+import jsonschema
+import yaml
+from session import SEEDS, Node
+
+import vendors
+from moving import MovingTest
+
+SCHEMA = Path("docs/reference/flags.schema.json")
+
+
+class FlagsFile(MovingTest):
+    def fill(self, rng, generate):
+        self.ok(f"environment set {self.environment} --fractional {rng.choice([2, 3])}")
+        export, _ = generate(rng)
+        if "many" in export.get("segments", []):
+            export["segments"]["many"]["included"] = vendors.keys(3, 100)
+        self.ok(f"flag import {self.file(export)}")
+        mixed = {"state": "ENABLED", "variants": {"a": 1, "b": "two", "c": [3]}, "defaultVariant": "a"}
+        mixed["targeting"] = {"if": [{"$ref": "adult"}, "c", "b"]}
+        evaluators = {"adult": {">": [{"var": "age"}, 17]}}
+        self.ok(f"flag import {self.file({'flags': {'mixed': mixed}, '$evaluators': evaluators})}")
+        self.ok("flag create no --here --client --variant 1=1.0 --variant on=2.0 --description 'Two\nlines: # yes'")
+        self.ok("flag force no --unit 0123 --variant on")
+        self.ok("flag create moved --here --variant a --variant b --variant c --owner 'ops & co'")
+        for _ in range(3):
+            first, second = rng.randrange(50), rng.randrange(50)
+            split = f"sticky a={first}%,b={second}%,c={100 - first - second}%"
+            self.ok(f"flag set moved --update --rule 'my.rule: age > 1.5 -> {split}'")
+        self.ok("metric set failed --kind proportion --direction lower")
+        self.ok("""metric set big --kind mean --event order --where 'value >= 100' --value-property total""")
+        self.ok("guardrail set moved --metric failed:rate")
+
+    def test_export_apply_export_gives_the_same_file_and_answers(self):
+        generators = [vendors.launchdarkly, vendors.unleash, vendors.growthbook, vendors.flagsmith, vendors.flipt]
+        source, empty = self.node, Node(self.enterContext(ExitStack()))
+        for seed in SEEDS:
+            rng, self.environment, self.node = random.Random(seed), f"seed-{seed}", source
+            self.fill(rng, generators[seed % len(generators)])
+            text, users = self.ok("export"), [vendors.user(rng, number) for number in range(100)]
+            jsonschema.validate(yaml.safe_load(text), json.loads(SCHEMA.read_text()))
+            self.assertNotIn("operator:", text.partition("\nflags:")[2].partition("\nguardrails:")[0])
+            answers = [self.values(user) for user in users]
+            self.ok(f"plan {self.file(text)}")
+            self.node = empty
+            self.assertEqual(self.command(f"plan {self.file(text)}").returncode, 4)
+            self.assertEqual(self.values({}), {})
+            self.ok(f"apply {self.file(text)}")
+            self.assertEqual(self.ok("export"), text)
+            self.assertEqual([self.values(user) for user in users], answers)
+            self.assertEqual(len(self.json("change list")["changes"]), 1)
+            self.ok(f"plan {self.file(text)}")
+
+    def test_the_published_schema_is_current(self):
+        self.assertEqual(json.loads(self.ok("export --schema")), json.loads(SCHEMA.read_text()))
+
+    def test_a_handwritten_file_of_200_flags_applies_once_and_shows_drift(self):
+        flags = {
+            f"flag-{number}": {"variants": {"on": True, "off": False}, "defaultVariant": "off", "safeVariant": "off"}
+            for number in range(200)
+        }
+        flags["flag-0"] |= {
+            "rules": ["in-segment(beta) -> on"],
+            "prerequisites": [{"flag": "flag-9", "variants": ["off"]}],
+            "purpose": "release",
+        }
+        metrics = {"failed": {"kind": "PROPORTION", "direction": "LOWER_IS_BETTER"}}
+        file = {"flags": flags, "segments": {"beta": {"clauses": ['plan = "pro"']}}, "metrics": metrics}
+        path = self.file(yaml.safe_dump(file | {"guardrails": {"flag-0": {"rules": [{"metric": "failed"}]}}}))
+        self.ok(f"apply {path}")
+        self.assertTrue(self.values({"plan": "pro"})["flag-0"])
+        self.assertEqual(self.json("guardrail get flag-0")["rules"][0]["source"], "OUTCOMES")
+        self.assertIn("nothing to apply", self.ok(f"plan {path}"))
+        self.ok("flag on flag-1")
+        self.ok("flag create extra --here")
+        drift = self.command(f"plan {path}")
+        self.assertEqual((drift.returncode, "flag-1" in drift.stdout, "such as extra" in drift.stdout), (4, True, True))
+        self.ok(f"apply {path} --prune")
+        self.assertEqual([self.values({}).get(key) for key in ("flag-1", "extra")], [False, None])
+
+    def test_a_trip_and_a_rollout_stay(self):
+        for key in ("tripped", "rolling"):
+            self.ok(f"flag create {key} --here")
+        self.ok("flag on tripped")
+        file = yaml.safe_load(self.ok("export"))
+        self.ok("trip tripped --reason test")
+        self.ok("rollout start rolling --by-time --stages 30,100")
+        file["flags"]["tripped"]["safeVariant"] = "on"
+        users = self.holders("rolling")
+        for content in (file, {"flags": {}}):
+            self.assertRegex(
+                self.ok(f"apply {self.file(content)} --prune"), "(?s)(?=.*is tripped)(?=.*rollout under way)"
+            )
+            self.assertEqual((self.holders("tripped"), self.holders("rolling")), (set(), users))
+
+    def test_a_fault_names_its_place_and_changes_nothing(self):
+        good = {"variants": {"on": True}}
+        for entry, named in (
+            ({"rules": ["a = b -> on"]}, "flags.bad: rule 1"),
+            ({"ruls": []}, "did you mean 'rules'"),
+            ({"defaultVariant": "x"}, "no such variant"),
+        ):
+            ended = self.command(f"apply {self.file({'flags': {'a': good, 'bad': good | entry}})}")
+            self.assertIn(named, ended.stderr)
+            self.assertEqual(self.values({}), {})
