@@ -180,7 +180,8 @@ fn flag_object_key(value: Node<'_>) -> Option<Node<'_>> {
         Some(call)
             if sdk::method(&call).or_else(|| sdk::conventional(&call)).is_none_or(|_| {
                 value.token("new").is_some()
-                    || call.name.text().starts_with(char::is_uppercase) && call.name.text().ends_with("Flag")
+                    || call.name.text().starts_with(char::is_uppercase)
+                        && (call.name.text().ends_with("Flag") || value.language() == Language::Python)
             }) =>
         {
             (call.name, call.arguments)

@@ -35,6 +35,9 @@ impl<'t> Evaluation<'t> {
 /// A method that asks an object for its own state, as in `NEW_CART.isEnabled()`.
 pub fn asks_flag_object(call: &Call<'_>) -> Option<Method> {
     let name = call.name.text();
+    if listed("check_value checkValue", name) {
+        return Some(Method::default());
+    }
     let asks = listed("isOn is_on IsOn", name)
         || subwords(name).any(|word| is_one_of("enabled active disabled", word))
             && subwords(name)
@@ -134,7 +137,8 @@ impl Index {
                     .through(name, shape),
             );
         }
-        if let Some(evaluation) = self.flag_object(node, call) {
+        if let Some(mut evaluation) = self.flag_object(node, call) {
+            evaluation.obstacle.take_if(|(_, shape)| configured.is_some() && *shape == Shape::Unsure);
             return Some(evaluation);
         }
         let known = reader.as_ref().map(|reader| reader.summary.method).or_else(|| sdk::method(call));

@@ -136,6 +136,9 @@ impl Edit {
                 Self::erase(node.tree, start_with_comments(node, node.end())..node.end())
             }
             (None, Some(previous)) => Self::range(previous.end()..node.end(), ""),
+            (None, None) if node.parent_in("object").is_some_and(|list| list.tokens().count() == 3) => {
+                Self::replace(node.or_parent("object"), "{}")
+            }
             (None, None) => Self::erase(node.tree, node.start()..node.end()),
         }
     }

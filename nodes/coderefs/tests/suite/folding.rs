@@ -69,7 +69,10 @@ fn folds_and_deletes_flag_objects() {
     assert_eq!(left, NONE);
     let class = "class Feature {\n  isEnabled() { visits.push(1); return client.isEnabled(this.key); }\n}\n";
     let code = format!("{class}if (new Feature('fast-pay').isEnabled()) a();\n");
-    assert_eq!(check("true", None, &[("a.js", &code, SAME)]).len(), 1);
+    assert!(check("true", None, &[("a.js", &code, SAME)])[0].ends_with("--wrapper isEnabled"));
+    assert_eq!(check("true", Some("isEnabled"), &[("a.js", &code, &format!("{class}a();\n"))]), NONE);
+    let python = "QUICK = Feature('fast-pay')\nif QUICK.check_value(identifier=n, default=False):\n    a()\n";
+    assert_eq!(check("true", None, &[("a.py", python, "a()\n")]), NONE);
 }
 
 #[test]
