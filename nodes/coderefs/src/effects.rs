@@ -11,7 +11,7 @@ const EFFECTS: &str = "await await_expression yield yield_expression update_expr
 const BUILDERS: &str = "EvaluationContext ImmutableContext MutableContext LDContext LDUser LDValue UnleashContext \
     ContextBuilder Context ldcontext lduser ldvalue HashMap Map List Value String Vec";
 const FUNCTIONS_WITHOUT_EFFECT: &str = "Some Boolean str string len bool dict isinstance useFlags useLDClient useTreatments useSplitTreatments useGrowthBook \
-    usePostHog useFeatureFlags useFeatures useToggles getFeatureFlags";
+    usePostHog useFeatureFlags useFeatures useToggles getFeatureFlags useSelector useContext useMemo useCallback";
 const METHODS_WITHOUT_EFFECT: &str = "NewEvaluationContext NewTargetlessEvaluationContext WithContext WithFallback Background \
     TODO Context equals isEmpty is_empty len startsWith startswith includes contains toString to_string to_owned as_str clone into";
 

@@ -156,6 +156,10 @@ impl Index {
             (None, Some(known)) => known,
             (None, None) => return self.conventional(node, call, name),
         };
+        // A project may define its own function with the name of an SDK's.
+        if reader.is_none() && configured.is_none() && self.is_own_function(call, name) {
+            shape = self.outline(call, name).map_or(shape, |outline| outline.shape);
+        }
         let key_node = sdk::key_argument(call, method.position, Self::keywords(reader.as_ref()))?;
         let key = self.resolve_key(key_node);
         if key.is_none()
@@ -231,7 +235,8 @@ impl Index {
         let Some(outline) = self.outline(call, name) else { return evaluation };
         evaluation.method.asynchronous |= outline.method.asynchronous;
         evaluation.method.fallible = outline.method.fallible;
-        evaluation.through(name, outline.shape)
+        let is_compared = outline.compares && call.arguments.len() > 1;
+        evaluation.through(name, if is_compared { Shape::Other } else { outline.shape })
     }
 
     /// Reads of an object with all flags' values. Unless the object is certain to be one, only known keys count.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::dynamic::glob;
+use crate::mentions::is_comment;
 use crate::namesakes::speaks_of_flags;
 use crate::repository::{Note, Source, is_document, is_test};
 use crate::spelling::{FLAG_AFFIXES, is_one_of, normalized, subwords};
@@ -17,6 +18,8 @@ pub struct Fragment {
     pub note: Note,
     /// A glob of the keys that have this part.
     pub pattern: String,
+    /// The part is the key's own name, not that of a group of keys.
+    pub is_ending: bool,
 }
 
 struct Part<'k> {
@@ -26,6 +29,8 @@ struct Part<'k> {
     is_word: bool,
     /// The start of several keys, such as a service's name.
     is_namespace: bool,
+    /// Only words such as `enabled` follow it.
+    is_ending: bool,
 }
 
 fn parts<'k>(key: &'k str, known: &BTreeSet<&str>, found: &mut BTreeMap<String, Vec<Part<'k>>>) {
@@ -57,13 +62,14 @@ fn parts<'k>(key: &'k str, known: &BTreeSet<&str>, found: &mut BTreeMap<String, 
                 key,
                 pattern: format!("{}{part}{}", rest(before), rest(after)),
                 is_word,
+                is_ending: !says_something(after),
                 is_namespace: at == 0 && says_something(after) && is_shared(),
             });
         }
     }
 }
 
-/// One quoted part of each of `keys` that has any. `unknown` holds the files that evaluate an unknown key.
+/// At most two quoted parts of each key. `unknown` holds the files that evaluate an unknown key.
 pub fn find<'k>(
     sources: &[Source],
     keys: impl Iterator<Item = &'k str>,
@@ -87,7 +93,7 @@ pub fn find<'k>(
         let is_near = unknown.contains(&source.path)
             || speaks_of_flags(&source.path)
             || source.is_code() && modules.iter().any(|module| has_word(&source.text, module));
-        for (line, number) in source.text.lines().zip(1..) {
+        for (line, number) in source.text.lines().zip(1..).filter(|(line, _)| !is_comment(line)) {
             let mut quoted = line.split(['"', '\'', '`']);
             // What is before the first quote and after the last one is not quoted.
             let _ = (quoted.next(), quoted.next_back());
@@ -99,15 +105,16 @@ pub fn find<'k>(
                             && (!part.is_word || is_near || speaks_of_flags(line))
                             && (!part.is_namespace || is_joined)
                     };
-                    for Part { key, pattern, .. } in
+                    for Part { key, pattern, is_ending, .. } in
                         by_text.get(&normalized(piece)).into_iter().flatten().filter(fits)
                     {
-                        found.entry(*key).or_insert_with(|| {
+                        found.entry((*key, *is_ending)).or_insert_with(|| {
                             let message = format!(
                                 "`{piece}` is a part of '{key}', and some keys are only known at run time"
                             );
                             Fragment {
                                 note: Note::new(&source.path, number, message),
+                                is_ending: *is_ending,
                                 pattern: pattern.clone(),
                             }
                         });

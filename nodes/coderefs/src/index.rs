@@ -56,7 +56,10 @@ impl Function {
 }
 
 fn may_read_flags(name: Node<'_>) -> bool {
-    contains_any(name.text(), "flag feature toggle enabled disabled active bool gate experiment switch")
+    contains_any(
+        name.text(),
+        "flag feature toggle enabled disabled active bool gate experiment switch variation treatment",
+    )
 }
 
 fn is_default_export(function: Node<'_>) -> bool {
@@ -393,6 +396,17 @@ impl Index {
         Some(first)
     }
 
+    pub fn is_own_function(&self, call: &Call<'_>, name: &str) -> bool {
+        let is_package = || {
+            let module = call.name.declaration().and_then(Node::import).map(|(module, _)| module);
+            module.is_some_and(|own| {
+                contains_any(own, "unleash/ launchdarkly- @openfeature @growthbook statsig- posthog-")
+                    && !own.starts_with('.')
+            })
+        };
+        call.receiver.is_none() && !is_package() && !self.reachable(call, name).is_empty()
+    }
+
     /// What the definitions of a conventionally named function say about it.
     pub fn outline(&self, call: &Call<'_>, name: &str) -> Option<&Summary> {
         let mut found = self.reachable(call, name);
@@ -439,7 +453,8 @@ fn exported_variable<'t>(evaluation: &Evaluation<'t>) -> Option<(Node<'t>, Reade
         evaluation.obstacle.is_none() && method.field.is_none() && (value != node || !method.asynchronous);
     let method =
         Method { value: method.value, negated: method.negated, guessed: method.guessed, ..Method::default() };
-    let summary = Summary { shape: Shape::Value, method, helpers: Vec::new(), is_conventional: false };
+    let summary =
+        Summary { shape: Shape::Value, method, helpers: Vec::new(), is_conventional: false, compares: false };
     (is_exported && is_plain)
         .then_some((name, Reader { key: Key::Fixed(evaluation.key.clone()?), summary, is_property: true }))
 }

@@ -28,11 +28,12 @@ pub struct Mention {
 impl Mention {
     /// Whether it is in a comment or a document, where it cannot affect the program.
     pub fn is_prose(&self) -> bool {
-        is_document(&self.reference.path)
-            || ["//", "# ", "/*", "* ", "{/*", "<!--"]
-                .iter()
-                .any(|mark| self.reference.code.starts_with(mark))
+        is_document(&self.reference.path) || is_comment(&self.reference.code)
     }
+}
+
+pub fn is_comment(line: &str) -> bool {
+    ["//", "# ", "/*", "* ", "{/*", "<!--"].iter().any(|mark| line.trim_start().starts_with(mark))
 }
 
 pub struct Search<'k> {

@@ -9,10 +9,10 @@ use crate::fragments;
 use crate::index::Index;
 use crate::mentions::{Mention, Search};
 use crate::records::is_changelog;
-use crate::repository::{Note, Progress, Repository, Source, is_document, is_test};
+use crate::repository::{Note, Progress, Repository, Source, is_document, is_test, is_typescript};
 use crate::rewrite::{Rewriter, Rewritten, wrapper_option};
 use crate::scan::Reference;
-use crate::sdk::Wrapper;
+use crate::sdk::{Wrapper, conventional};
 use crate::syntax::{AWAITS, FUNCTIONS, Node, contains_any, has_word};
 use crate::wrappers::Shape;
 
@@ -197,6 +197,20 @@ impl Draft<'_> {
             .all(|mention| mention.is_prose() || is_definition(mention) || is_recorded(mention))
     }
 
+    /// Whether a test that stays would still name the flag after a TypeScript type has lost it.
+    fn would_break_types(&self) -> bool {
+        if !self.relevant().any(|source| self.rewriter.has_type_entry(source)) {
+            return false;
+        }
+        let mut trial = self.clone();
+        trial.finish(true);
+        trial.mentions().iter().any(|mention| {
+            let Reference { path, code, test, .. } = &mention.reference;
+            let is_title = ["it(", "test(", "describe("].iter().any(|start| code.starts_with(start));
+            *test && is_typescript(path) && !is_title && !mention.is_prose()
+        })
+    }
+
     fn relevant(&self) -> impl Iterator<Item = &Source> {
         self.relevant.iter().filter_map(|position| self.sources.get(*position))
     }
@@ -215,8 +229,10 @@ impl Draft<'_> {
         let Rewriter { index, key, .. } = *self.rewriter;
         let note = |node: Node<'_>| {
             let call = node.call().filter(|_| node.token("new").is_none())?;
+            let is_named = conventional(&call).is_some()
+                && node.or_parent(AWAITS).parent_in("expression_statement decorator").is_none();
             let is_returned = node.or_parent(AWAITS).parent_in("return_statement").is_some();
-            let arguments = call.arguments.iter().filter(|_| is_returned || is_condition(node));
+            let arguments = call.arguments.iter().filter(|_| is_returned || is_named || is_condition(node));
             let (position, argument) =
                 arguments.enumerate().find(|(_, own)| index.resolve_key(**own).as_deref() == Some(key))?;
             let receiver = call
@@ -302,7 +318,7 @@ pub fn remove(
     }
     let (mut dynamic, unknown) = dynamic.into_sites();
     let mut fragments = fragments::find(&repository.sources, [key].into_iter(), &BTreeSet::new(), &unknown);
-    fragments.retain(|own| !is_read || unknown.contains(&own.note.path));
+    fragments.retain(|own| !is_read || own.is_ending && unknown.contains(&own.note.path));
     dynamic.retain(|site| dynamic::matches(&site.pattern, key));
     // A loop that evaluates each key of a table serves this flag too, if its file has the flag or imports one that does.
     let is_near = |site: &DynamicKey| {
@@ -337,7 +353,13 @@ pub fn remove(
     let needed =
         rewriter.needed_entries(relevant.iter().filter_map(|position| repository.sources.get(*position)));
     // A flag that is only defined here is read by another project.
-    draft.finish(is_read && !may_be_built && needed.is_empty() && draft.removes_every_use());
+    draft.finish(
+        is_read
+            && !may_be_built
+            && needed.is_empty()
+            && draft.removes_every_use()
+            && !draft.would_break_types(),
+    );
     draft.notes.extend(needed.into_iter().chain(fragments.into_iter().map(|own| own.note)));
     let mut notes = if repository.single_file {
         Vec::new()

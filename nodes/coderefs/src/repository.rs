@@ -168,6 +168,10 @@ pub(crate) fn is_document(path: &str) -> bool {
     listed("md mdx rst adoc", extension(path))
 }
 
+pub(crate) fn is_typescript(path: &str) -> bool {
+    listed("ts tsx mts cts", extension(path))
+}
+
 fn is_media(path: &str) -> bool {
     listed(MEDIA_EXTENSIONS, &extension(path).to_ascii_lowercase())
 }

@@ -29,6 +29,8 @@ pub struct Summary {
     pub helpers: Vec<String>,
     /// Its name says that it gives a flag's value, and its body does not contradict that.
     pub is_conventional: bool,
+    /// It compares the value with something that a caller may pass.
+    pub compares: bool,
 }
 
 /// Calls that give back a function which does what their argument does.
@@ -71,6 +73,7 @@ pub fn indirect_function(name: Node<'_>) -> Option<Summary> {
         method: Method::default(),
         helpers: Vec::new(),
         is_conventional: false,
+        compares: false,
     };
     call.arguments.iter().any(wraps).then_some(summary)
 }
@@ -289,7 +292,10 @@ pub fn outline(function: Node<'_>) -> Summary {
     } else {
         Shape::Value
     };
-    Summary { shape, method, helpers: Vec::new(), is_conventional: false }
+    let compares = results(function).into_iter().any(|result| {
+        matches!(result.unwrapped().binary(), Some((_, "==" | "===" | "!=" | "!==", other)) if other.declaration().is_some_and(Node::is_local))
+    });
+    Summary { shape, method, helpers: Vec::new(), is_conventional: false, compares }
 }
 
 /// Summarizes a function that contains the evaluation `read`. `key` is its parameter that holds the key, if any.
@@ -351,9 +357,10 @@ pub fn summarize<'t>(function: Node<'t>, read: Node<'t>, inner: Method, key: Opt
             method: Method { field: None, ..method },
             helpers: Vec::new(),
             is_conventional,
+            compares: false,
         };
     }
-    Summary { shape, method, helpers, is_conventional }
+    Summary { shape, method, helpers, is_conventional, compares: false }
 }
 
 fn is_plain_question(name: &str) -> Option<Method> {

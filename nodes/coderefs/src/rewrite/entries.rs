@@ -116,6 +116,13 @@ impl Rewriter<'_> {
         }
     }
 
+    pub fn has_type_entry(&self, source: &Source) -> bool {
+        let is_entry = |node: Node<'_>| {
+            node.is("property_signature literal_type") && self.entry(node, &source.text).is_some()
+        };
+        source.editable().is_some_and(|tree| tree.nodes().any(is_entry))
+    }
+
     /// Only safe once nothing reads the flag.
     pub fn delete_entries(&self, source: &mut Source, original: &str) {
         if source.language().is_none() {

@@ -101,10 +101,18 @@ impl Rewriter<'_> {
                     Err(reason) => refused.push(Note::new(&tree.path, evaluation.key_node.line(), reason)),
                 }
             }
+            let unused = unused::left_unused(original, tree).into_iter().map(|name| {
+                Note::new(
+                    &tree.path,
+                    name.line(),
+                    format!("`{}` is no longer used, which the compiler may reject", name.text()),
+                )
+            });
             let constants = value::placeholders(tree)
                 .filter_map(|(node, value)| {
                     Some(Note::new(&tree.path, node.line(), self.leftover(node, &value)?))
                 })
+                .chain(unused)
                 .collect();
             let passed_on =
                 value::placeholders(tree).filter(|(node, value)| self.leftover(*node, value).is_some());

@@ -11,11 +11,11 @@ use super::{Rewriter, Rule, unsure};
 use crate::constants::original_name;
 use crate::effects::is_pure;
 use crate::names::Role;
-use crate::repository::{Source, is_test};
+use crate::repository::{Source, is_test, is_typescript};
 use crate::sdk::FLAG_WORDS;
 use crate::spelling::normalized;
 use crate::syntax::{
-    FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any, has_word, listed,
+    AWAITS, FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any, has_word, listed,
 };
 use crate::wrappers::is_harmless_decorator;
 
@@ -212,7 +212,8 @@ fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
     {
         return match pattern.only_child() {
             None => Some(Ok(Edit::delete_element(entry))),
-            Some(_) => droppable(declarator.field("value")?).then(|| delete_declarator(declarator)),
+            Some(_) if droppable(declarator.field("value")?) => Some(delete_declarator(declarator)),
+            Some(_) => only_initializer(declarator),
         };
     }
     let removable = value.map_or(
@@ -231,7 +232,34 @@ fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
         }
         return Some(delete_declarator(declarator));
     }
-    (name.language() == Language::Go && name.is_local()).then(|| go_variable(name))?
+    match name.language() {
+        _ if !name.is_local() => None,
+        Language::Go => go_variable(name),
+        _ => value.and_then(|_| only_initializer(declarator)),
+    }
+}
+
+/// TypeScript may be set to reject an unused variable, so only the call that initializes it stays.
+fn only_initializer(declarator: Node<'_>) -> Rule {
+    let statement = declarator.parent_in("lexical_declaration").filter(|own| own.only_child().is_some())?;
+    let value = declarator.field("value").filter(|_| is_typescript(&declarator.tree.path))?;
+    let call = value.first().filter(|_| value.is(AWAITS)).unwrap_or(value).call();
+    (call.is_some()
+        && statement.parent_in(STATEMENT_LISTS).is_some()
+        && !value.text().starts_with(['{', '(']))
+    .then(|| Ok(Edit::range(statement.start()..value.start(), "")))
+}
+
+/// The TypeScript names that lost their last use and could not be deleted, such as parameters.
+pub fn left_unused<'t>(before: &Tree, after: &'t Tree) -> Vec<Node<'t>> {
+    if !is_typescript(&after.path) || before.text == after.text {
+        return Vec::new();
+    }
+    let baseline = Baseline::of(before);
+    let names = after
+        .declarations()
+        .filter(|name| name.is_inner() && !name.text().starts_with('_') && is_unused(*name));
+    names.filter(|name| !baseline.0.contains(&identity(*name))).collect()
 }
 
 /// Go rejects an unused variable, so one whose initializer must still run is discarded explicitly.

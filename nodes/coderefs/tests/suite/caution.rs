@@ -217,3 +217,30 @@ fn a_wrapper_keeps_its_own_condition_however_it_is_defined() {
     let caller = format!("{named}if (isFeatureEnabled('fast-pay')) a();\n");
     assert_eq!(check("true", None, &[plain, ("a.js", &caller, "a();\n")]), NONE);
 }
+
+#[test]
+fn a_projects_own_function_is_not_trusted_for_an_sdks_name() {
+    let hook = "import { useFlag as useRemote } from 'sdk';\nexport const useFlag = (flag) => {\n  const remote = useRemote(flag);\n  return process.env.KIOSK ? false : remote;\n};\n";
+    let page = ("a.js", "import { useFlag } from './hooks';\nif (useFlag('fast-pay')) a();\n", SAME);
+    assert!(check("true", None, &[("hooks.js", hook, SAME), page])[0].contains("--wrapper useFlag"));
+}
+
+#[test]
+fn leaves_a_call_that_says_which_value_it_expects() {
+    let function = "function isFlagEnabled(key, wanted = true) { return store[key] === wanted; }\n";
+    let code = format!("{function}if (isFlagEnabled('fast-pay', false)) a();\n");
+    assert_eq!(check("true", None, &[("a.js", &code, SAME)]).len(), 1);
+}
+
+#[test]
+fn typescript_still_compiles_or_the_place_is_listed() {
+    let types = ("types.ts", "export type Flags = {\n  fastPay: boolean;\n  tips: boolean;\n};\n", SAME);
+    let test =
+        ("a.test.ts", "it('pays', () => {\n  pay(asFlags({ fastPay: false, tips: true }));\n});\n", SAME);
+    assert_eq!(check("true", None, &[USE, types, test]).len(), 2);
+
+    let before = "function f(old: boolean) {\n  const near = useSelector(isNear);\n  const far = load();\n  return old || near || far || useFlag('fast-pay') ? 1 : 2;\n}\n";
+    let left =
+        check("true", None, &[("a.ts", before, "function f(old: boolean) {\n  load();\n  return 1;\n}\n")]);
+    assert_eq!(left, ["a.ts:1: `old` is no longer used, which the compiler may reject"]);
+}
