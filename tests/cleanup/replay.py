@@ -1,7 +1,7 @@
 """Replay real flag removals: run `stale scan` and `stale remove` on each commit's parent.
 
 COMMITS lists model-labelled commits. `files` were changed for the flag and refer to it;
-`consequential` files changed only as a result and are not scored. The code under test is
+any `consequential` files changed only as a result and are not scored. The code under test is
 only read, never built or run.
 
 Columns: labelled files; how many of them are in the scan's references to the flag, the patch
