@@ -36,7 +36,7 @@ class Advice(MovingTest):
 
     def test_keyless_requests_and_later_times_are_never_no_risk(self):
         self.ok("flag create banner --here")
-        for number in range(200):
+        for number in range(320):
             self.read("banner", targetingKey=f"u{number}", plan="pro")
             self.read("banner", plan="guest")
         later = '{"if": [{">": [{"var": "$flagd.timestamp"}, 4000000000]}, "on"]}'
@@ -45,7 +45,8 @@ class Advice(MovingTest):
             (f"--targeting '{later}'", "time"),
         ):
             assessed = self.json(f"impact assess banner {draft}")
-            self.assertEqual((assessed["riskLevel"], reason in assessed["unknownReason"]), ("unknown", True))
+            self.assertEqual(assessed["riskLevel"], "unknown", assessed)
+            self.assertIn(reason, assessed["unknownReason"])
         self.assertEqual(self.json("""impact assess banner --rule 'plan = "none" -> on'""")["riskLevel"], "none")
 
     def test_a_removal_is_refused_for_another_environment_a_schedule_or_a_kill_switch(self):
@@ -61,7 +62,7 @@ class Advice(MovingTest):
         for key, reason in (("split", "another value in asia"), ("timed", "scheduled"), ("switch", "operational")):
             ended = self.command(f"stale remove {self.folder} --flag {key}")
             self.assertEqual((ended.returncode, reason in ended.stderr, ended.stdout), (4, True, ""))
-            self.assertIn("-    old()", self.ok(f"stale remove {self.folder} --flag {key} --force"))
+            self.assertIn("-    old()", self.ok(f"stale remove {self.folder} --flag {key} --value true --force"))
         self.assertIn("-    old()", self.ok(f"stale remove {self.folder} --flag done"))
 
     def test_archiving_a_used_flag_warns(self):

@@ -26,6 +26,8 @@ class FlagsFile(MovingTest):
         mixed["targeting"] = {"if": [{"$ref": "adult"}, "c", "b"]}
         evaluators = {"adult": {">": [{"var": "age"}, 17]}}
         self.ok(f"flag import {self.file({'flags': {'mixed': mixed}, '$evaluators': evaluators})}")
+        self.ok("flag create grown --here")
+        self.ok("""flag set grown --update --targeting '{"if": [{"$ref": "adult"}, "on"]}'""")
         self.ok("flag create no --here --client --variant 1=1.0 --variant on=2.0 --description 'Two\nlines: # yes'")
         self.ok("flag force no --unit 0123 --variant on")
         self.ok("flag create moved --here --variant a --variant b --variant c --owner 'ops & co'")
@@ -34,7 +36,7 @@ class FlagsFile(MovingTest):
             split = f"sticky a={first}%,b={second}%,c={100 - first - second}%"
             self.ok(f"flag set moved --update --rule 'my.rule: age > 1.5 -> {split}'")
         self.ok("metric set failed --kind proportion --direction lower")
-        self.ok("""metric set big --kind mean --event order --where 'value >= 100' --value-property total""")
+        self.ok("""metric set big --kind mean --event order --where 'value >= 100' --value total""")
         self.ok("guardrail set moved --metric failed:rate")
 
     def test_export_apply_export_gives_the_same_file_and_answers(self):

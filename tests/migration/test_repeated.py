@@ -147,7 +147,7 @@ class Repeated(MovingTest):
         self.ok("flag on sale --for 'in-segment(testers)'")
         self.ok("trip sale --reason test")
         exported = self.json("flag export")
-        self.ok("resume sale")
+        self.ok("resume sale --reason test")
         self.ok(f"flag import {self.file(exported)}")
         self.assertTrue(self.values({"beta": True})["sale"])
         exported["flags"]["sale"]["metadata"] = {"team": "web"}
@@ -163,4 +163,4 @@ class Repeated(MovingTest):
         }
         first = feature("form", 10)["strategies"][0] | {"constraints": [constraint]}
         self.load(feature("form") | {"strategies": [first, *feature("form", 25)["strategies"]]})
-        self.assertIsNone(self.node.review_form("flags/form/targeting"))
+        self.assertIsNone(self.node.review_form("flags/form"))

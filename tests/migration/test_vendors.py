@@ -63,6 +63,8 @@ class Vendors(MovingTest):
                 if isinstance(expected, dict):
                     variant = values.get(f"{key}.variant")
                     payload = expected.get("payload", {}).get("value")
+                    if expected.get("payload", {}).get("type") == "number":
+                        payload = float(payload)
                     is_same = variant in (expected["name"], payload) if expected["enabled"] else variant is None
                     found, expected = (found, is_same), (expected["feature_enabled"], True)
                 agreed += found == expected

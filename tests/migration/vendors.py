@@ -3,6 +3,7 @@
 import base64
 import json
 import logging
+import zlib
 
 from flag_engine.engine import get_evaluation_result
 from flagsmith.mappers import map_environment_document_to_context
@@ -282,9 +283,16 @@ class FliptAnswers:
         return {
             flag["key"]: self.client.evaluate_boolean(flag["key"], *asked).enabled
             if "rollouts" in flag
-            else self.client.evaluate_variant(flag["key"], *asked).variant_key or None
+            else self.variant(flag, asked)
             for flag in self.flags
         }
+
+    def variant(self, flag, asked):
+        """Where a rule distributes less than 100%, Flipt's server matches nobody beyond it, and this SDK everybody."""
+        distributed = round(sum(own["rollout"] for own in flag["rules"][0]["distributions"]) * 10)
+        if zlib.crc32((flag["key"] + asked[0]).encode()) % 1000 >= distributed:
+            return None
+        return self.client.evaluate_variant(flag["key"], *asked).variant_key or None
 
 
 def flagsmith(rng):

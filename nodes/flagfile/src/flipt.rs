@@ -116,17 +116,19 @@ fn variants(
             .iter()
             .map(|(name, percent)| (name.clone(), f64::from((*percent as f32 * 10.0).floor())))
             .collect();
-        let ends = forms::accumulated(&buckets, 1_000.0).chain(
-            (buckets.iter().map(|(_, own)| own).sum::<f64>() < 1_000.0).then(|| (flag.off.clone(), 1.0)),
-        );
+        let rest = 100.0 - shares.iter().map(|(_, percent)| percent).sum::<f64>();
+        // What rounding leaves goes to the last variant, as in Flipt's client-side SDKs.
+        let last = if rest > 0.1 { Some(&flag.off) } else { buckets.last().map(|(name, _)| name) };
+        
+        let ends =
+            forms::accumulated(&buckets, 1_000.0).take(buckets.len().saturating_sub(usize::from(rest <= 0.1))).chain(last.map(|name| (name.clone(), 1.0)));
         let native = if shares.is_empty() {
             flag.off.clone()
         } else {
             forms::split(&forms::hashing(Function::Flipt, key, &[]), ends)
         };
-        let rest = 100.0 - shares.iter().map(|(_, percent)| percent).sum::<f64>();
         if rest > 0.1 {
-            out.note("a rule distributes less than 100%; the remaining users get the default");
+            out.note("a rule distributes less than 100%; the remaining users get the default, as from Flipt's server");
             shares.push((flag.off.clone(), rest));
         }
         Ok((

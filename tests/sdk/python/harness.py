@@ -118,7 +118,7 @@ class NodeTest(unittest.TestCase):
         assert ended.returncode == 0, f"{line}: {ended.stderr}"
         return json.loads(ended.stdout)
 
-    def post(self, path: str, body: object, token: str = "") -> Any:
+    def post(self, path: str, body: Any, token: str = "") -> Any:
         response = requests.post(self.url + path, json=body, headers={"authorization": f"Bearer {token or self.admin}"})
         assert response.ok, response.text
         return response.json()

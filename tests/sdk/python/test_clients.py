@@ -3,6 +3,7 @@
 import json
 import time
 import uuid
+from typing import Any
 
 import requests
 from openfeature.evaluation_context import EvaluationContext
@@ -32,11 +33,12 @@ class Clients(NodeTest):
         self.assertEqual(([flag["key"] for flag in page["flags"]], page["context"]), (["banner"], USER["context"]))
         headers = {"authorization": f"Bearer {limited}"}
         asked = {"environment": "production", "flag": "fraud-limit", **USER}
-        for path, body in {
+        hidden: dict[str, Any] = {
             f"{BULK}/fraud-limit": USER,
             "/featureops.v1.EvaluationService/Evaluate": asked,
             "/flagd.evaluation.v1.Service/ResolveInt": {"flagKey": "fraud-limit", **USER},
-        }.items():
+        }
+        for path, body in hidden.items():
             self.assertRegex(requests.post(self.url + path, json=body, headers=headers).text, "(?i)not.found", path)
         for path, body in {
             "/featureops.v1.EvaluationService/EvaluateAll": {"environment": "production", **USER},

@@ -550,7 +550,7 @@ fn message(forecast: Forecast, replay: &Replay, mut subject: ImpactAssessment) -
     }
     if let Some(note) = &replay.unseen {
         subject.notes.insert(0, note.clone());
-        if matches!(reach, Reach::Nobody { .. }) {
+        if assessed.stages.iter().all(|own| own.affected_share.estimate == 0.0) {
             (subject.risk_level, subject.lowest_risk) = ("unknown".to_owned(), Some(assessed.risk));
             subject.unknown_reason.clone_from(note);
         }

@@ -132,8 +132,9 @@ impl Plan {
                 }
             }
             let etag = present.map(|own| own.etag.clone()).unwrap_or_default();
-            self.operations.push(match flag.imported {
-                // Only an import takes what flagd accepts and `flag set` does not.
+            let has_buckets = flag.rules.iter().any(|rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if !split.runs.is_empty()));
+            self.operations.push(match flag.imported || (has_buckets && present.is_none()) {
+                // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
                 true => Operation::ImportFlags(v1::ImportFlagsRequest {
                     parent: parent.to_owned(),
                     flags: vec![flag],

@@ -210,7 +210,7 @@ fn table(page: &mut Page, survey: &Survey) {
         ("Not counted: changelogs, flag exports and ordinary names", &uncounted),
         ("Dynamic keys", &dynamic),
         ("Flags without references", &scan.unreferenced),
-        ("Not found, but a dynamic key or an unread file may use them", &survey.uncertain),
+        ("Not found, but a dynamic key, a part of a key or an unread file may use them", &survey.uncertain),
         ("Referenced but not defined", &scan.undefined),
     ] {
         if !lines.is_empty() {

@@ -271,6 +271,10 @@ fn ending(
     Ok(Expanded { operation: Operation::CreateSchedule(request), end: Some(end) })
 }
 
+fn uses_shared_rules(set: &SetFlagRequest) -> bool {
+    set.update_mask.is_none() && set.flag.as_ref().is_some_and(|flag| flag.targeting.contains("$ref"))
+}
+
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
 pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeRecord, Status> {
     if !(1..=MAX_OPERATIONS).contains(&given.operations.len()) {
@@ -282,7 +286,7 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     }
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
-    let mut record = ChangeRecord::default();
+    let (mut record, mut environment) = (ChangeRecord::default(), None);
     check_rights_last(&state, &caller.principal, given.apply_time.as_ref(), "change.apply_time")?;
     for Expanded { operation, end } in &expand(caller, &state, &given)? {
         let mut step = authorize(caller, operation)?;
@@ -294,15 +298,32 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
                 "is written twice; a timed change writes each flag once",
             ));
         }
-        let entry = match operation {
+        let mut entry = match operation {
             // A rollout builds on what the earlier operations make of its flag.
             Operation::StartRollout(start) => {
                 let (after, _) = rehearsed(caller, &state, &record.steps)?;
                 let command = rollout::start_command(&after, required(start.rollout.as_ref(), "rollout")?)?;
                 Entry { command: Some(command), ..Entry::default() }
             }
+            Operation::SetFlag(set) if environment.is_some() && uses_shared_rules(set) => {
+                let flag = definition::flag(required(set.flag.clone(), "flag")?);
+                featureops_evaluation::check(&flag, required(environment.as_ref(), "environment")?)
+                    .map_err(|error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message))?;
+                let set = featureops_proto::log::SetFlag { flag: Some(flag), etag: set.etag.clone() };
+                Entry { command: Some(Command::SetFlag(set)), ..Entry::default() }
+            }
             _ => capture(operation::call(caller, operation, String::new(), true)).await?,
         };
+        // Handlers read the environment as it is now, and not as an earlier operation leaves it.
+        match (&mut entry.command, operation) {
+            (Some(Command::SetEnvironment(set)), _) => environment.clone_from(&set.environment),
+            (Some(Command::ImportFlags(import)), Operation::ImportFlags(given))
+                if environment.is_some() && given.document.is_empty() =>
+            {
+                import.environment.clone_from(&environment);
+            }
+            _ => {}
+        }
         step.entry = entry.encode_to_vec();
         step.schedule = match end {
             Some(end) => Some(end.clone()),

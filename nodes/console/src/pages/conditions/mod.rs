@@ -168,7 +168,7 @@ pub fn fields(
     let operators = || {
         OPERATORS
             .iter()
-            .take(if known.segments.is_some() { 15 } else { 13 })
+            .take(if known.segments.is_some() { 16 } else { 13 })
             .map(|(operator, label)| (operator.as_str_name(), label))
     };
     html! {
@@ -194,6 +194,9 @@ pub fn fields(
 }
 
 fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Markup {
+    if condition.operator == Operator::Matches {
+        return ui::field_error(condition.parse().err().as_deref());
+    }
     let typed = match condition.typed() {
         Ok(typed) => typed,
         Err(problem) => return ui::field_error(Some(&problem)),

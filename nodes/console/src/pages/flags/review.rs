@@ -12,7 +12,16 @@ pub type Edit = fn(&Context, v1::Flag) -> Result<v1::Flag>;
 
 /// Writes only the fields that differ, so that a scheduled change leaves the others as they are by then.
 fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
-    let paths = featureops_proto::internal::flag::differing(current, &draft);
+    // The form has no field for another product's hashing, which a split keeps by itself.
+    let mut shown = current.clone();
+    for rule in &mut shown.rules {
+        if let Some(v1::rule::Serve::Split(split)) = &mut rule.serve {
+            split.hashing = None;
+        }
+    }
+    let mut paths = featureops_proto::internal::flag::differing(current, &draft);
+    let edited = featureops_proto::internal::flag::differing(&shown, &draft);
+    paths.retain(|path| edited.contains(path));
     let (etag, update_mask) =
         (current.etag.clone(), Some(FieldMask { paths }).filter(|mask| !mask.paths.is_empty())?);
     let flag = v1::Flag { flag_version: 0, update_time: None, allocation: None, ..draft };
