@@ -112,7 +112,7 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
     let finished = async |state: State, words: &str| ended(&[state], words).await;
     sleep(Duration::from_secs(5)).await;
     queue(None).await;
-    finished(State::Skipped, "at least 40").await;
+    finished(State::Skipped, "at least 20").await;
 
     // This team decides against the prior, so that a challenger always wins.
     let mut example = v1::CleanupDecision::default();

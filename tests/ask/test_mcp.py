@@ -1,5 +1,6 @@
 """`featureops mcp` with the official MCP client."""
 
+import json
 import socket
 import unittest
 from typing import Any
@@ -7,7 +8,10 @@ from typing import Any
 import httpx2
 from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
-from node import BINARY, free_port, running, serve, wait_for
+from node import BINARY, Node, free_port, running, serve, wait_for
+
+# JSON of this kind has more than 3.5 characters to a token, so this is below 4,000 tokens.
+MAX_LIST_CHARACTERS = 14_000
 
 
 class Mcp(unittest.IsolatedAsyncioTestCase):
@@ -34,6 +38,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             ("list_experiments", {}, "'experiments': []"),
             ("list_incidents", {}, "'incidents': []"),
             ("list_metrics", {}, "refunds"),
+            ("describe_operations", {}, "start_rollout"),
             ("ask", {"text": "who gets checkout?"}, "premium"),
             ("search_past_experiments", {"query": "pricing"}, "'searched': 0"),
             ("design_experiment", {"goal": "improve checkout conversion"}, "'hypothesis'"),
@@ -73,6 +78,74 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(
             self.node.call("DecisionService/GetDecision", name=alarm["decision"])["principal"]["kind"], "AGENT"
         )
+
+    async def test_an_agent_does_five_jobs_with_typed_operations(self) -> None:
+        admin = self.node.with_token("root", "ADMIN")
+        agent = admin.with_token("coder", "AGENT")
+        admin.run("--environment staging metric set purchase --kind proportion")
+        admin.run("history set --on")
+        arguments, variables = [*self.arguments, "--allow-writes"], {"FEATUREOPS_TOKEN": agent.token}
+        async with Client(StdioServerParameters(command=BINARY, args=arguments, env=variables)) as client:
+            tools = [tool.model_dump(by_alias=True, exclude_none=True) for tool in (await client.list_tools()).tools]
+            self.assertLess(len(json.dumps(tools, separators=(",", ":"))), MAX_LIST_CHARACTERS)
+
+            async def call(tool: str, **arguments: Any) -> Any:
+                return await self.call(client, tool, environment="staging", **arguments)
+
+            async def change(operation: str, **fields: Any) -> None:
+                described = await call("describe_operations", names=[operation])
+                self.assertEqual([name for name in fields if f"  {name} (" not in described["fields"]], [])
+                operations = [{"operation": operation, **fields}]
+                self.assertIn("summary", await call("propose_change", operations=operations))
+                queued = await call("queue_change", operations=operations, reason="The code is deployed")
+                admin.run(f"--environment staging change approve {queued['pendingChange'].rsplit('/', 1)[1]}")
+
+            async def value(flag: str, **context: str) -> Any:
+                explained = await call("explain_flag", flag=flag, context={"targetingKey": "u", **context})
+                return explained["evaluation"].get("value")
+
+            await call("create_flag", flag="accent", variants=["#123ABC", "#FF00AA"])
+            await call("create_flag", flag="page-size", variants=[20, 50])
+            await change("edit_flag", name="page-size", turn_on={"conditions": 'build >= "3.10.0"', "variant": "50"})
+            sizes = [await value("page-size", build=build) for build in ("3.9.0", "3.10.2")]
+            self.assertEqual((sizes, await value("accent")), ([20, 50], "#123ABC"))
+
+            await call("create_flag", flag="coupons")
+            stages = [{"basis_points": "10%"}, {"basis_points": "100%"}]
+            await change("start_rollout", rollout={"name": "coupons", "stages": stages, "by_time": True})
+            self.assertEqual((await call("get_flag", flag="coupons"))["rolloutBasisPoints"], 1_000)
+
+            design = {"flag": "accent", "metric": "purchase", "hypothesis": "Pink sells"}
+            await call("draft_experiment", experiment="pink", variants=["#123ABC", "#FF00AA"], **design)
+            await change("start_experiment", name="pink")
+            self.send_users(admin)
+            admin.run("history flush")
+            rows = (await call("analyze_experiment", experiment="pink", by="platform"))["rows"]
+            lifts = {row["segment"]: row["lift"] > 0 for row in rows if row.get("lift")}
+            self.assertEqual((lifts["ios"], lifts["web"]), (True, False))
+            answer = await call("ask", text="should we ship pink?")
+            self.assertIn("ios", answer["text"])
+
+            await call("raise_alarm", flag="coupons", reason="Checkout fails for its users")
+            self.assertEqual((await call("get_flag", flag="coupons"))["trip"]["principal"]["kind"], "AGENT")
+            self.assertIn("coupons", (await call("ask", text="any incidents or kills today?"))["text"])
+
+            self.assertIn("totals", await call("find_stale_flags"))
+            await change("archive_flag", name="page-size")
+            self.assertNotIn("page-size", (await call("find_flags"))["flags"])
+        self.assertEqual(len(admin.flags()), 1)
+
+    def send_users(self, node: Node) -> None:
+        """The second variant helps on iOS, and harms on the web."""
+        exposures, outcomes = [], []
+        for number in range(4_000):
+            is_ios, is_pink, unit = number % 2 == 0, number % 10 < 2, f"user-{number}"
+            shown = {"experiment": "pink", "unit": unit, "variant": "#FF00AA" if is_pink else "#123ABC"}
+            exposures.append(shown | {"attributes": {"platform": "ios" if is_ios else "web"}})
+            if number // 10 % 10 < (6 if is_ios == is_pink else 2):
+                outcomes.append({"metric": "purchase", "unit": unit, "value": 1})
+        node.call("FactService/ReportExposures", environment="staging", exposures=exposures)
+        node.call("FactService/ReportOutcomes", environment="staging", outcomes=outcomes)
 
     async def test_http_uses_the_clients_token(self) -> None:
         admin = self.node.with_token("root", "ADMIN")

@@ -102,6 +102,62 @@ class Models(unittest.TestCase):
         self.replies = [variations(finish_reason="length")]
         self.assertIn("ran out of tokens", str(node.ask(REQUEST, code=2)["notes"]))
 
+    def test_a_model_sees_the_rules_and_says_what_only_operations_can(self) -> None:
+        node = self.start()
+        node.run("""flag off dark-mode --for 'country = "BR"'""")
+        share = {"conditions": "seats >= 50", "basis_points": "30%", "attribute": "company"}
+        edit = {"operation": "edit_flag", "arguments": json.dumps({"name": "dark-mode", "turn_on": share})}
+        self.replies = [
+            completion(action="describe", key="start_rollout"),
+            completion(action="operations", percent=None, operations=[edit]),
+        ]
+        node.ask("dark-mode für 30% der großen Firmen", "--yes --trust-model")
+        prompt = json.loads(json.loads(self.requests[-1][1])["messages"][-1]["content"])
+        self.assertIn('"BR"', " ".join(prompt["flag_setups"]["dark-mode"]))
+        self.assertIn("by_time", prompt["operation_fields"])
+        excluded, added = node.flags()[0]["rules"]
+        self.assertEqual((excluded["variant"], added["split"]["attribute"]), ("off", "company"))
+
+    def test_a_reply_is_used_whole_or_not_at_all(self) -> None:
+        node = self.start()
+        node.run("metric set signup --kind proportion")
+        node.ask("enable dark-mode for free users")
+        node.ask("enable dark-mode for pro users")
+        before, pro = node.flags(), [{"attribute": "plan", "operator": "in", "values": ["pro"]}]
+        wrong = {"operation": "archive_flag", "arguments": '{"name": "dark-mode", "force": true}'}
+        right = {"operation": "edit_flag", "arguments": '{"name": "dark-mode", "turn_off": {}}'}
+        for reply, named in [
+            (completion(action="create_experiment", percent=None, value="signup", audience=pro), "audience"),
+            (completion(action="operations", percent=None, operations=[right, wrong]), "force"),
+            (completion(value="neon"), "variant"),
+        ]:
+            self.replies = [reply]
+            self.assertIn(named, node.ask(REQUEST, "--yes --trust-model", code=2)["notes"][0])
+        self.assertEqual(node.flags(), before)
+        self.replies = [completion(percent=None, audience=pro, only=True)]
+        node.ask("dark-mode réservé aux clients pro", "--yes --trust-model")
+        self.assertEqual([rule["conditions"][0]["values"] for rule in node.flags()[0]["rules"]], [["pro"]])
+
+    def test_names_and_limits_reach_the_provider_and_reasoning_is_skipped(self) -> None:
+        for model, limit in [("magistral-medium", "max_tokens"), ("gpt-7-high", "max_completion_tokens")]:
+            node = self.start(f"llm.model={model}")
+            message = {"role": "assistant", "content": f"<think>Is it {{}}?</think>\n{json.dumps(INTENT)}"}
+            self.replies = [(200, json.dumps({"choices": [{"message": message}]}))]
+            self.assertEqual(node.ask(REQUEST, "--plan-only")["kind"], "PLAN")
+            sent = json.loads(self.requests[-1][1])
+            options = set(sent) - {"model", "messages", "stream", "response_format"}
+            self.assertEqual((sent["model"], options), (model, {limit}))
+
+    def test_a_design_prompt_has_the_metrics_and_past_tests(self) -> None:
+        node = self.start()
+        node.run("metric set signup --kind proportion")
+        past = {"id": "a", "description": "Short signup form", "effects": [{"lift": 0.1, "standardError": 0.02}]}
+        node.call("MemoryService/ImportMemory", name="environments/production/memory-imports/old", entries=[past])
+        self.replies = [completion(ideas=["Signing up with a passkey"])]
+        self.assertIn("passkey", str(node.run("design goal 'more signups'")))
+        prompt = json.loads(json.loads(self.requests[-1][1])["messages"][-1]["content"])
+        self.assertEqual((prompt["metrics"], prompt["past_tests"][0]["change"]), (["signup"], "Short signup form"))
+
     def test_variations_keep_placeholders_and_schemas_have_types(self) -> None:
         node = self.start()
         self.replies = [variations("Hello, {{nick}}", "Hello, {{nickname}}", "Hello")]

@@ -100,6 +100,9 @@ class FlagsFile(MovingTest):
                 self.ok(f"apply {self.file(content)} --prune"), "(?s)(?=.*is tripped)(?=.*rollout under way)"
             )
             self.assertEqual((self.holders("tripped"), self.holders("rolling")), (set(), users))
+        file["flags"]["rolling"]["disabled"] = True
+        self.ok(f"apply {self.file(file)}")
+        self.assertEqual(self.holders("rolling"), set())
 
     def test_a_fault_names_its_place_and_changes_nothing(self):
         good = {"variants": {"on": True}}

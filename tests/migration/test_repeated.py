@@ -78,6 +78,52 @@ class Repeated(MovingTest):
             before, users = users, self.holders("wide")
             self.assertTrue(before < users, line)
 
+    def test_a_grown_share_has_the_users_that_it_has_at_the_vendor(self):
+        self.load(feature("grown", 30), feature("rolled", 30))
+        self.ok("flag on grown --share 60%")
+        self.ok("rollout start rolled --by-time --stages 45,60,100")
+        self.ok("rollout advance rolled")
+        ours = [self.holders(key) for key in ("grown", "rolled")]
+        self.assertEqual(self.load(feature("grown", 60), feature("rolled", 60)).returncode, 0)
+        self.environment += "-2"
+        self.load(feature("grown", 60), feature("rolled", 60))
+        self.assertEqual([self.holders(key) for key in ("grown", "rolled")], ours)
+
+    def test_a_kill_switch_outlasts_the_vendors_edits(self):
+        def load(**changes):
+            flag = {"on": True, "variations": [True, False], "offVariation": 1, "fallthrough": {"variation": 0}}
+            self.ok(f"flag import {self.file({'flags': {key: flag | changes for key in ('tripped', 'off')}})}")
+
+        load()
+        self.ok("trip tripped --reason test")
+        self.ok("flag off off")
+        for changes in ({"offVariation": 0}, {"on": False}, {}):
+            load(**changes)
+            self.assertEqual(self.values({}), {"tripped": False, "off": False}, changes)
+
+    def test_a_missing_flag_and_a_changed_segment_are_named(self):
+        def segments(country):
+            test = {"contextName": "country", "operator": "IN", "values": [country]}
+            return [{"id": 1, "name": "home", "constraints": [test]}]
+
+        local = {"name": "local", "enabled": True, "strategies": [{"name": "default", "segments": [1]}]}
+        self.load(local, feature("gone"), segments=segments("DE"))
+        said = self.load(local, segments=segments("FR"), options="--dry-run").stdout
+        self.assertRegex(said, "(?s)(?=.*segments.home: changes)(?=.*still served here: gone)")
+
+    def test_a_name_follows_its_value(self):
+        for values, served in (([{"n": 1}, {"n": 2}], 1), ([{"n": 0}, {"n": 1}, {"n": 2}], 2)):
+            flag = {"on": True, "variations": values, "offVariation": 0, "fallthrough": {"variation": served}}
+            self.ok(f"flag import {self.file({'flags': {'config': flag}})}")
+            self.assertEqual(self.json("flag get config")["defaultVariant"], "value-2")
+
+    def test_variants_follow_their_feature(self):
+        self.load(feature("theme", 30, variants=[{"name": name, "weight": 500} for name in "ab"]))
+        for line, count in (("flag on theme", 40), ("trip theme --reason test", 0)):
+            self.ok(line)
+            found = [self.values({"targetingKey": f"u{number}"}).get("theme.variant") for number in range(40)]
+            self.assertEqual(len([own for own in found if own]), count)
+
     def test_a_tripped_prerequisite_turns_its_dependants_off(self):
         self.load(feature("parent", 100), feature("child", 100, dependencies=[{"feature": "parent"}]))
         self.assertTrue(self.values({})["child"])

@@ -56,7 +56,8 @@ class Vendors(MovingTest):
             for case in suite.get("tests", []) + suite.get("variantTests", []):
                 key, expected, context = case["toggleName"], case["expectedResult"], dict(case["context"])
                 values = self.values(context.pop("properties", {}) | context)
-                if f"flags.{key}: skipped" in said or "delta API" in said:
+                lacks_variants = isinstance(expected, dict) and f"flags.{key}: its variants are left out" in said
+                if f"flags.{key}: skipped" in said or "delta API" in said or lacks_variants:
                     refused += 1
                     continue
                 found = values.get(key) or False

@@ -288,11 +288,13 @@ class FliptAnswers:
         }
 
     def variant(self, flag, asked):
-        """Where a rule distributes less than 100%, Flipt's server matches nobody beyond it, and this SDK everybody."""
-        distributed = round(sum(own["rollout"] for own in flag["rules"][0]["distributions"]) * 10)
-        if zlib.crc32((flag["key"] + asked[0]).encode()) % 1000 >= distributed:
-            return None
-        return self.client.evaluate_variant(flag["key"], *asked).variant_key or None
+        """This SDK stretches shares that leave a rest. For those, the reference is the algorithm of Flipt's server."""
+        variant = self.client.evaluate_variant(flag["key"], *asked).variant_key or None
+        shares = flag["rules"][0]["distributions"]
+        if not variant or sum(own["rollout"] for own in shares) > 99.9:
+            return variant
+        bucket = zlib.crc32((flag["key"] + asked[0]).encode()) % 1000
+        return next((own["variant"] for own in shares if (bucket := bucket - int(own["rollout"] * 10)) < 0), None)
 
 
 def flagsmith(rng):

@@ -99,6 +99,9 @@ impl Parser {
         if whole.as_ref().is_ok_and(Request::is_change) {
             return whole;
         }
+        if let Some(step) = self.unused_flags(&text) {
+            return Ok(step.into());
+        }
         if let Some(request) = self.rewritten(&text, names) {
             return Ok(request);
         }
@@ -108,6 +111,35 @@ impl Parser {
             Err(question) => return Err(Clarification { question, is_wording: false }),
         };
         self.accounted(request, &text, names)
+    }
+
+    /// "Which flags has nobody evaluated in 90 days?"
+    fn unused_flags(&self, text: &str) -> Option<Step> {
+        let (mut tokens, mut step) = (self.tokens(text).ok()?, Step::of(Verb::Unused, ""));
+        self.period(&mut tokens, &mut step.intent).ok()?;
+        (tokens.is("ask_unused") && step.intent.since.is_some() && step.intent.until.is_none())
+            .then_some(step)
+    }
+
+    /// The environment that a request names, if that is one of these and not the catalog's.
+    #[doc(hidden)]
+    pub fn other_environment(&self, text: &str, existing: &[String]) -> Option<String> {
+        let tokens = self.tokens(text.get(..crate::MAX_TEXT_BYTES).unwrap_or(text)).ok()?;
+        let (mut named, mut rest) = (std::collections::BTreeSet::new(), tokens.clone());
+        for token in std::iter::from_fn(|| take(&mut rest, "environment")).flatten() {
+            if let Kind::Environment(name) = token.kind {
+                named.insert(name);
+            }
+        }
+        // Any other name may also be a country or a segment.
+        let labelled = tokens
+            .iter()
+            .zip(tokens.iter().skip(1))
+            .filter(|(_, next)| matches!(next.word.as_str(), "environment" | "env"));
+        named.extend(labelled.map(|(token, _)| token.raw.clone()).filter(|name| existing.contains(name)));
+        named
+            .pop_first()
+            .filter(|name| named.is_empty() && *name != self.catalog.environment && existing.contains(name))
     }
 
     /// The change that a message asks for, with or without reasons; otherwise what the message is as one clause.
@@ -216,7 +248,12 @@ impl Parser {
         }
         crate::reasons::Reasons::take(&mut tokens);
         remove(&mut tokens, "guardrail");
-        let step = Step { intent, restores: tokens.has("task_again"), ..Step::default() };
+        let step = Step {
+            intent,
+            restores: tokens.has("task_again"),
+            excepts: tokens.has("except"),
+            ..Step::default()
+        };
         Ok(Step { direction: direction(&step, &tokens), ..step })
     }
 

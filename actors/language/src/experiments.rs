@@ -74,7 +74,12 @@ impl Parser {
 
     /// Reads the flag, arms, metric and guardrails in any order. `None`: other words are left over.
     pub(crate) fn new_experiment(&self, tokens: &[Token], flag: &str) -> Result<Option<Step>, String> {
-        let Some(known) = self.catalog.flags.get(flag).filter(|_| tokens.has("task_new_test")) else {
+        let Some(known) = self
+            .catalog
+            .flags
+            .get(flag)
+            .filter(|_| tokens.has("task_new_test") && !tokens.has("task_test_variations"))
+        else {
             return Ok(None);
         };
         let (mut tokens, mut step) = (tokens.to_vec(), Step::of(Verb::CreateExperiment, flag));

@@ -167,6 +167,10 @@ impl Parser {
             };
             match keys.as_slice() {
                 [] => {}
+                // A word that is written as a key is no abbreviation of a longer key.
+                [key] if !is_prose && Token::new(phrase).is_key() && words(key).len() > all.len() => {
+                    return Err(vec![(*key).clone()]);
+                }
                 [key] if is_faithful(key) => return Ok((*key).clone()),
                 _ => return Err(keys.into_iter().cloned().collect()),
             }

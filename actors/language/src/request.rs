@@ -66,6 +66,8 @@ pub enum Verb {
     Segment,
     /// What an audience gets from every flag.
     Audience,
+    /// The flags without an evaluation in a period.
+    Unused,
 }
 
 /// Which way a request's own words say that exposure moves.
@@ -95,6 +97,8 @@ pub struct Step {
     pub lasts_hours: Option<f64>,
     /// It asks for the flag to be as it was before it was turned off.
     pub restores: bool,
+    /// Its audience is everyone except some, who must not have the flag.
+    pub excepts: bool,
     /// The metrics that a question names, or the guardrails of a new experiment.
     pub metrics: Vec<String>,
     /// Variants with their percentages, for a split or a new experiment.
@@ -133,6 +137,7 @@ impl Step {
                     | Removal
                     | Segment
                     | Audience
+                    | Unused
             ),
         }
     }

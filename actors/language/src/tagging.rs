@@ -33,6 +33,7 @@ impl Parser {
             at += 1;
         }
         tokens.iter_mut().for_each(|token| self.correct_spelling(token));
+        tag(&mut tokens, "version_bound", |found| self.version_bound(found));
         numbers::tag_all(&mut tokens);
         tag(&mut tokens, "email_domain", |found| {
             let domain = found.iter().find(|token| token.is_in_class("DOMAIN"))?;
@@ -161,6 +162,39 @@ impl Parser {
                 token.kind = (*kind).clone();
             }
         }
+    }
+
+    /// "App version 5.2 or later". Rules compare versions of three parts.
+    fn version_bound(&self, found: &[Token]) -> Option<Kind> {
+        let version = found.iter().find(|token| token.is_in_class("VERSION"))?;
+        let mut parts: Vec<&str> = version.raw.trim_start_matches('v').split('.').collect();
+        let operators = [
+            ("version_or_later", Operator::AtLeast),
+            ("version_older", Operator::Below),
+            ("version_newer", Operator::Above),
+            ("at_least", Operator::AtLeast),
+            ("at_most", Operator::AtMost),
+            ("above", Operator::Above),
+            ("below", Operator::Below),
+        ];
+        let (_, operator) = operators.into_iter().find(|(rule, _)| found.has(rule))?;
+        // Whether 5.2.1 is above 5.2 is unclear.
+        if parts.len() > 3 || (parts.len() < 3 && matches!(operator, Operator::Above | Operator::AtMost)) {
+            return None;
+        }
+        parts.resize(3, "0");
+        let known: Vec<&String> =
+            self.catalog.attributes.keys().filter(|name| name.to_lowercase().ends_with("version")).collect();
+        let said = found.iter().find(|token| token.is_in_class("VERSION_NAME")).map(|token| &token.raw);
+        let usual = known.iter().find(|name| ["appversion", "version"].contains(&normalize(name).as_str()));
+        let attribute = match said {
+            Some(said) => known
+                .iter()
+                .find(|name| normalize(name) == normalize(said))
+                .map_or(said.as_str(), |name| name),
+            None => usual.map_or("appVersion", |name| name),
+        };
+        Some(Kind::Condition(Condition { operator, ..Condition::new(attribute, &parts.join(".")) }))
     }
 
     fn users(&self, found: &[Token], is_question: bool) -> Option<Kind> {

@@ -115,6 +115,12 @@ impl Token {
             }
             ("PAST", Kind::Word) => word.len() > 4 && word.ends_with("ed"),
             ("GERUND", Kind::Word) => word.len() > 4 && word.ends_with("ing"),
+            ("VERSION_NAME", _) => {
+                self.raw.len() > "versions".len() && self.raw.to_lowercase().ends_with("version")
+            }
+            ("VERSION", _) => {
+                self.raw.trim_start_matches('v').split('.').all(|part| part.parse::<u32>().is_ok())
+            }
             ("OPEN", _) => self.is_open(),
             ("KEY", _) => self.is_key(),
             ("USER_ID", _) => self.is_user_id(),

@@ -32,6 +32,7 @@ const DECREASE: &str = "reduc|lower|decreas|cut |fewer|less |minimi";
 /// Words of a goal that do not say what it is about.
 const FILLER: &str = "improv|increas|rais|boost|grow |optimi|maximi|lift |want|need|like |help |get |make |better|higher|rate |rates |\
     please|could|would|design |experiment|test |suggest|idea";
+const AMOUNTS: &str = "revenue|value|spend|aov |gmv |amount|size |latenc|duration";
 /// Words that teams use for the same metric.
 const SYNONYMS: &[&str] = &[
     "conver|purchas|order|bought|buy|sale",
@@ -118,14 +119,24 @@ fn matching_metric<'a>(subject: &str, decrease: bool, metrics: &'a [Metric]) -> 
         let is_opposed = decrease != (metric.direction() == Direction::LowerIsBetter);
         matched / own.len().max(1) as f64 + 0.1 * matched + 0.7 * explained - 0.3 * f64::from(is_opposed)
     };
-    let scored =
-        metrics.iter().rev().map(|metric| (metric, score(metric))).filter(|(_, score)| *score >= 0.45);
+    // A share of users cannot measure an amount.
+    let fits = |metric: &&Metric| {
+        metric.kind() != Kind::Proportion
+            || mentions(&words, AMOUNTS) == 0
+            || mentions(&spaced(key(metric)), AMOUNTS) > 0
+    };
+    let scored = metrics
+        .iter()
+        .rev()
+        .filter(fits)
+        .map(|metric| (metric, score(metric)))
+        .filter(|(_, score)| *score >= 0.45);
     scored.max_by(|a, b| a.1.total_cmp(&b.1)).map(|(metric, _)| metric)
 }
 
 fn new_metric(parent: &str, subject: &str, decrease: bool) -> Metric {
     let words = spaced(subject);
-    let is_amount = mentions(&words, "revenue|value|spend|time |latenc|duration") > 0;
+    let is_amount = mentions(&words, AMOUNTS) + mentions(&words, "time ") > 0;
     let decrease = decrease || mentions(&words, "latenc|error|churn|crash|abandon|bounce") > 0;
     Metric {
         name: format!("{parent}/metrics/{}", slug(subject, "goal")),
@@ -223,7 +234,12 @@ impl Plan<'_> {
     fn assurance(&self, pattern: &str, (mean, variance): (f64, f64), users: f64) -> Option<f64> {
         let error = (variance / (mean * mean * users * SHARES[0] * SHARES[1])).sqrt();
         let threshold = self.effect? - normal_quantile(POWER) * error;
-        Some(self.memory.prior(key(self.metric))?.exceeds(pattern, error, threshold.ln_1p()))
+        Some(
+            self.memory
+                .prior(key(self.metric))
+                .filter(|_| self.memory.has_results_on(key(self.metric)))?
+                .exceeds(pattern, error, threshold.ln_1p()),
+        )
     }
 
     fn hypothesis(&self, opportunity: Opportunity, id: &str) -> GoalHypothesis {
@@ -237,7 +253,8 @@ impl Plan<'_> {
         let share = segment
             .map_or(1.0, |segment| f64::from(segment.users) / f64::from(segment.users + segment.other_users));
         let users = baseline.zip(self.effect).and_then(|(baseline, effect)| sample_size(baseline, effect));
-        let prior = self.memory.forecast_pattern(&pattern, metric);
+        let prior =
+            self.memory.forecast_pattern(&pattern, metric).filter(|_| self.memory.has_results_on(metric));
         let is_new = |step: &&str| {
             *step != metric && self.guardrails.iter().all(|guardrail| guardrail.metric != *step)
         };

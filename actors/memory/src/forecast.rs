@@ -11,7 +11,7 @@ use siphasher::sip::SipHasher13;
 use crate::entry::is_evidence;
 use crate::prior::{improvement, is_win, study};
 use crate::text::{spaced, stems, string_of};
-use crate::{Memory, Z_95};
+use crate::{Memory, Z_95, direction};
 
 /// The values of `MemoryForecast.basis`.
 pub const BASE_RATE: &str = "base_rate";
@@ -23,7 +23,7 @@ const WORD_FEATURES: usize = 256;
 const WORD_WEIGHT: f64 = 0.3;
 /// The newest results that a model learns from.
 const MAX_RESULTS: usize = 5_000;
-/// The share of stems that a nearly equal experiment has in common with the text.
+/// The share of stems that a nearly equal wording has in common with the text.
 const MIN_OVERLAP: f64 = 0.6;
 /// Even a repeat of an experiment runs on other users.
 const MAX_CORRELATION: f64 = 0.9;
@@ -69,6 +69,18 @@ fn features(text: &str, vectors: Option<Vectors>) -> Option<Vec<f64>> {
 pub fn record(matches: &[MemoryMatch]) -> (u32, u32) {
     let all = matches.iter().flat_map(|found| &found.entry).flat_map(results);
     all.fold((0, 0), |(results, wins), effect| (results + 1, wins + u32::from(is_win(effect))))
+}
+
+/// A match that tested the text's subject, if none tested the same change. Nothing then says which way the text would go.
+#[doc(hidden)]
+pub fn unclear<'a>(text: &str, matches: &'a [MemoryMatch]) -> Option<&'a MemoryEntry> {
+    let is_described = |entry: &&MemoryEntry| {
+        results(entry).any(|effect| copy(effect.value.as_ref()) != Some(&entry.description))
+    };
+    let mut all = matches.iter().flat_map(|found| &found.entry).filter(is_described);
+    let is_repeat = all.clone().any(|entry| direction::is_same(text, &entry.description));
+    all.find(|entry| direction::is_same_subject(text, &entry.description))
+        .filter(|_| !is_repeat && wordings_in(text).1.is_none())
 }
 
 impl Memory {
@@ -130,7 +142,7 @@ impl Memory {
         }
     }
 
-    /// Moves the forecast toward the results of matches with nearly the same text. The closest weigh most.
+    /// Moves the forecast toward the results of the same change, or of nearly the same wording. The closest weigh most.
     pub fn weigh_repeats(&self, forecast: &mut MemoryForecast, text: &str, matches: &[MemoryMatch]) {
         let own: BTreeSet<String> = stems(wordings_in(text).0).into_iter().collect();
         let (mut closest, mut sums) = (0.0_f64, [0.0; 4]);
@@ -143,7 +155,9 @@ impl Memory {
                 let other: BTreeSet<String> = stems(past).into_iter().collect();
                 own.intersection(&other).count() as f64 / own.union(&other).count().max(1) as f64
             };
-            let overlap = overlap(wording(entry, effect)).max(overlap(&entry.description));
+            let is_control = copy(entry.control_value.as_ref()) == Some(wordings_in(text).0);
+            let of_copy = copy(effect.value.as_ref()).filter(|_| !is_control).map_or(0.0, overlap);
+            let overlap = of_copy.max(direction::is_same(wordings_in(text).0, &entry.description).into());
             let Some(prior) = self.prior(&effect.metric).filter(|_| overlap >= MIN_OVERLAP) else { continue };
             let (result, weight) = (improvement(effect, prior.shrink(effect)), overlap.powi(8));
             let square = result.estimate.powi(2) + ((result.upper - result.lower) / (2.0 * Z_95)).powi(2);

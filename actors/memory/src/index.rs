@@ -150,7 +150,11 @@ impl Memory {
         let words = spaced(description);
         let tested = self.primary.iter().flat_map(Prior::patterns).filter(|id| *id != patterns::OTHER);
         let named = tested.filter(|id| words.contains(&spaced(id))).max_by_key(|id| id.len());
-        named.or_else(|| patterns::classify(description)).unwrap_or(patterns::OTHER)
+        let pattern = named.or_else(|| patterns::classify(description));
+        // What adding reviews did says nothing about removing them.
+        pattern
+            .filter(|id| *id == "simplification" || !crate::direction::takes_away(description))
+            .unwrap_or(patterns::OTHER)
     }
 
     /// What to expect of a described change. `None` without enough history.
@@ -160,6 +164,12 @@ impl Memory {
 
     pub fn forecast_pattern(&self, pattern: &str, metric: &str) -> Option<MemoryForecast> {
         self.prior(metric).map(|prior| prior.forecast(pattern))
+    }
+
+    /// Whether any primary result is on this metric, or names none.
+    pub(crate) fn has_results_on(&self, metric: &str) -> bool {
+        let mut effects = self.entries.iter().flat_map(|entry| &entry.effects);
+        effects.any(|effect| !effect.secondary && [metric, ""].contains(&effect.metric.as_str()))
     }
 
     /// Every entry's BM25 score, as a share of the best one.

@@ -3,6 +3,7 @@
 //! Lifts are relative, so 0.05 is +5%. An improvement is a lift in the metric's good direction.
 
 pub mod design;
+mod direction;
 pub mod entry;
 pub mod forecast;
 mod index;

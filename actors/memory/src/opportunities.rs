@@ -131,13 +131,18 @@ pub(crate) fn funnel_drop(steps: &[(&str, f64)]) -> Option<Opportunity<'static>>
 /// Patterns that won in related experiments, best first, then the goal's playbook without the patterns that lost.
 pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> Vec<Opportunity<'static>> {
     let related = memory.similar(&Query { text: goal, metric, limit: 200, ..Query::default() });
-    let related: Vec<_> = related.into_iter().filter_map(|found| found.entry).collect();
+    let mut related: Vec<_> = related.into_iter().filter_map(|found| found.entry).collect();
+    for entry in &mut related {
+        entry.effects.retain(|effect| [metric, ""].contains(&effect.metric.as_str()));
+    }
+    let is_named = related.iter().flat_map(|entry| &entry.effects).all(|effect| effect.metric == metric);
+    let measure = if is_named { metric } else { "their own metrics" };
     let mut groups = by_pattern("", &observations(&related, |effect| !effect.secondary));
     let pooled = |group: &MemoryGroup| group.improvement.unwrap_or_default();
     groups.sort_by(|a, b| pooled(b).lower.total_cmp(&pooled(a).lower));
     let record = |group: &MemoryGroup| {
         format!(
-            "{} of {} related variants of this kind won, with a mean of {:+.1}% before shrinkage",
+            "{} of {} related variants of this kind won on {measure}, with a mean of {:+.1}% before shrinkage",
             group.wins,
             group.variants,
             pooled(group).estimate * 100.0
@@ -173,7 +178,10 @@ pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> V
                 pattern: (*pattern).to_owned(),
                 change: patterns::change(pattern),
                 evidence: tested.map_or_else(
-                    || "a common pattern for this goal; no related experiment has tested it".to_owned(),
+                    || {
+                        "a common pattern for this goal; no related experiment has tested it on this metric"
+                            .to_owned()
+                    },
                     record,
                 ),
                 segment: None,

@@ -41,6 +41,16 @@ fn keep_hashing(split: &mut Split, held: Option<&Split>) {
         }
         _ => {}
     }
+    // Between two variants, the boundary moves as it does in that product. That moves the fewest users too.
+    let Some(held) = held.filter(|held| split.sticky && split.hashing.is_some() && held.runs.is_empty())
+    else {
+        return;
+    };
+    let place = |variant: &str| held.variants.iter().position(|own| own.variant == variant);
+    if held.variants.len() == 2 && split.variants.iter().all(|own| place(&own.variant).is_some()) {
+        split.variants.sort_by_key(|own| place(&own.variant));
+        split.sticky = false;
+    }
 }
 
 fn split_of(rule: &Rule) -> Option<&Split> {

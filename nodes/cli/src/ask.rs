@@ -100,8 +100,14 @@ async fn turn(
             page.line(
                 Tone::Warn,
                 format!(
-                    "It waits for another person: featureops change approve {}",
-                    render::key_of(&pending)
+                    "It waits for another person: featureops change approve {}{}",
+                    render::key_of(&pending),
+                    response
+                        .plan
+                        .iter()
+                        .filter(|plan| !plan.environment.is_empty())
+                        .map(|plan| format!(" --environment {}", plan.environment))
+                        .collect::<String>()
                 ),
             );
         } else if applied {

@@ -88,7 +88,7 @@ pub enum FlagCommand {
     Force(forced::ForceArgs),
     /// Remove a user override.
     Unforce(forced::UnforceArgs),
-    /// Import flags from flagd, Kubernetes, LaunchDarkly, Unleash, GrowthBook or Flipt.
+    /// Import flags from flagd, Kubernetes, LaunchDarkly, Unleash, GrowthBook, Flipt or Flagsmith.
     Import(document::ImportArgs),
     /// Print the environment's flags as a flagd document.
     Export,

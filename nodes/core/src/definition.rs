@@ -1,7 +1,6 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
 use featureops_proto::internal::flag as fields;
-use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{
     BackupRecord, ChangeRequest, Condition, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric,
     Rule, ScheduledChange, Segment, Token, ask_step, rule,
@@ -63,15 +62,7 @@ pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
 #[doc(hidden)]
 #[must_use]
 pub fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
-    let lists = |own: &Condition| matches!(own.operator(), Operator::Equals | Operator::In);
-    let implies = |one: &Condition, other: &Condition| {
-        one == other
-            || one.attribute == other.attribute
-                && lists(one)
-                && lists(other)
-                && one.values.iter().all(|value| other.values.contains(value))
-    };
-    wide.iter().all(|other| narrow.iter().any(|one| implies(one, other)))
+    featureops_evaluation::lint::covers(wide, narrow)
 }
 
 /// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a

@@ -225,7 +225,7 @@ impl<'c> Context<'c> {
         Seen::of(value)
     }
 
-    fn descend(&self, path: &str) -> Option<&'c Value> {
+    pub(crate) fn descend(&self, path: &str) -> Option<&'c Value> {
         let mut keys = path.split('.');
         let mut value = self.field(keys.next()?)?;
         for key in keys {

@@ -37,7 +37,7 @@ pub(crate) fn split_bucket(
     trace: &mut impl Trace,
 ) -> Option<u16> {
     let Some(attribute) = attribute else { return find_bucket(flag, context, trace) };
-    let id = Id::of(context.attribute(attribute));
+    let id = Id::of(context.descend(attribute));
     let bucket = id.map(|id| spread(flag.generation.hash_of_joined(&flag.key, id.as_str())));
     trace.step(|| match bucket {
         Some(bucket) => step("bucket", format!("{bucket} of 10000, by {attribute}"), true),

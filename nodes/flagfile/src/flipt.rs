@@ -111,17 +111,12 @@ fn variants(
             let name = name.ok_or_else(|| format!("variant {} does not exist", share.at("variant")))?;
             Ok((name.clone(), share.number("rollout")?))
         })?;
-        // Flipt has 1,000 buckets, and rounds each share down.
-        let buckets: Vec<_> = shares
-            .iter()
-            .map(|(name, percent)| (name.clone(), f64::from((*percent as f32 * 10.0).floor())))
-            .collect();
         let rest = 100.0 - shares.iter().map(|(_, percent)| percent).sum::<f64>();
-        // What rounding leaves goes to the last variant, as in Flipt's client-side SDKs.
-        let last = if rest > 0.1 { Some(&flag.off) } else { buckets.last().map(|(name, _)| name) };
-        
-        let ends =
-            forms::accumulated(&buckets, 1_000.0).take(buckets.len().saturating_sub(usize::from(rest <= 0.1))).chain(last.map(|name| (name.clone(), 1.0)));
+        // Flipt has 1,000 buckets. Its client-side SDKs round each boundary. They also stretch shares that leave a rest, where
+        // its server matches nobody.
+        let ends = forms::accumulated(&shares, (100.0 - rest).max(1e-9))
+            .map(|(name, end)| (name, (end * if rest > 0.1 { 1_000.0 - 10.0 * rest } else { 1_000.0 }).round() / 1_000.0))
+            .chain((rest > 0.1).then(|| (flag.off.clone(), 1.0)));
         let native = if shares.is_empty() {
             flag.off.clone()
         } else {

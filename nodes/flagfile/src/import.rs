@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::{check, check_segment, flagd};
 use featureops_proto::v1::import_flags_request::ImportedSegment;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, Segment, SegmentClause};
 use featureops_proto::{Collection, Name, id_of};
 use serde_json::{Value, json};
@@ -76,6 +77,56 @@ fn add_segments<'c>(
     Ok(())
 }
 
+/// Variants without a name in the file are numbered by their place. Each takes the name that its value has here.
+fn keep_names(flags: &mut [Flag], live: &[Flag]) {
+    let is_numbered = |name: &str| {
+        name.strip_prefix("value").is_some_and(|rest| rest.chars().all(|c| c == '-' || c.is_ascii_digit()))
+    };
+    let live: BTreeMap<&str, &Flag> = live.iter().map(|flag| (flag.name.as_str(), flag)).collect();
+    let mut renamed = BTreeMap::<(String, String), String>::new();
+    for flag in flags.iter() {
+        let Some(held) = live.get(flag.name.as_str()) else { continue };
+        let mut fresh = (2..=u32::MAX).map(|number| format!("value-{number}"));
+        for (name, value) in flag.variants.iter().filter(|(name, _)| is_numbered(name)) {
+            let same = held
+                .variants
+                .iter()
+                .find(|(own, known)| is_numbered(own) && *known == value)
+                .map(|(own, _)| own.clone());
+            // A value that was edited in place keeps its name, unless the earlier value is still there.
+            let is_taken =
+                held.variants.get(name).is_some_and(|known| flag.variants.values().any(|own| own == known));
+            let is_free = |own: &String| !held.variants.contains_key(own) && !flag.variants.contains_key(own);
+            let new = same.or_else(|| is_taken.then(|| fresh.find(is_free)).flatten());
+            renamed.extend(
+                new.map(|new| ((id_of(&flag.name, Collection::Flags).to_owned(), name.clone()), new)),
+            );
+        }
+    }
+    for flag in flags {
+        let rename = |key: &str, name: &mut String| {
+            renamed.get(&(key.to_owned(), name.clone())).into_iter().for_each(|new| name.clone_from(new));
+        };
+        let key = id_of(&flag.name, Collection::Flags).to_owned();
+        let mut variants: Vec<_> = std::mem::take(&mut flag.variants).into_iter().collect();
+        let served = flag.rules.iter_mut().flat_map(|rule| match &mut rule.serve {
+            Some(Serve::Variant(name)) => vec![name],
+            Some(Serve::Split(split)) => split.variants.iter_mut().map(|own| &mut own.variant).collect(),
+            _ => Vec::new(),
+        });
+        let named = variants
+            .iter_mut()
+            .map(|(name, _)| name)
+            .chain(&mut flag.default_variant)
+            .chain(&mut flag.safe_variant);
+        named.chain(served).chain(flag.forced.values_mut()).for_each(|name| rename(&key, name));
+        flag.variants = variants.into_iter().collect();
+        for needed in &mut flag.prerequisites {
+            needed.variants.iter_mut().for_each(|name| rename(&needed.flag, name));
+        }
+    }
+}
+
 fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
     let has_logic: BTreeSet<&str> = target
         .live
@@ -135,6 +186,7 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
                 .push(note(format!("skipped: {}", if target.takes_rules { &reason } else { other }))),
         }
     }
+    keep_names(&mut import.request.flags, target.live);
     // Without those of flags that fell back to JsonLogic.
     let conditions =
         import.request.flags.iter().flat_map(|flag| &flag.rules).flat_map(|rule| &rule.conditions);

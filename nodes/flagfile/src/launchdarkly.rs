@@ -161,8 +161,11 @@ impl Export<'_> {
                         .iter()
                         .filter_map(Value::as_bool)
                         .map(|wanted| negate_if(!wanted, anonymous.clone())));
+                    let has_kind = name
+                        .split_once('.')
+                        .map_or(true.into(), |(kind, _)| present(&var(&format!("{kind}.key"))));
                     return Ok(both(
-                        negate_if(negate, native),
+                        all([has_kind, negate_if(negate, native)]),
                         all([present(&subject), negate_if(negate, test)]),
                     ));
                 }

@@ -72,14 +72,19 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         let own_tags = tags.get(key).into_iter().flatten().map(|tag| tag.at("tagValue"));
         let own_tags: Vec<_> = own_tags.chain(source.list("tags")?).collect();
         let about = json!({"description": source.at("description"), "tags": own_tags});
+        let has_variants = feature.all_variants().next().is_some();
+        let is_taken = export.features.contains_key(format!("{key}.variant").as_str());
         out.add(key, &about, |out| {
+            if has_variants && is_taken {
+                out.note(format!("its variants are left out, because '{key}.variant' is another feature"));
+            }
             let rule =
                 export.active(key, out).map(|active| first_match([(active, on_off(true))], on_off(false)));
             let off = feature.complete && !feature.enabled;
             Ok(Flag::boolean(if off { out.switched_off(rule, &on_off(false)) } else { rule? }))
         });
         out.describe(key, Vendor::Unleash, source, environment);
-        if feature.all_variants().next().is_some() {
+        if has_variants && !is_taken {
             out.add(&format!("{key}.variant"), &about, |out| {
                 let payloads = feature.all_variants().all(|variant| variant.has("payload"));
                 let served =
@@ -221,12 +226,12 @@ impl Export<'_> {
             };
             branches.push((self.strategy(key, strategy, out)?, served));
         }
-        let parents = all(each(feature.parents, |parent| self.parent(parent, out))?);
-        let last = if feature.strategies.is_empty() { otherwise.clone() } else { Value::Null };
-        let native = first_match(
-            [(not(parents), Value::Null)].into_iter().chain(branches.iter().skip(1).cloned()),
-            last,
-        );
+        // The feature decides who has a variant, so a trip or a wider share reaches this flag too.
+        let mut own: Vec<_> = branches.iter().skip(1).filter(|(test, _)| *test != false).cloned().collect();
+        let last = own.pop().map_or_else(|| otherwise.clone(), |(_, served)| served);
+        own.truncate(own.iter().rposition(|(_, served)| *served != last).map_or(0, |at| at + 1));
+        let unmet = not(forms::requires(key, &[on_off(true)]));
+        let native = first_match([(unmet, Value::Null)].into_iter().chain(own), last);
         let rule = both(native, first_match(branches, otherwise));
         flag.rule = if feature.enabled { rule } else { out.switched_off(Ok(rule), &Value::Null) };
         Ok(flag)

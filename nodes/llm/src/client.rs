@@ -97,13 +97,20 @@ impl Llm {
 
     async fn complete(&self, prompt: Prompt) -> Result<Value, Fault> {
         let (model, max_tokens) = self.settings.chat_model();
-        let target = self.target(model, "llm.model")?;
+        let mut target = self.target(model, "llm.model")?;
         let client = genai::Client::builder().with_reqwest(self.http()?).build();
         let request =
             ChatRequest::from_user(self.redact(&prompt.user)).with_system(self.redact(&prompt.system));
-        let options = ChatOptions::default()
-            .with_max_tokens(max_tokens.unwrap_or_else(|| prompt.max_tokens.max(DEFAULT_MAX_TOKENS)))
-            .with_response_format(JsonSpec::new("reply", prompt.schema));
+        let max_tokens = max_tokens.unwrap_or_else(|| prompt.max_tokens.max(DEFAULT_MAX_TOKENS));
+        let mut options = ChatOptions::default().with_response_format(JsonSpec::new("reply", prompt.schema));
+        if self.settings.provider == Provider::Anthropic {
+            options = options.with_max_tokens(max_tokens);
+        } else {
+            // genai would read a name's ending, such as `-medium`, as a reasoning effort and cut it off.
+            target.model = ModelIden::new(AdapterKind::OpenAI, "chat");
+            options =
+                options.with_extra_body(json!({"model": model, self.settings.limit_field(): max_tokens}));
+        }
         let call = || async {
             client.exec_chat(target.clone(), request.clone(), Some(&options)).await.map_err(classify)
         };
@@ -285,11 +292,13 @@ fn classify(error: genai::Error) -> Fault {
     }
 }
 
-/// Servers that ignore the schema tend to wrap the object in a code fence.
+/// Servers that ignore the schema tend to wrap the object in a code fence, and some put the model's reasoning before it.
 fn json_object(text: &str) -> Result<Value, Error> {
     if text.len() > MAX_CHAT_BYTES {
         return Err(Error::Malformed("it is larger than 64 KiB"));
     }
+    let is_reasoned = !text.trim_start().starts_with(['{', '`']);
+    let text = text.split_once("</think>").filter(|_| is_reasoned).map_or(text, |(_, reply)| reply);
     let text = text.trim().trim_start_matches("```json").trim_matches('`');
     serde_json::from_str(text)
         .ok()
@@ -318,6 +327,7 @@ mod tests {
     #[test]
     fn only_json_objects_and_raster_images_are_accepted() {
         assert_eq!(json_object("```json\n{\"a\": 1}\n```"), Ok(json!({"a": 1})));
+        assert_eq!(json_object("<think>{b}</think>\n{\"a\": 1}"), Ok(json!({"a": 1})));
         for text in ["", "[1]", "{\"a\":", &"{\"a\":".repeat(5_000)] {
             assert!(json_object(text).is_err());
         }

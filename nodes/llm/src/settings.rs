@@ -58,6 +58,19 @@ impl Settings {
         limited.unwrap_or((&self.model, None))
     }
 
+    /// OpenAI has replaced `max_tokens`, which many compatible servers still need.
+    pub(crate) fn limit_field(&self) -> &'static str {
+        let is_theirs = ["gpt-", "o1", "o3", "o4"].iter().any(|start| self.model.starts_with(start))
+            && !self.model.starts_with("gpt-oss");
+        let is_their_host =
+            ["://api.openai.com/", ".openai.azure.com/"].iter().any(|host| self.base_url().contains(host));
+        if self.provider == Provider::OpenAi && (is_theirs || is_their_host) {
+            "max_completion_tokens"
+        } else {
+            "max_tokens"
+        }
+    }
+
     pub(crate) fn base_url(&self) -> &str {
         self.endpoint.as_deref().unwrap_or(match self.provider {
             Provider::OpenAi => "https://api.openai.com/v1/",

@@ -1,5 +1,6 @@
 //! Runs a tool: its request, the write that some tools add to a plan, and the trimming of its reply.
 
+use featureops_text::internal::catalogue;
 use rmcp::model::JsonObject;
 use serde_json::{Value, json};
 use tonic::metadata::AsciiMetadataValue;
@@ -13,17 +14,97 @@ pub const APPLYING: [&str; 2] = ["create_flag", "queue_change"];
 const COMPACT: [&str; 6] =
     ["ask", "list_metrics", "list_changes", "get_incident", "create_flag", "queue_change"];
 
+fn field(reply: &Value, path: &str) -> Value {
+    reply.pointer(path).cloned().unwrap_or_default()
+}
+
+fn describe(names: &Value) -> Result<Value, String> {
+    let names: Vec<&str> = names.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    Ok(match names.is_empty() {
+        true => json!({"operations": catalogue::names()}),
+        false => json!({"fields": catalogue::describe(&names)?, "shorthands": catalogue::SHORTHANDS}),
+    })
+}
+
+/// Previews typed operations, and stores them if the tool writes.
+async fn change(
+    server: &Server,
+    tool: &Tool,
+    (operations, reason): (&[Value], &str),
+    authorization: Option<AsciiMetadataValue>,
+) -> Result<Value, String> {
+    let parent = format!("environments/{}", server.environment);
+    let steps = operations.iter().map(|own| catalogue::step(&server.environment, own).map(|(_, step)| step));
+    let steps = steps.collect::<Result<Vec<_>, _>>()?;
+    let preview = json!({"change": {"name": format!("{parent}/changes/preview"), "reason": reason, "operations": steps}});
+    let review = field(
+        &rpc::call(server, "ChangeService/PreviewChange", preview, authorization.clone()).await?,
+        "/review",
+    );
+    let shares = |own: &Value| {
+        featureops_text::words::shares(&serde_json::from_value(own.clone()).unwrap_or_default())
+    };
+    let line = |own: &Value| {
+        let [flag, audience] =
+            ["/flag", "/audience"].map(|path| own.pointer(path).and_then(Value::as_str).unwrap_or_default());
+        format!("{flag}, {audience}: {} -> {}", shares(&field(own, "/before")), shares(&field(own, "/after")))
+    };
+    let audiences: Vec<String> =
+        review.get("audiences").and_then(Value::as_array).into_iter().flatten().map(line).collect();
+    let mut done = Value::Null;
+    if APPLYING.contains(&tool.name) {
+        let request = json!({"parent": parent, "plan": {"steps": steps, "reason": reason}, "request_approval": tool.name == "queue_change"});
+        done = rpc::call(server, "AskService/ApplyPlan", request, authorization).await?;
+    }
+    let mut reply = json!({
+        "summary": field(&review, "/summary"),
+        "diff": field(&review, "/diff"),
+        "audiences": audiences,
+        "notes": field(&review, "/warnings"),
+        "applied": field(&done, "/applied"),
+        "pendingChange": field(&done, "/pendingChange"),
+    });
+    drop_empty(&mut reply);
+    Ok(reply)
+}
+
 pub async fn run(
     server: &Server,
     tool: &Tool,
-    arguments: JsonObject,
+    mut arguments: JsonObject,
     authorization: Option<AsciiMetadataValue>,
 ) -> Result<Value, String> {
-    let reason = arguments.get("reason").and_then(Value::as_str).map(str::to_owned);
-    let mut reply =
-        rpc::call(server, tool.method, tool.request(&server.environment, arguments)?, authorization.clone())
-            .await?;
-    let field = |reply: &Value, path: &str| reply.pointer(path).cloned().unwrap_or_default();
+    let environment = match arguments.remove("environment") {
+        None | Some(Value::Null) => server.environment.clone(),
+        Some(Value::String(id)) if featureops_proto::check_id(&id).is_ok() => id,
+        Some(_) => return Err("environment must be an environment's id, such as staging".to_owned()),
+    };
+    let server = &Server { environment, ..server.clone() };
+    let text = |name: &str| {
+        arguments.get(name).and_then(Value::as_str).filter(|own| !own.is_empty()).map(str::to_owned)
+    };
+    let (reason, by, has_text) = (text("reason"), text("by"), text("text").is_some());
+    let operations = arguments.get("operations").and_then(Value::as_array).cloned();
+    let (mut method, mut request) = (tool.method, tool.request(&server.environment, arguments)?);
+    let operations = operations
+        .filter(|all| !all.is_empty())
+        .or_else(|| request.as_array().filter(|_| tool.name == "create_flag").cloned());
+    match (tool.name, operations, by) {
+        ("describe_operations", ..) => return describe(&request),
+        ("propose_change" | "queue_change", operations, _) if operations.is_some() == has_text => {
+            return Err(format!("{} needs either operations or text", tool.name));
+        }
+        (_, Some(operations), _) => {
+            let reason = reason.as_deref().unwrap_or("Requested by an agent");
+            return change(server, tool, (&operations, reason), authorization).await;
+        }
+        (_, _, Some(by)) => {
+            (method, request) =
+                ("HistoryService/QueryExperiment", json!({"name": field(&request, "/name"), "by": by}))
+        }
+        _ => {}
+    }
+    let mut reply = rpc::call(server, method, request, authorization.clone()).await?;
     if APPLYING.contains(&tool.name) {
         let Value::Object(mut plan) = field(&reply, "/plan") else {
             return Err(format!(

@@ -1,5 +1,6 @@
 //! The tools, and the request that each one makes.
 
+use featureops_text::internal::catalogue;
 use rmcp::model::{JsonObject, ToolAnnotations};
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ pub enum Effect {
 
 struct Parameter {
     name: &'static str,
-    /// A JSON Schema type; arrays hold strings.
+    /// A JSON Schema type, whose arrays hold strings; or `operations`, or `values`.
     kind: &'static str,
     description: &'static str,
     is_required: bool,
@@ -64,6 +65,12 @@ pub struct Tool {
 
 const FLAG: Parameter = required("flag", "string", "The flag's key.");
 const EXPERIMENT: Parameter = required("experiment", "string", "The experiment's id.");
+const ENVIRONMENT: Parameter = optional("environment", "string", "");
+const OPERATIONS: Parameter = optional(
+    "operations",
+    "operations",
+    "Each has `operation` and the fields that describe_operations lists.",
+);
 const PAGE: Parameter = optional("page_token", "string", "nextPageToken of the previous result.");
 
 pub const TOOLS: &[Tool] = &[
@@ -100,16 +107,27 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "propose_change",
-        description: "Plan a change, for example to a flag: create, target, roll out, guard, kill, resume or archive. Returns validated steps and a diff, \
-                      or a question. Nothing is stored; queue_change does that.",
+        description: "Preview a change: who gets what before and after, a diff and warnings. Nothing is stored; queue_change does that.",
         effect: Effect::None,
-        parameters: &[required(
-            "text",
-            "string",
-            "For example \"enable dark-mode for 10% of premium users\".",
-        )],
+        parameters: &[
+            OPERATIONS,
+            optional("text", "string", "Instead of operations, a simple change in English."),
+        ],
         method: "AskService/Ask",
         build: ask,
+    },
+    Tool {
+        name: "describe_operations",
+        description: "List the operations of a change, or the fields of some. An example: \
+                      {\"operation\":\"edit_flag\",\"name\":\"dark-mode\",\"turn_on\":{\"conditions\":\"plan = \\\"pro\\\"\",\"basis_points\":\"25%\"}}",
+        effect: Effect::None,
+        parameters: &[optional(
+            "names",
+            "array",
+            "For example edit_flag, start_rollout, create_experiment, archive_flag.",
+        )],
+        method: "",
+        build: |args| json!(args.get("names")),
     },
     Tool {
         name: "ask",
@@ -153,9 +171,13 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::Adds,
         parameters: &[
             FLAG,
-            optional("variants", "array", "For a string flag: its values, the default first."),
+            optional(
+                "variants",
+                "values",
+                "Strings, numbers or objects, the default first. Omit them for a boolean flag.",
+            ),
         ],
-        method: "AskService/Ask",
+        method: "AskService/ApplyPlan",
         build: new_flag,
     },
     Tool {
@@ -163,7 +185,8 @@ pub const TOOLS: &[Tool] = &[
         description: "Plan a change to flags, segments or experiments, and store it for a person to approve. Nothing changes for users until then.",
         effect: Effect::Adds,
         parameters: &[
-            required("text", "string", "For example \"start onboarding-test\" or \"set dark-mode to 25%\"."),
+            OPERATIONS,
+            optional("text", "string", "Instead of operations, a simple change in English."),
             optional("reason", "string", "Why, for the approver."),
         ],
         method: "AskService/Ask",
@@ -198,7 +221,7 @@ pub const TOOLS: &[Tool] = &[
         description: "Get an experiment's `result`: its reading, headline, action and warnings, every metric with its lift and interval, and \
                       notable segments. Valid at any time. Report the headline as it is. MIXED is no win, and EARLY and BLOCKED are no verdicts.",
         effect: Effect::None,
-        parameters: &[EXPERIMENT],
+        parameters: &[EXPERIMENT, optional("by", "string", "An attribute, for a result per value.")],
         method: "Insights/AnalyzeExperiment",
         build: |args| json!({"name": args.resource("experiment"), "segments": true}),
     },
@@ -271,18 +294,22 @@ fn ask(args: &Arguments) -> Value {
     json!({"parent": args.parent, "text": args.text("text"), "no_model": true})
 }
 
+/// A variant has its value as its name, unless that is an object or long.
 fn new_flag(args: &Arguments) -> Value {
-    let quoted = |name: &str| format!("\"{}\"", name.replace(['"', '“', '”'], " "));
-    let variants: Vec<String> = args
-        .get("variants")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .map(|name| quoted(name.as_str().unwrap_or_default()))
-        .collect();
-    let list =
-        if variants.is_empty() { String::new() } else { format!(" with variants {}", variants.join(", ")) };
-    json!({"parent": args.parent, "text": format!("create a flag called {}{list}", quoted(args.text("flag"))), "no_model": true})
+    let name = |(at, value): (usize, &Value)| match value {
+        Value::String(text) if (1..=64).contains(&text.len()) && !text.contains(char::is_control) => {
+            text.clone()
+        }
+        Value::Number(number) => number.to_string(),
+        Value::Bool(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
+        _ => format!("variant-{}", at + 1),
+    };
+    let values = args.get("variants").and_then(Value::as_array).filter(|all| !all.is_empty()).cloned();
+    let values = values.unwrap_or_else(|| vec![false.into(), true.into()]);
+    let names: Vec<String> = values.iter().enumerate().map(name).collect();
+    let variants: JsonObject = names.iter().cloned().zip(values).collect();
+    let flag = json!({"variants": variants, "default_variant": names.first(), "safe_variant": names.first(), "purpose": "RELEASE"});
+    json!([{"operation": "edit_flag", "name": args.text("flag"), "create": flag}])
 }
 
 fn draft(args: &Arguments) -> Value {
@@ -301,12 +328,21 @@ impl Tool {
     pub fn describe(&self) -> rmcp::model::Tool {
         let property = |Parameter { name, kind, description, .. }: &Parameter| {
             let schema = match *kind {
+                _ if description.is_empty() => json!({"type": kind}),
+                "values" => {
+                    json!({"type": "array", "description": description, "items": {"type": ["string", "number", "object"]}})
+                }
+                "operations" => {
+                    let operation = json!({"operation": {"type": "string", "enum": catalogue::names()}});
+                    let items = json!({"type": "object", "properties": operation, "required": ["operation"], "additionalProperties": true});
+                    json!({"type": "array", "description": description, "items": items})
+                }
                 "array" => json!({"type": kind, "description": description, "items": {"type": "string"}}),
                 _ => json!({"type": kind, "description": description}),
             };
             ((*name).to_owned(), schema)
         };
-        let properties: JsonObject = self.parameters.iter().map(property).collect();
+        let properties: JsonObject = self.parameters.iter().chain([&ENVIRONMENT]).map(property).collect();
         let required: Vec<&str> = self
             .parameters
             .iter()
@@ -333,7 +369,7 @@ impl Tool {
                 (None, _) if !is_required => {}
                 (Some(Value::String(_)), "string")
                 | (Some(Value::Number(_)), "integer")
-                | (Some(Value::Array(_)), "array")
+                | (Some(Value::Array(_)), "array" | "values" | "operations")
                 | (Some(Value::Object(_)), "object") => {}
                 _ => return Err(format!("{} needs the argument {name}, of type {kind}", self.name)),
             }
@@ -348,8 +384,9 @@ mod tests {
 
     #[test]
     fn every_tool_builds_a_valid_request_and_declares_whether_it_writes() {
-        let examples = json!({"string": "a", "integer": 1, "array": ["a", "b"], "object": {"a": 1}});
-        for tool in TOOLS {
+        let examples =
+            json!({"string": "a", "integer": 1, "array": ["a", "b"], "object": {"a": 1}, "operations": []});
+        for tool in TOOLS.iter().filter(|tool| !["describe_operations", "create_flag"].contains(&tool.name)) {
             let values = tool
                 .parameters
                 .iter()

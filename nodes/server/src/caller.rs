@@ -47,6 +47,14 @@ impl Caller {
         if rule.flags == rules::Flags::All { grant.check_all_flags() } else { Ok(()) }
     }
 
+    /// The same caller in another environment, if they may call the method there.
+    pub(crate) fn moved_to(&self, environment: &str, method: &str) -> Result<Self, Status> {
+        featureops_proto::check_id(environment).map_err(refusal::bad_name("environment"))?;
+        crate::access::grant::check(self.grant(), environment, "")?;
+        let moved = Self { environment: environment.to_owned(), ..self.clone() };
+        moved.may_call(method).map(|()| moved)
+    }
+
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }

@@ -273,8 +273,10 @@ impl Node {
             }
         };
 
+        let automation = Automation::new(core, owners.clone(), featureops_llm::Llm::new(config.llm.clone()));
+        automation.memory.store_in(config.data.join("embeddings"), config.llm.embedding_model.clone());
         let host = Arc::new(Host {
-            automation: Automation::new(core, owners.clone(), featureops_llm::Llm::new(config.llm.clone())),
+            automation,
             console: OnceLock::new(),
             telemetry: crate::telemetry::Telemetry::new(config.node, environment.entropy.as_ref()),
             observe_process: config.observe_process,

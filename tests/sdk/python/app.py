@@ -20,13 +20,15 @@ if FLAG == "flagd":
 provider, client = FeatureOpsProvider(f"http://127.0.0.1:{PORT}", **options), api.get_client()
 api.set_provider_and_wait(provider)
 # The workers inherit an open connection and a queued event, which only the master may send.
-client.get_string_value(FLAG, "fallback", EvaluationContext(f"{FLAG}-master"))
+MASTER = client.get_string_value(FLAG, "fallback", EvaluationContext(f"{FLAG}-master"))
 client.track("orders", EvaluationContext(f"{FLAG}-master"))
 
 
 def app(request: WSGIEnvironment, respond: StartResponse) -> Iterable[bytes]:
     user, status = EvaluationContext(request["PATH_INFO"][1:]), client.get_provider_status().value
     variant = client.get_string_value(FLAG, "fallback", user)
+    if request["QUERY_STRING"] == "master":
+        variant = MASTER
     if request["QUERY_STRING"] == "buy":
         client.track("orders", user)
     respond("200 OK", [])

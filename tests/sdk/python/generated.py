@@ -35,6 +35,7 @@ CONDITIONS: list[tuple[str, str, list[Any]]] = [
     ("tags", "CONTAINS", [1]),
     ("tags", "CONTAINS", ["x"]),
     ("org.plan", "EQUALS", ["pro"]),
+    ("org.length", "GREATER_OR_EQUAL", [3]),
     ("constructor", "NOT_EXISTS", []),
     ("", "IN_SEGMENT", ["adults"]),
     ("", "NOT_IN_SEGMENT", ["listed"]),
@@ -59,7 +60,7 @@ BUCKETED_BY: list[list[Any]] = [[], [{"var": "email"}], [{"cat": [{"var": "$flag
 
 def context(rng: random.Random, number: int, *, awkward: bool) -> Json:
     fields = {name: rng.choice(values) for name, values in USUAL.items() if rng.random() < 0.8}
-    fields |= {"org": {"plan": rng.choice(["pro", "free"])}}
+    fields |= {"org": {"plan": rng.choice(["pro", "free"]), "length": number % 7}}
     keys = [f"user-{number}", f"ü{number}", f"用户😀{number}", "k" * 30 + str(number), "k" * 300 + str(number)]
     fields["targetingKey"] = rng.choice(keys)
     if awkward:
@@ -77,7 +78,7 @@ def native_flag(rng: random.Random, earlier: list[str]) -> Json:
         weights = zip(rng.sample(VARIANTS, 2), [share, 10_000 - share], strict=True)
         split = {
             "variants": [{"variant": variant, "weightBasisPoints": weight} for variant, weight in weights],
-            "attribute": rng.choice(["", "", "accountId"]),
+            "attribute": rng.choice(["", "", "accountId", "org.length"]),
         }
         serve = {"split": split} if rng.random() < 0.6 else {"variant": rng.choice(VARIANTS)}
         return {"id": f"r{number}", "conditions": conditions, **serve}
@@ -104,10 +105,16 @@ def kind(value: object) -> type:
     return float if type(value) is int else type(value)
 
 
-def holds(condition: Json, fields: Json) -> bool:
+def look_up(path: str, fields: Json) -> Any:
     seen: Any = fields
-    for key in condition["attribute"].split("."):
+    for key in path.split("."):
         seen = seen.get(key) if isinstance(seen, dict) else None
+    return seen
+
+
+def holds(condition: Json, fields: Json) -> bool:
+    seen = look_up(condition["attribute"], fields)
+
     operator, values = condition["operator"], condition["values"]
     if operator.startswith("NOT_"):
         return not holds(condition | {"operator": operator.removeprefix("NOT_")}, fields)
@@ -133,7 +140,7 @@ def holds(condition: Json, fields: Json) -> bool:
 
 
 def bucket(version: int, key: str, attribute: str, fields: Json) -> int | None:
-    unit = fields.get(attribute or "targetingKey")
+    unit = look_up(attribute or "targetingKey", fields)
     if kind(unit) is float and unit is not None and unit % 1 == 0 and abs(unit) < 2**53:
         unit = str(int(unit))
     if not isinstance(unit, str) or not 0 < len(unit.encode()) <= 1_024:

@@ -45,7 +45,7 @@ class Lifecycle(NodeTest):
 
         served = {user: get(f"{user}?buy")[1] for user in (f"{flag}-{number}" for number in range(30))}
         self.assertEqual(set(served.values()), {"a", "b"})
-        served[f"{flag}-master"] = get(f"{flag}-master")[1]
+        served[f"{flag}-master"] = get(f"{flag}-master?master")[1]
         self.expect_counts(flag, served)
         self.cli(f"trip {flag} --reason test")
         eventually(lambda: {tuple(get(user)) for user in served}, {("READY", "a")})

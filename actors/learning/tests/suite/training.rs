@@ -112,7 +112,7 @@ fn training_stops_at_the_first_poll_after_cancellation() {
 #[test]
 fn unusable_history_is_explained() {
     let error = stale::train(&Model::prior(Kind::Stale), &[], &[], TODAY, NEVER).unwrap_err();
-    assert!(error.to_string().contains("at least 40 archive or keep decisions and has 0"));
+    assert!(error.to_string().contains("at least 20 archive or keep decisions and has 0"));
     let prior = Model::prior(Kind::Impact);
     let mut identical = vec![impact::Rollout::default(); 60];
     assert!(
@@ -122,6 +122,15 @@ fn unusable_history_is_explained() {
     identical[0].change.reach = f64::NAN;
     let report = impact::train(&prior, &identical, NEVER).unwrap();
     assert!(report.examples == 59 && report.reason.contains("Invalid records skipped: 1"));
+}
+
+#[test]
+fn a_team_with_35_decisions_trains_the_stale_model() {
+    let train = |seed| {
+        stale::train(&Model::prior(Kind::Stale), &generate::decisions(seed, 35, TODAY), &[], TODAY, NEVER)
+    };
+    let trained = (0..20).filter_map(|seed| train(seed).ok()).count();
+    assert!(trained >= 15, "{trained} of 20");
 }
 
 #[test]

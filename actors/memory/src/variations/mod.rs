@@ -135,6 +135,14 @@ pub fn generate(
     }
     let expected = |variation: &Variation| variation.prior.as_ref().map_or(0.0, |prior| prior.improvement);
     ranked.sort_by(|a, b| a.0.cmp(&b.0).then(expected(&b.1).total_cmp(&expected(&a.1))));
+    // "Buy now", "Buy →" and "Ready to buy?" are one idea. Only a campaign, which excludes what it has tried, wants each.
+    let mut decorations = 0;
+    ranked.retain(|(_, own)| {
+        let is_decoration =
+            own.source == "pattern" && ["urgency", "direction", "question"].contains(&own.pattern.as_str());
+        decorations += usize::from(is_decoration);
+        !is_decoration || decorations == 1 || !brief.exclude.is_empty() || brief.seed != 0
+    });
     let variations: Vec<_> =
         ranked.into_iter().take(brief.count as usize).map(|(_, variation)| variation).collect();
 

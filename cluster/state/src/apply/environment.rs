@@ -211,7 +211,8 @@ impl State {
                 if seen.contains(&key) || !c.prune && !named.contains(&record.flag) {
                     continue;
                 }
-                if record.trip.is_some() || record.experiment != 0 {
+                let is_rolling_out = record.rollout.as_ref().is_some_and(|own| own.end_time.is_none());
+                if record.trip.is_some() || record.experiment != 0 || is_rolling_out {
                     plan.kept.push(key.1);
                 } else {
                     plan.archived.push(key);

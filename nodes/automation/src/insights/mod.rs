@@ -195,6 +195,21 @@ impl Material {
         segments::search_history(automation, state, &self.view, question, &self.traffic)
     }
 
+    /// Puts the history's segments into an analysis and its result, if it has any to search. It blocks.
+    #[doc(hidden)]
+    pub fn add_history_segments(
+        &self,
+        automation: &Automation,
+        state: &State,
+        question: &Question,
+        answer: &mut ExperimentAnalysis,
+    ) {
+        if let Some(searched) = self.segments_in_history(automation, state, question) {
+            answer.result.iter_mut().for_each(|result| result.segments = segments::notable(&searched));
+            answer.segments = Some(searched);
+        }
+    }
+
     /// The segments that a result names. It blocks.
     pub(crate) fn notable_segments(
         &self,

@@ -1,4 +1,4 @@
-//! Search by meaning, with the built-in or a remote embedding model. Each node caches the vectors in memory.
+//! Search by meaning, with the built-in or a remote embedding model. Each node keeps its own vectors.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::vectors;
 use crate::Automation;
 
 pub const HOW_TO_ADD: &str = "To also search by meaning, run `featureops model fetch`.";
@@ -35,11 +36,39 @@ pub struct Cache {
     /// Locked while it runs, so it takes one core at most.
     model: Mutex<Option<Model>>,
     is_catching_up: AtomicBool,
+    /// The file of vectors, and their model.
+    pub(super) file: std::sync::OnceLock<(std::path::PathBuf, String)>,
+    /// Whether the file was read. Locked while it is used.
+    is_loaded: Mutex<bool>,
 }
 
 impl Cache {
     fn get(&self, text: &str) -> Option<Arc<[f32]>> {
         self.vectors.lock().get(&xxh3_64(text.as_bytes())).cloned()
+    }
+
+    fn load(&self) {
+        let mut is_loaded = self.is_loaded.lock();
+        if let Some((path, model)) = self.file.get().filter(|_| !std::mem::replace(&mut *is_loaded, true)) {
+            let found = vectors::load(path, model)
+                .inspect_err(|error| tracing::warn!(%error, "cannot read the stored embeddings"));
+            self.vectors.lock().extend(found.unwrap_or_default());
+        }
+    }
+
+    fn put(&self, new: Vec<vectors::Stored>, is_stored: bool) {
+        let (_file, mut held) = (self.is_loaded.lock(), self.vectors.lock());
+        let is_full = held.len() >= MAX_VECTORS;
+        if is_full {
+            held.clear();
+        }
+        held.extend(new.iter().cloned());
+        drop(held);
+        if let Some((path, _)) = self.file.get()
+            && let Err(error) = vectors::append(path, if is_stored { &new } else { &[] }, is_full)
+        {
+            tracing::warn!(%error, "cannot store embeddings");
+        }
     }
 
     /// Loads the model if it is not loaded, so a repaired folder needs no restart.
@@ -64,8 +93,8 @@ fn message(status: Status) -> String {
     status.message().to_owned()
 }
 
-/// Embeds the texts and caches their vectors.
-async fn embed(automation: &Arc<Automation>, texts: &[String]) -> Result<(), String> {
+/// Embeds the texts and caches their vectors. Those of a query are not stored.
+async fn embed(automation: &Arc<Automation>, texts: &[String], is_stored: bool) -> Result<(), String> {
     let clipped: Vec<String> = texts.iter().map(|text| text.chars().take(MAX_CHARACTERS).collect()).collect();
     let vectors = match automation.llm.embedding_folder().map(str::to_owned) {
         Some(folder) => offload(automation, move |own: &Automation| {
@@ -80,16 +109,27 @@ async fn embed(automation: &Arc<Automation>, texts: &[String]) -> Result<(), Str
             "the endpoint must return one vector per text, of at most {MAX_DIMENSIONS} dimensions"
         ));
     }
-    let mut cache = automation.memory.embeddings.vectors.lock();
-    if cache.len() >= MAX_VECTORS {
-        cache.clear();
-    }
-    cache.extend(texts.iter().zip(vectors).map(|(text, vector)| (xxh3_64(text.as_bytes()), vector.into())));
-    Ok(())
+    let new =
+        texts.iter().zip(vectors).map(|(text, vector)| (xxh3_64(text.as_bytes()), vector.into())).collect();
+    let put = move |own: &Automation| {
+        own.memory.embeddings.put(new, is_stored);
+        Ok(())
+    };
+    offload(automation, put).await.map_err(message)
 }
 
 /// Embeds those that are not cached, last first. Fails if some are left at the deadline.
-async fn ensure(automation: &Arc<Automation>, texts: &[String], deadline: Instant) -> Result<(), String> {
+async fn ensure(
+    automation: &Arc<Automation>,
+    texts: &[String],
+    deadline: Instant,
+    is_stored: bool,
+) -> Result<(), String> {
+    let load = |own: &Automation| {
+        own.memory.embeddings.load();
+        Ok(())
+    };
+    offload(automation, load).await.map_err(message)?;
     let cache = &automation.memory.embeddings;
     let mut missing: Vec<String> = texts.iter().filter(|text| cache.get(text).is_none()).cloned().collect();
     while !missing.is_empty() {
@@ -97,7 +137,7 @@ async fn ensure(automation: &Arc<Automation>, texts: &[String], deadline: Instan
             return Err(format!("{} texts are still being embedded", missing.len()));
         }
         let batch = missing.split_off(missing.len().saturating_sub(BATCH));
-        match timeout_at(deadline, embed(automation, &batch)).await {
+        match timeout_at(deadline, embed(automation, &batch, is_stored)).await {
             Ok(result) => result?,
             Err(_) if automation.llm.embedding_folder().is_none() => {
                 return Err("the endpoint is too slow".to_owned());
@@ -121,7 +161,7 @@ fn catch_up(automation: &Arc<Automation>, texts: Vec<String>) {
         // Small batches let queries in between.
         for batch in texts.rchunks(BATCH / 8) {
             let Some(automation) = handle.upgrade() else { return };
-            if embed(&automation, batch).await.is_err() {
+            if embed(&automation, batch, true).await.is_err() {
                 break;
             }
         }
@@ -145,9 +185,9 @@ pub async fn rank(
     // The first call loads the built-in model, which takes as long as it takes.
     let own_deadline =
         deadline + if automation.llm.embedding_folder().is_some() { 3 * BUDGET } else { Duration::ZERO };
-    ensure(automation, &[query.to_owned()], own_deadline).await?;
+    ensure(automation, &[query.to_owned()], own_deadline, false).await?;
     let query = automation.memory.embeddings.get(query).unwrap_or_default();
-    let note = ensure(automation, &texts, deadline)
+    let note = ensure(automation, &texts, deadline, true)
         .await
         .err()
         .map(|error| format!("Some were matched by keyword only: {error}. The next search embeds more."));
@@ -189,7 +229,7 @@ pub async fn read_texts(
         let mut texts = if memory.has_learned_embeddings() { Vec::new() } else { memory.wordings() };
         let sides = forecasts.iter().map(|(text, _)| wordings_in(text));
         texts.extend(sides.flat_map(|(new, old)| [Some(new), old]).flatten().map(str::to_owned));
-        let error = ensure(automation, &texts, Instant::now() + BUDGET).await.err();
+        let error = ensure(automation, &texts, Instant::now() + BUDGET, true).await.err();
         note = error.map(|error| format!("The forecast was made without embeddings: {error}."));
         is_embedded = note.is_none();
     }

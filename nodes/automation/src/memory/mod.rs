@@ -6,6 +6,7 @@ pub mod search;
 pub(crate) mod summary;
 pub mod text;
 pub mod variations;
+mod vectors;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +33,14 @@ type Revision = [(usize, u64); 2];
 pub struct Cache {
     memories: Mutex<BTreeMap<String, (Revision, Arc<Memory>)>>,
     embeddings: embeddings::Cache,
+}
+
+impl Cache {
+    /// Keeps this model's embeddings in a file, so that a restart need not compute them again.
+    #[doc(hidden)]
+    pub fn store_in(&self, path: std::path::PathBuf, model: String) {
+        self.embeddings.file.get_or_init(|| (path, model));
+    }
 }
 
 pub fn invalid(error: featureops_memory::Error) -> Status {

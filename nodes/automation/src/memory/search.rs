@@ -118,6 +118,13 @@ pub async fn similar(
         };
         let matches = memory.similar(&query);
         forecast.iter_mut().for_each(|forecast| memory.weigh_repeats(forecast, &text, &matches));
+        if let Some(entry) = forecast::unclear(&text, &matches).filter(|_| forecast.is_some()) {
+            forecast = None;
+            response.notes.push(format!(
+                "There is no forecast, because this may be a repeat of {} or its reverse. Read its result, or use its wording.",
+                entry.id
+            ));
+        }
         let (results, wins) = forecast::record(&matches);
         Ok(MemoryMatches { matches, forecast, results, wins, ..response })
     };

@@ -26,6 +26,15 @@ fn basis(prior: &MemoryForecast) -> &'static str {
 }
 
 fn forecast(prior: &MemoryForecast) -> String {
+    // The model of wordings gives chances, and no size.
+    if prior.basis == featureops_memory::forecast::TEXT {
+        let chance = prior.probability_better * 100.0;
+        return format!(
+            "{chance:.0}% likely to be better ({}); from {} experiments",
+            basis(prior),
+            prior.experiments
+        );
+    }
     format!(
         "{:+.1}% (standard deviation {:.1}%), {:.0}% likely to be better ({}); from {} experiments, {} of them {}",
         prior.improvement * 100.0,

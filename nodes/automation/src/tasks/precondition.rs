@@ -1,18 +1,26 @@
 //! Keeps a plan's scheduled changes from overwriting later edits.
 //!
-//! A scheduled change holds a copy of the flag's rules. Its id ends in a fingerprint of the targeting that the copy was
-//! made from, and the scheduler fails it if the flag no longer matches.
+//! The end of a schedule's id says what it needs. A stage fails if a rule that it writes was edited. A schedule from an older
+//! release holds all rules, and fails unless the flag matches the fingerprint in its id.
 
 use featureops_core::definition::clear_maps;
-use featureops_proto::v1::{Flag, Schedule};
+use featureops_proto::v1::{Flag, Rule, Schedule, ScheduledChange, schedule};
 use featureops_text::format::key_of;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Marks the schedules that a plan made.
 pub const SCHEDULE_PREFIX: &str = "ask-";
+/// Marks a later start or stage.
+#[doc(hidden)]
+pub const STAGE: &str = "-stage";
+/// Marks the end of a time limit.
+#[doc(hidden)]
+pub const END: &str = "-end";
 const ENABLES: &str = "-enable:";
 const DISABLES: &str = "-disable:";
+const KILLED: &str = "the flag is killed; resume it, then ask for a new plan";
+const EDITED: &str = "the flag's targeting was edited or an earlier stage did not run; ask for a new plan";
 
 fn fingerprint(flag: &Flag) -> String {
     let mut targeting = Flag {
@@ -34,13 +42,40 @@ pub fn suffix(before: &Flag, after: &Flag, turns_off: bool) -> String {
     format!("{}{}", if turns_off { DISABLES } else { ENABLES }, fingerprint(before))
 }
 
+/// The rules that a change adds, alters or removes, as they are before and after it.
+#[doc(hidden)]
+#[must_use]
+pub fn edited_rules(change: &ScheduledChange) -> Vec<&Rule> {
+    let Some((base, flag)) = change.base.as_ref().zip(change.flag.as_ref()) else { return Vec::new() };
+    let all = base.rules.iter().chain(&flag.rules);
+    all.filter(|rule| !(base.rules.contains(rule) && flag.rules.contains(rule))).collect()
+}
+
+fn stage_violation(change: &ScheduledChange, flag: &Flag) -> Option<&'static str> {
+    let mut present = flag.rules.clone();
+    clear_maps(&mut present);
+    let before = change.base.iter().flat_map(|base| &base.rules);
+    let is_edited = |rule: &Rule| {
+        !present
+            .iter()
+            .any(|own| (&own.id, &own.conditions, &own.serve) == (&rule.id, &rule.conditions, &rule.serve))
+    };
+    match () {
+        () if flag.trip.is_some() => Some(KILLED),
+        () if before.filter(|rule| edited_rules(change).contains(rule)).any(is_edited) => Some(EDITED),
+        () => None,
+    }
+}
+
 /// Why a schedule must not be applied to this flag.
 pub fn violation(schedule: &Schedule, flag: &Flag) -> Option<&'static str> {
     let id = key_of(&schedule.name).strip_prefix(SCHEDULE_PREFIX)?;
+    if let Some(schedule::Action::Change(change)) = schedule.action.as_ref().filter(|_| id.ends_with(STAGE)) {
+        return stage_violation(change, flag);
+    }
     let (_, expected) = id.split_once(ENABLES).or_else(|| id.split_once(DISABLES))?;
     if flag.trip.is_some() && id.contains(ENABLES) {
-        return Some("the flag is killed; resume it, then ask for a new plan");
+        return Some(KILLED);
     }
-    (expected != fingerprint(flag))
-        .then_some("the flag's targeting was edited or an earlier stage did not run; ask for a new plan")
+    (expected != fingerprint(flag)).then_some(EDITED)
 }

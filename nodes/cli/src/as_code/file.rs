@@ -253,7 +253,7 @@ impl Definitions {
         let root = render::parse_object(text)?;
         let names = root
             .as_object()
-            .filter(|fields| fields.contains_key("flags"))
+            .filter(|fields| fields.get("flags").is_some_and(|own| !own.is_null()))
             .ok_or("has no 'flags'; 'featureops export' writes such a file")?
             .keys();
         if let Some(unknown) =

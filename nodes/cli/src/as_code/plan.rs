@@ -124,6 +124,16 @@ impl Plan {
                     continue;
                 }
                 if let Some(reason) = hold(present) {
+                    // Switching off is never held back.
+                    if flag.disabled && !present.disabled && present.trip.is_none() {
+                        let edit = Some(v1::edit_flag_request::Edit::TurnOff(Default::default()));
+                        self.operations.push(Operation::EditFlag(v1::EditFlagRequest {
+                            name: flag.name,
+                            edit,
+                            end_time: None,
+                        }));
+                        continue;
+                    }
                     self.notes.push(format!(
                         "flag {key} {reason}, so its {} stay as they are; export again once that has ended",
                         fields.join(", ")
@@ -132,7 +142,9 @@ impl Plan {
                 }
             }
             let etag = present.map(|own| own.etag.clone()).unwrap_or_default();
-            let has_buckets = flag.rules.iter().any(|rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if !split.runs.is_empty()));
+            let has_buckets = flag.rules.iter().any(
+                |rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if !split.runs.is_empty()),
+            );
             self.operations.push(match flag.imported || (has_buckets && present.is_none()) {
                 // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
                 true => Operation::ImportFlags(v1::ImportFlagsRequest {

@@ -110,6 +110,7 @@ pub async fn on(session: &Session, args: OnArgs) -> Result<(), Failure> {
         variant: args.variant.unwrap_or_default(),
         basis_points: args.share,
         attribute: args.by.unwrap_or_default(),
+        ..Share::default()
     };
     edit(session, &args.key, if args.restore { Edit::Restore(true) } else { Edit::TurnOn(share) }, &args.when)
         .await

@@ -31,12 +31,15 @@ pub fn show(cx: &Context) -> Page {
 async fn apply(cx: &Context) -> Result<Outcome> {
     let plan: v1::AskPlan = cx.form.message("plan")?;
     let path = if plan.flag.is_empty() { "changes".to_owned() } else { format!("flags/{}", plan.flag) };
+    let elsewhere = plan.environment.clone();
     match cx
         .write(v1::ApplyPlanRequest { parent: cx.parent(), plan: Some(plan), ..Default::default() })
         .await?
         .pending_change
         .as_str()
     {
+        "" if !elsewhere.is_empty() => cx.done_at("ask", &format!("Plan applied in {elsewhere}")),
+        _ if !elsewhere.is_empty() => cx.done_at("ask", &format!("Approval requested in {elsewhere}")),
         "" => cx.done_at(&path, "Plan applied"),
         change => cx.done_at(&format!("changes/{}", key_of(change)), "Approval requested"),
     }
@@ -80,7 +83,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 @if cx.may(Role::Edit) || cx.may(Role::Operate) { (cx.post(html! {
                     (hidden("text", cx.form.raw("text")))
                     (ui::hidden_message("plan", plan))
-                    div.actions { (submit("apply", &format!("Apply to {}", cx.environment), "primary")) }
+                    div.actions { (submit("apply", &format!("Apply to {}", if plan.environment.is_empty() { &cx.environment } else { &plan.environment }), "primary")) }
                 })) }
                 @if !plan.runbook.is_empty() { details { summary { "Runbook" } (ui::command(&plan.runbook)) } }
             } @else {

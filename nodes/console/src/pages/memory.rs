@@ -37,7 +37,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
         html! {
             (cx.search("Describe a change to find similar experiments"))
             @if let Some(forecast) = &found.forecast { (ui::stats(&[
-                ("Expected improvement", text::lift(forecast.improvement)),
+                ("Expected improvement", text::lift(if forecast.basis == "text" { f64::NAN } else { forecast.improvement })),
                 ("Chance that it helps", text::probability(forecast.probability_better)),
                 ("Chance of a clear win", text::probability(forecast.probability_of_success)),
                 ("Based on", match forecast.basis.as_str() { "similar" => "Close matches", "text" => "The wording", _ => "The base rate" }.to_owned()),

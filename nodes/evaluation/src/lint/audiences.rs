@@ -100,7 +100,9 @@ pub fn status(flag: &Flag, now_ms: i64) -> FlagStatus {
     }
 }
 
-fn shares(flag: &Flag, conditions: &[Condition]) -> Shares {
+/// What the [`Audience`] with these conditions gets.
+#[must_use]
+pub fn shares(flag: &Flag, conditions: &[Condition]) -> Shares {
     let whole = |variant: &str| vec![(variant.to_owned(), crate::BUCKETS)];
     let rule = flag.rules.iter().find(|rule| shadow::covers(&rule.conditions, conditions));
     let parts = match (rule.and_then(|rule| rule.serve.as_ref()), &flag.allocation) {

@@ -13,8 +13,12 @@ use crate::flagd::always_decides;
 use featureops_proto::v1::{self, rule};
 use serde_json::{Value as Json, json};
 
+#[doc(hidden)]
+pub use audiences::shares;
 pub use audiences::{Audience, Shares, audiences, shares_of_everyone_else, status};
 pub use nature::{Nature, Natures};
+#[doc(hidden)]
+pub use shadow::covers;
 
 /// Levels of targeting that are looked through; deeper ones are taken for computed.
 const DEPTH_MAX: usize = 64;

@@ -10,6 +10,7 @@ use featureops_proto::v1::condition::Operator as Op;
 use prost_types::{Value, value::Kind};
 
 /// Whether every context that matches `later` matches `earlier`.
+#[must_use]
 pub fn covers(earlier: &[Condition], later: &[Condition]) -> bool {
     earlier.iter().all(|wanted| later.iter().any(|given| implies(given, wanted)))
 }

@@ -449,7 +449,8 @@ proptest! {
     fn a_document_is_exported_as_it_was_imported(document in document()) {
         let imported = taken_in(&document.to_string());
         let exported = export(&imported.flags, &imported.environment);
-        prop_assert_eq!(&exported, &normal(document));
+        // A variant keeps its decimal point, and no other number does.
+        prop_assert_eq!(normal(exported.clone()), normal(document));
         let again = import(&exported.to_string(), "production", &imported.environment).unwrap();
         prop_assert_eq!(again, imported);
     }

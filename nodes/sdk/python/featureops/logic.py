@@ -97,6 +97,9 @@ def _contains(needle: Any, haystack: Any) -> bool:
         return needle is not None and _is_scalar(needle) and _text(needle) in haystack
     if not isinstance(haystack, list):
         return False
+    # An exported rule asks whether a value is in a list of itself to tell it from a list, which fails for an object.
+    if isinstance(needle, dict) and needle in haystack:
+        raise Inexact
     return needle in haystack if isinstance(needle, str) else any(_same(needle, item) for item in haystack)
 
 

@@ -64,7 +64,9 @@ function affix(method: "startsWith" | "endsWith"): (values: unknown[]) => boolea
 
 function contains([needle, haystack]: unknown[]): boolean {
   if (typeof haystack === "string") return needle !== null && isScalar(needle) && haystack.includes(String(needle));
-  return Array.isArray(haystack) && isScalar(needle) && haystack.includes(needle);
+  if (!Array.isArray(haystack)) return false;
+  // An exported rule asks whether a value is in a list of itself to tell it from a list, which fails for an object.
+  return haystack.includes(needle) && (isScalar(needle) || inexact());
 }
 
 function substring([text, start, length]: unknown[]): string {

@@ -168,7 +168,8 @@ fn command(state: &State, environment: &str, key: &str, step: Step) -> Result<Op
             if let (Some(schedule::Action::Change(change)), Some(flag)) =
                 (action, state.flag(environment, key))
             {
-                compile(&changed(flag, change)?)?;
+                // A stage builds on the one before it, which has not run yet.
+                compile(&changed(flag, &v1::ScheduledChange { base: None, ..change.clone() })?)?;
             }
             Command::CreateSchedule(log::CreateSchedule { schedule: create.schedule })
         }

@@ -5,13 +5,17 @@ use featureops_language::request::{Request, Verb};
 use featureops_llm::Prompt;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskRequest, AskResponse, AskTurn};
+use featureops_text::internal::catalogue;
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::{Turn, answer};
+use super::{Turn, answer, operations, proposal};
 
 const MAX_REPLY_TOKENS: u32 = 1_024;
 const MAX_LOOKUPS: usize = 3;
+const MAX_LINES: usize = 40;
+const MAX_LINE_CHARACTERS: usize = 300;
 const MAX_TURNS: usize = 6;
 const MAX_QUOTED_CHARACTERS: usize = 4_000;
 
@@ -23,6 +27,56 @@ pub fn needs_model(read: &Request, request: &AskRequest) -> bool {
     !read.unused.is_empty()
         || (has_numbers
             && ["why", "explain", "mean", "cause", "should"].iter().any(|word| text.contains(word)))
+}
+
+/// The parser's prompt, with the rules of the flags that the request is about and the operations that were described.
+fn input(turn: &Turn<'_>, history: &[(String, String)], found: &[String], described: &[String]) -> String {
+    // Redacted before parsing, which would separate a secret from its label.
+    let text = turn.caller.host.llm.redact(turn.text);
+    let mut input: serde_json::Map<String, Value> =
+        serde_json::from_str(&turn.parser.conversation_input(&text, turn.names, history, found))
+            .unwrap_or_default();
+    let setups = turn
+        .parser
+        .flags_meant(&text)
+        .into_iter()
+        .filter_map(|key| Some((key.clone(), super::describe::Setup::read(turn.caller, &key)?)));
+    let is_serving = |line: &String| {
+        !["flag:", "description:", "owner:", "tags:"].iter().any(|start| line.starts_with(start))
+    };
+    let clip = |line: String| line.chars().take(MAX_LINE_CHARACTERS).collect::<String>();
+    let setups = setups.map(|(key, setup)| {
+        (key, setup.lines().into_iter().filter(is_serving).take(MAX_LINES).map(clip).collect::<Value>())
+    });
+    let described: Vec<&str> = described.iter().map(String::as_str).collect();
+    input.extend([
+        ("flag_setups".to_owned(), setups.collect()),
+        ("operation_names".to_owned(), json!(catalogue::names())),
+        (
+            "operation_fields".to_owned(),
+            format!("{}\n{}", catalogue::SHORTHANDS, catalogue::describe(&described).unwrap_or_default())
+                .into(),
+        ),
+    ]);
+    Value::from(input).to_string()
+}
+
+/// The plan of a reply's operations, all of them or none.
+async fn plan(turn: &Turn<'_>, given: &[Value]) -> Result<Result<AskResponse, Option<String>>, Status> {
+    let steps = given.iter().map(|own| {
+        let (step, _) = catalogue::step(&turn.caller.environment, own)?;
+        Ok((step.description, step.request.ok_or("it is empty")?))
+    });
+    Ok(match steps.collect::<Result<Vec<_>, String>>() {
+        Ok(steps) => {
+            Ok(Box::pin(proposal::previewed(turn, operations::plan_of(turn.caller, steps, Vec::new())))
+                .await?)
+        }
+        Err(reason) => Err(Some(format!(
+            "The language model's reply was rejected. {:.300}",
+            reason.replace(char::is_control, " ")
+        ))),
+    })
 }
 
 /// The inner error is a note on why the model was of no use.
@@ -44,17 +98,17 @@ pub async fn consult(
     }
     // Later calls must leave time to send what has been looked up.
     let deadline = Instant::now() + turn.caller.host.limits.request_timeout * 3 / 4;
+    let mut described = vec!["edit_flag".to_owned()];
     let outcome = loop {
         let found: Vec<String> = lookups.iter().map(|(_, response)| quote(&response.text)).collect();
-        // Redacted before parsing, which would separate a secret from its label.
-        let user = turn.parser.conversation_input(&llm.redact(turn.text), turn.names, &history, &found);
+        let user = input(turn, &history, &found, &described);
         let call = llm.chat_or_explain(Prompt {
             system: conversation::INSTRUCTIONS.to_owned(),
             user,
             schema: conversation::schema(),
             max_tokens: MAX_REPLY_TOKENS,
         });
-        let reply = if lookups.is_empty() {
+        let reply = if lookups.is_empty() && described.len() == 1 {
             call.await
         } else {
             timeout_at(deadline, call).await.unwrap_or_else(|_| Err("it took too long".to_owned()))
@@ -73,7 +127,17 @@ pub async fn consult(
                 lookups.push((request, response));
             }
             // What was looked up holds other people's text, which must not turn a question into a change.
-            Ok(Reply::Request(_)) if understood.is_some() => break Err(None),
+            Ok(Reply::Request(_) | Reply::Operations(_)) if understood.is_some() => break Err(None),
+            Ok(Reply::Operations(given)) => break Box::pin(plan(turn, &given)).await?,
+            Ok(Reply::Describe(name)) => {
+                if described.len() > MAX_LOOKUPS
+                    || described.contains(&name)
+                    || !catalogue::names().contains(&name)
+                {
+                    break Err(None);
+                }
+                described.push(name);
+            }
             Ok(Reply::Request(request)) => break Ok(Box::pin(turn.serve(&request)).await?),
             Ok(Reply::Answer(text)) => {
                 let sources =

@@ -27,10 +27,18 @@ const USUAL_BASELINES: [f64; 4] = [2.0, 5.0, 10.0, 30.0];
 const USUAL_LIFTS: [f64; 3] = [2.0, 5.0, 10.0];
 const MAX_EVENTS: usize = 5;
 
+/// With its segments, which can turn a flat result into a mixed one.
 pub async fn analysis(caller: &Caller, key: &str) -> Result<v1::ExperimentAnalysis, Status> {
+    analyzed(caller, key, true).await
+}
+
+async fn analyzed(caller: &Caller, key: &str, segments: bool) -> Result<v1::ExperimentAnalysis, Status> {
     caller.may_call("Insights/AnalyzeExperiment")?;
-    let request =
-        v1::AnalyzeExperimentRequest { name: caller.name("experiments", key), ..Default::default() };
+    let request = v1::AnalyzeExperimentRequest {
+        name: caller.name("experiments", key),
+        segments,
+        ..Default::default()
+    };
     match Analyses::new(Arc::clone(&caller.host)).analyze_experiment(caller.request(request)).await {
         Ok(stream) => {
             stream.into_inner().next().await.unwrap_or_else(|| Ok(v1::ExperimentAnalysis::default()))
@@ -213,7 +221,7 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
         parts.extend(own.end_time.map(|time| format!("ended {}", describe::ago(time, caller.now()))));
         if at < MAX_ITEMS && own.start_time.is_some() && caller.may_call("Insights/AnalyzeExperiment").is_ok()
         {
-            let analysis = analysis(caller, key).await?;
+            let analysis = analyzed(caller, key, false).await?;
             let users = analysis.arms.iter().map(|arm| arm.units).sum();
             let variants = &fallback::of_analysis(&analysis).variants;
             let is_final = |own: &v1::VariantResult| {

@@ -6,6 +6,7 @@ mod answers;
 pub mod apply;
 mod audiences;
 mod catalog;
+mod commands;
 mod conversation;
 mod describe;
 mod experiments;
@@ -36,9 +37,30 @@ fn clarification(text: String) -> AskResponse {
 }
 
 pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskResponse, Status> {
+    let load = async |caller: &Caller| {
+        let owned = caller.clone();
+        offload(&caller.host, move |_| Ok(catalog::load(&owned))).await
+    };
+    let known = load(caller).await?;
+    let environments = caller.host.replica.read(|state| state.environments());
+    let Some(named) = known.0.other_environment(&request.text, &environments) else {
+        return Box::pin(respond_in(caller, request, known)).await;
+    };
+    let there = caller.moved_to(&named, "AskService/Ask")?;
+    let mut response = Box::pin(respond_in(&there, request, load(&there).await?)).await?;
+    match &mut response.plan {
+        Some(plan) => plan.environment = named,
+        None => response.text.insert_str(0, &format!("In {named}:\n")),
+    }
+    Ok(response)
+}
+
+async fn respond_in(
+    caller: &Caller,
+    request: &AskRequest,
+    (parser, values, names): (std::sync::Arc<Parser>, catalog::Values, Names),
+) -> Result<AskResponse, Status> {
     let text = featureops_text::secret::redact(&request.text);
-    let owned = caller.clone();
-    let (parser, values, names) = offload(&caller.host, move |_| Ok(catalog::load(&owned))).await?;
     let turn = Turn {
         caller,
         parser: &parser,
@@ -63,6 +85,11 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
         Err(back) => {
             if back.is_wording {
                 notes.extend(Box::pin(answers::suggestion(caller, &text)).await);
+                notes.push(commands::nearest(&text));
+                notes
+                    .extend((!caller.host.llm.has_chat()).then(|| {
+                        "A language model understands more; set llm.model on the nodes.".to_owned()
+                    }));
             }
             AskResponse { intent: Intent::default().to_json().to_string(), ..clarification(back.question) }
         }

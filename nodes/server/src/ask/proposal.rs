@@ -79,7 +79,12 @@ pub async fn propose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Sta
         }
         responses.push(response);
     }
-    let mut response = combine(responses);
+    Box::pin(previewed(turn, combine(responses))).await
+}
+
+/// Tries the response's plan, if it has one. A plan that cannot be applied becomes a question back.
+pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<AskResponse, Status> {
+    let caller = turn.caller;
     let Some(plan) = &mut response.plan else { return Ok(response) };
     turn.text.clone_into(&mut plan.reason);
     let checked = if plan.flag.is_empty() || submit::needs_review(caller, plan) {

@@ -88,6 +88,11 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
         Verb::Removal => removal(caller, &step.intent.flag).await?,
         Verb::Approvals => approvals(caller, step).await?,
         Verb::Usage => usage(caller, &step.intent.flag),
+        Verb::Unused => {
+            let (owned, since) = (caller.clone(), step.intent.since.unwrap_or_default());
+            return featureops_core::offload(&caller.host, move |_| Ok(super::search::unused(&owned, since)))
+                .await;
+        }
         Verb::Campaigns => {
             let all = campaigns(caller, step).await?;
             counted(

@@ -271,3 +271,33 @@ fn report(caller: &Caller, intent: &Intent, flags: &[Flag]) -> AskResponse {
         .then(|| format!("Only the {MAX_RESULTS} most recently changed are shown."));
     AskResponse { flags: keys, notes: notes.into_iter().collect(), ..answer(&lines) }
 }
+
+/// The flags without an evaluation since this time.
+pub fn unused(caller: &Caller, since: i64) -> AskResponse {
+    let last_use = |flag: &Flag| {
+        let read =
+            |state: &_| crate::usage::read::flag_usage(state, &caller.environment, key_of(&flag.name), 1);
+        caller.host.replica.read(read).last_use_time
+    };
+    let all = caller.flags(false);
+    let found: Vec<_> = all
+        .iter()
+        .map(|flag| (flag, last_use(flag)))
+        .filter(|(_, last)| last.is_none_or(|last| last.seconds < since))
+        .collect();
+    let count = featureops_text::format::plural(found.len() as u64, "flag");
+    let mut lines = vec![format!("{count} without an evaluation since {}", time_text(since))];
+    lines.extend(found.iter().take(MAX_RESULTS).map(|(flag, last)| match last {
+        Some(last) => format!("  {}: last evaluated {}", key_of(&flag.name), moment_text(Some(last))),
+        None => format!(
+            "  {}: none on record; created {}",
+            key_of(&flag.name),
+            moment_text(flag.create_time.as_ref())
+        ),
+    }));
+    AskResponse {
+        flags: found.iter().take(MAX_RESULTS).map(|(flag, _)| key_of(&flag.name).to_owned()).collect(),
+        notes: vec!["Clients that evaluate in bulk or in process may not be counted. \"Which flags are stale?\" also weighs the code.".to_owned()],
+        ..answer(&lines)
+    }
+}

@@ -1,26 +1,76 @@
-//! Finds the audience and the variant that a sentence means.
+//! Finds the audience and the variant that a sentence means, and says them as edits of the catalogue.
 
+use featureops_evaluation::lint::covers;
+use featureops_language::request::Step;
 use featureops_language::{self as language, Action, Intent, USER};
 pub use featureops_proto::internal::flag::off_variant;
 use featureops_proto::internal::flag::on_variant;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::rule::{describe_clause, describe_rule};
 
-use super::catalog::Values;
-use crate::changes::share::is_partial;
-pub use crate::changes::share::{ALL, Target, share};
+use super::catalog::{Values, plain_text};
+use crate::changes::edit;
+pub use crate::changes::share::{ALL, share};
+use crate::changes::share::{is_partial, same_conditions, serves};
+
+pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, String> {
+    edit::apply(&flag.name, Some(flag), edit)
+        .map_err(|status| format!("That change is not possible: {}", status.message()))
+}
+
+#[derive(Clone)]
+pub struct Target {
+    pub variant: String,
+    /// Alternatives. Empty conditions are everyone.
+    pub audiences: Vec<Vec<Condition>>,
+    pub is_exclusive: bool,
+    pub turns_off: bool,
+    pub everyone: bool,
+}
+
+/// The audience of a share that names none: that of the one percentage rule, or else everyone.
+fn continued(key: &str, flag: &Flag, past: &[Flag]) -> Result<Vec<Condition>, String> {
+    let partial: Vec<&Rule> = flag.rules.iter().filter(|rule| is_partial(rule)).collect();
+    // A rule that went from a percentage to 100% may still be the rollout that the sentence means.
+    let was_partial = |rule: &&Rule| {
+        let earlier = past
+            .iter()
+            .map(|old| old.rules.iter().find(|own| same_conditions(&own.conditions, &rule.conditions)));
+        earlier.map_while(|own| own).find(|own| own.serve != rule.serve).is_some_and(is_partial)
+    };
+    let is_off = |rule: &Rule| off_variant(flag).is_some_and(|off| serves(rule, off));
+    match partial.as_slice() {
+        _ if partial.iter().any(|rule| rule.conditions.is_empty()) => Ok(Vec::new()),
+        [] => match flag
+            .rules
+            .iter()
+            .filter(|rule| !rule.conditions.is_empty() && !is_off(rule))
+            .find(was_partial)
+        {
+            Some(rule) => Err(format!(
+                "{key} was rolled out to users where {}. Name that audience, or add \"of all users\".",
+                describe_clause(&rule.conditions)
+            )),
+            None => Ok(Vec::new()),
+        },
+        [rule] => Ok(rule.conditions.clone()),
+        _ => Err(format!("{key} has several percentage rules. Which audience do you mean?")),
+    }
+}
 
 impl Target {
+    /// `past` has the flag's definitions, newest first.
     pub fn new(
-        flag: &Flag,
-        intent: &Intent,
+        (flag, past): (&Flag, &[Flag]),
+        (step, intent): (&Step, &Intent),
         values: &Values,
         notes: &mut Vec<String>,
     ) -> Result<Self, String> {
-        let key = &intent.flag;
-        let (off, turns_off) = (off_variant(flag), intent.action == Action::Disable);
-        let on = on_variant(flag);
-        let variant = if turns_off { off } else { intent.variant.as_ref().or(on) };
+        let (key, turns_off) = (&intent.flag, intent.action == Action::Disable);
+        let variant =
+            if turns_off { off_variant(flag) } else { intent.variant.as_ref().or(on_variant(flag)) };
         let variant = variant.ok_or_else(|| {
             format!(
                 "Which variant should {key} serve: {}?",
@@ -43,7 +93,7 @@ impl Target {
         }
         let is_whole =
             intent.action != Action::Rollout && intent.percent.is_none_or(|percent| percent == 100.0);
-        if flag.allocation.is_some() {
+        if flag.allocation.is_some() && !(turns_off && conditions.is_empty()) {
             return Err(format!(
                 "An experiment allocates the traffic of {key}. Stop it first, or say \"kill {key}\" in an emergency."
             ));
@@ -53,47 +103,98 @@ impl Target {
                 "{key} uses JsonLogic targeting, which I cannot edit. Use `featureops flag set`, or turn it on or off for everyone."
             ));
         }
-        let partial: Vec<&Rule> = flag.rules.iter().filter(|rule| is_partial(rule)).collect();
-        let continues = conditions.is_empty() && !intent.everyone && (intent.percent.is_some() || !is_whole);
-        if continues && partial.iter().all(|rule| !rule.conditions.is_empty()) {
-            match partial.as_slice() {
-                [] => {}
-                [rule] => {
-                    conditions.clone_from(&rule.conditions);
-                    notes.push(
-                        "Kept the audience of the current rollout. Add \"of all users\" to reach everyone."
-                            .to_owned(),
-                    );
-                }
-                _ => return Err(format!("{key} has several percentage rules. Which audience do you mean?")),
-            }
+        if conditions.is_empty() && !intent.everyone && (intent.percent.is_some() || !is_whole) {
+            conditions = continued(key, flag, past)?;
+            notes.extend((!conditions.is_empty()).then(|| {
+                "Kept the audience of the current rollout. Add \"of all users\" to reach everyone.".to_owned()
+            }));
         }
-        let is_exception = !intent.audience.is_empty()
+        let is_exception = step.excepts
+            && !intent.audience.is_empty()
             && intent.audience.iter().all(|condition| condition.operator == language::Operator::NotIn);
-        let is_exclusive = intent.only || (is_exception && !turns_off);
-        let baseline = if flag.disabled { off } else { flag.default_variant.as_ref() };
-        let other = [baseline, off].into_iter().flatten().find(|name| *name != variant);
-        let other = other.or((is_whole && !is_exclusive).then_some(variant));
         Ok(Self {
-            other: other
-                .ok_or_else(|| {
-                    format!(
-                        "{variant} is the default of {key}. Give the share or audience of another variant."
-                    )
-                })?
-                .clone(),
             variant: variant.clone(),
             audiences: if intent.any {
                 conditions.into_iter().map(|condition| vec![condition]).collect()
             } else {
                 vec![conditions]
             },
-            is_exclusive,
+            is_exclusive: intent.only || (is_exception && !turns_off),
             turns_off,
-            overrides_exclusions: turns_off || intent.everyone,
-            keeps_users: false,
-            attribute: String::new(),
+            everyone: intent.everyone,
         })
+    }
+
+    pub fn is_for_all(&self) -> bool {
+        self.audiences.iter().all(Vec::is_empty)
+    }
+
+    pub fn owns(&self, rule: &Rule) -> bool {
+        self.audiences.iter().any(|conditions| same_conditions(conditions, &rule.conditions))
+    }
+
+    /// By the flag's rules, also while it is off.
+    fn share_of(&self, flag: &Flag, conditions: &[Condition], now: i64) -> u32 {
+        match flag.rules.iter().find(|rule| {
+            covers(&rule.conditions, conditions) || same_conditions(&rule.conditions, conditions)
+        }) {
+            Some(rule) => share(flag, rule, &self.variant, now),
+            None => ALL * u32::from(flag.default_variant() == self.variant),
+        }
+    }
+
+    pub fn current_share(&self, flag: &Flag, now: i64) -> u32 {
+        let shares = self.audiences.iter().map(|conditions| self.share_of(flag, conditions, now));
+        shares.max().filter(|_| !flag.disabled).unwrap_or(0)
+    }
+
+    /// The share that each part of the audience had when it last had any.
+    pub fn last_share(&self, past: &[Flag], now: i64) -> Option<u32> {
+        let parts = self.audiences.iter().flat_map(|conditions| {
+            let rules: Vec<Rule> = past.iter().flat_map(|flag| flag.rules.clone()).collect();
+            crate::changes::share::parts(&rules, conditions)
+        });
+        let last = |part: Vec<Condition>| {
+            past.iter().map(|flag| self.share_of(flag, &part, now)).find(|own| *own > 0)
+        };
+        let shares: std::collections::BTreeSet<_> = parts.map(last).collect();
+        shares.first().copied().flatten().filter(|_| shares.len() == 1)
+    }
+
+    pub fn share(&self, conditions: &[Condition], basis_points: u32) -> Share {
+        Share {
+            conditions: conditions.to_vec(),
+            variant: self.variant.clone(),
+            basis_points: Some(basis_points),
+            including_excluded: self.everyone || self.turns_off,
+            ..Share::default()
+        }
+    }
+
+    pub fn apply(&self, flag: &Flag, basis_points: u32) -> Result<Flag, String> {
+        let mut edits = Vec::new();
+        for (at, conditions) in self.audiences.iter().enumerate() {
+            edits.push(match self.turns_off {
+                true => Edit::TurnOff(Audience { conditions: conditions.clone() }),
+                false => Edit::TurnOn(Share {
+                    only: self.is_exclusive && at == 0,
+                    ..self.share(conditions, basis_points)
+                }),
+            });
+            // An override comes before every rule.
+            if let [named] = conditions.as_slice()
+                && named.attribute == USER
+                && matches!(named.operator(), Operator::Equals | Operator::In)
+            {
+                let users = named.values.iter().map(plain_text);
+                let overridden =
+                    users.filter(|unit| flag.forced.get(unit).is_some_and(|own| *own != self.variant));
+                edits.extend(
+                    overridden.map(|unit| Edit::Exception(Exception { unit, variant: String::new() })),
+                );
+            }
+        }
+        edits.iter().try_fold(flag.clone(), |flag, edit| edited(&flag, edit))
     }
 
     pub fn describe(&self, basis_points: u32) -> String {
@@ -118,20 +219,28 @@ impl Target {
     }
 
     /// What else decides who gets the variant.
-    pub fn caveats(&self, flag: &Flag) -> Vec<String> {
-        let earlier = flag.rules.iter().take_while(|rule| !self.owns(rule)).take(5);
+    pub fn caveats(&self, before: &Flag, flag: &Flag) -> Vec<String> {
+        let serves_them =
+            |rule: &Rule| self.owns(rule) || self.audiences.iter().any(|own| covers(&rule.conditions, own));
+        let earlier = flag
+            .rules
+            .iter()
+            .take_while(|rule| !serves_them(rule))
+            .filter(|rule| before.rules.contains(rule));
+        let earlier = earlier.take(if flag.disabled { 0 } else { 5 });
         let mut notes: Vec<String> =
             earlier.map(|rule| format!("This rule takes precedence: {}", describe_rule(rule))).collect();
-        if !self.turns_off
-            && flag.default_variant() == self.variant
-            && !self.audiences.iter().all(Vec::is_empty)
-        {
+        if !self.turns_off && flag.default_variant() == self.variant && !self.is_for_all() {
             notes.push(format!(
                 "Other users also get \"{}\", the default. Say \"only\" to change that.",
                 self.variant
             ));
         }
-        if !flag.forced.is_empty() || !flag.prerequisites.is_empty() {
+        let is_dropped = |rule: &Rule| !self.owns(rule) && flag.rules.iter().all(|own| own.id != rule.id);
+        if before.disabled && !flag.disabled && before.rules.iter().any(is_dropped) {
+            notes.push("The flag was off, so the rules that served other users are removed. \"Turn it back on\" would keep them.".to_owned());
+        }
+        if !flag.disabled && (!flag.forced.is_empty() || !flag.prerequisites.is_empty()) {
             notes.push("The flag's user overrides and prerequisites still apply.".to_owned());
         }
         notes
@@ -161,24 +270,27 @@ mod tests {
             ..Flag::default()
         };
         for (text, default, expected) in [
-            ("set dark-mode to 50%", "off", vec![blocked, r#"plan = "pro" -> split off=50%,on=50%"#]),
+            ("set dark-mode to 50%", "off", vec![blocked, r#"plan = "pro" -> sticky off=50%,on=50%"#]),
             (
                 "enable dark-mode for 5% of all users",
                 "off",
-                vec![blocked, pro, "always -> split on=5%,off=95%"],
+                vec![blocked, pro, "always -> sticky on=5%,off=95%"],
             ),
             ("enable dark-mode on iOS", "off", vec![blocked, r#"platform = "ios" -> on"#, pro]),
             ("enable dark-mode only on iOS", "off", vec![blocked, r#"platform = "ios" -> on"#]),
             ("disable dark-mode on iOS", "off", vec![r#"platform = "ios" -> off"#, blocked, pro]),
             ("enable dark-mode", "on", vec![blocked]),
             ("enable dark-mode for everyone", "on", vec![]),
-            ("disable dark-mode", "off", vec![]),
+            ("disable dark-mode", "off", vec![blocked, pro]),
         ] {
-            let intent = parser.parse(text).unwrap();
-            let target = Target::new(&flag, &intent, &Values::default(), &mut Vec::new()).unwrap();
-            let mut after = target.apply(&flag, intent.percent.map_or(ALL, |percent| percent as u32 * 100));
+            let (step, intent) = (Step::default(), parser.parse(text).unwrap());
+            let target =
+                Target::new((&flag, &[]), (&step, &intent), &Values::default(), &mut Vec::new()).unwrap();
+            let mut after =
+                target.apply(&flag, intent.percent.map_or(ALL, |percent| percent as u32 * 100)).unwrap();
             after.rules.iter_mut().for_each(|rule| rule.id = "r".to_owned());
             assert_eq!((after.default_variant(), &after.rules), (default, &rules(&expected)), "{text}");
+            assert_eq!(after.disabled, text == "disable dark-mode");
         }
     }
 }

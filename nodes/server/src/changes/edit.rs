@@ -1,5 +1,6 @@
 //! Works out what a small edit makes of a flag.
 
+use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
@@ -7,7 +8,7 @@ use featureops_proto::v1::{Condition, Flag};
 use featureops_text::format::key_of;
 use tonic::Status;
 
-use super::share::{ALL, Target, serves};
+use super::share::{ALL, Target, parts, same_conditions, serves};
 use crate::refusal;
 
 fn refuse<T>(message: String) -> Result<T, Status> {
@@ -16,6 +17,15 @@ fn refuse<T>(message: String) -> Result<T, Status> {
 
 /// `held` is the flag of this name, with its output fields.
 pub fn apply(name: &str, held: Option<&Flag>, edit: &Edit) -> Result<Flag, Status> {
+    edited(name, held, edit, false)
+}
+
+/// The flag with one rule for the audience, whatever rules come before it.
+pub fn first_stage(name: &str, held: Option<&Flag>, share: Share) -> Result<Flag, Status> {
+    edited(name, held, &Edit::TurnOn(share), true)
+}
+
+fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Result<Flag, Status> {
     let key = key_of(name);
     let mut flag = match (edit, held) {
         (Edit::Create(flag), None) => return Ok(Flag { name: name.to_owned(), ..flag.clone() }),
@@ -32,7 +42,7 @@ pub fn apply(name: &str, held: Option<&Flag>, edit: &Edit) -> Result<Flag, Statu
         (_, Some(flag)) => flag.clone(),
     };
     match edit {
-        Edit::TurnOn(share) => return turn_on(flag, share),
+        Edit::TurnOn(share) => return turn_on(flag, share, is_one_rule),
         Edit::TurnOff(Audience { conditions }) => return turn_off(flag, conditions),
         Edit::Exception(Exception { unit, variant }) if variant.is_empty() => drop(flag.forced.remove(unit)),
         Edit::Exception(Exception { unit, variant }) => {
@@ -44,17 +54,40 @@ pub fn apply(name: &str, held: Option<&Flag>, edit: &Edit) -> Result<Flag, Statu
     Ok(flag)
 }
 
-fn target(variant: &str, other: &str, conditions: &[Condition]) -> Target {
+fn target(flag: &Flag, variant: &str, conditions: &[Condition]) -> Target {
+    let own = flag.rules.iter().find(|rule| same_conditions(&rule.conditions, conditions));
     Target {
         variant: variant.to_owned(),
-        other: other.to_owned(),
-        audiences: vec![conditions.to_vec()],
-        is_exclusive: false,
-        turns_off: false,
-        overrides_exclusions: false,
-        keeps_users: true,
-        attribute: String::new(),
+        other: variant.to_owned(),
+        conditions: own.map_or(conditions, |rule| &rule.conditions).to_vec(),
+        basis_points: ALL,
+        taken_ids: flag.rules.iter().map(|rule| rule.id.clone()).collect(),
+        ..Target::default()
     }
+}
+
+/// Applies the target, and holds the result against the review that it will get: the audience has what was asked, and no other moves.
+fn checked(target: &Target, flag: Flag) -> Result<Flag, Status> {
+    let (before, after) = (Flag { trip: None, ..flag.clone() }, target.apply(flag));
+    let previewed = Flag { trip: None, ..after.clone() };
+    let mut wanted: Vec<_> = target.split.iter().map(|own| (&own.variant, own.weight_basis_points)).collect();
+    wanted.extend(wanted.is_empty().then_some((&target.variant, target.basis_points)));
+    let has_it = |part: &Vec<Condition>| {
+        let shares = lint::shares(&previewed, part);
+        wanted.iter().all(|(variant, basis_points)| {
+            (shares.get(*variant).unwrap_or(&0.0) * f64::from(ALL)).round() == f64::from(*basis_points)
+        })
+    };
+    let moves_others = lint::audiences(&before, &previewed)
+        .iter()
+        .any(|own| own.before != own.after && !lint::covers(&target.conditions, &own.conditions));
+    if moves_others || !(target.is_one_rule || parts(&after.rules, &target.conditions).iter().all(has_it)) {
+        return refuse(format!(
+            "the rules of {} cannot give exactly these users that share; edit them with 'featureops flag set'",
+            key_of(&after.name)
+        ));
+    }
+    Ok(after)
 }
 
 fn check_editable(flag: &Flag, is_for_everyone: bool) -> Result<(), Status> {
@@ -90,19 +123,29 @@ fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
     if conditions.is_empty() {
         flag.forced.clear();
     }
-    let target = Target { turns_off: true, overrides_exclusions: true, ..target(&off, &off, conditions) };
+    let target = Target { turns_off: true, overrides_exclusions: true, ..target(&flag, &off, conditions) };
     // A flag that is off keeps its rules for later, so it gets this one too.
     let (disabled, disabled_serves_safe) = (std::mem::take(&mut flag.disabled), flag.disabled_serves_safe);
-    Ok(Flag { disabled, disabled_serves_safe, ..target.apply(&flag, ALL) })
+    Ok(Flag { disabled, disabled_serves_safe, ..checked(&target, flag)? })
 }
 
-fn turn_on(mut flag: Flag, share: &Share) -> Result<Flag, Status> {
+fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Status> {
     let (key, basis_points) = (key_of(&flag.name).to_owned(), share.basis_points.unwrap_or(ALL));
     if basis_points > ALL {
         return Err(refusal::invalid("turn_on.basis_points", basis_points, "must be 0 to 10000"));
     }
-    let named = flag.variants.get_key_value(&share.variant).map(|(name, _)| name);
-    let Some(variant) = named.or(on_variant(&flag).filter(|_| share.variant.is_empty())).cloned() else {
+    if !share.split.is_empty() && (share.basis_points.is_some() || !share.variant.is_empty()) {
+        return Err(refusal::invalid(
+            "turn_on.split",
+            "",
+            "takes the place of variant and basis_points; leave those out",
+        ));
+    }
+    let named = share.split.first().map_or(&share.variant, |first| &first.variant);
+    let named = flag.variants.get_key_value(named).map(|(name, _)| name);
+    let Some(variant) =
+        named.or(on_variant(&flag).filter(|_| share.variant.is_empty() && share.split.is_empty())).cloned()
+    else {
         let all: Vec<&str> = flag.variants.keys().map(String::as_str).collect();
         return refuse(format!("choose the variant of {key} with --variant: {}", all.join(", ")));
     };
@@ -112,28 +155,42 @@ fn turn_on(mut flag: Flag, share: &Share) -> Result<Flag, Status> {
     if was_off
         && share.conditions.is_empty()
         && share.basis_points.is_none()
+        && share.split.is_empty()
         && !matches!(before, Kind::Off | Kind::On)
     {
         return refuse(format!(
             "only some users had {key} before it was turned off; add --restore to serve them again, or --share 100% for everyone"
         ));
     }
-    check_editable(&flag, share.conditions.is_empty() && basis_points == ALL)?;
+    check_editable(&flag, share.conditions.is_empty() && basis_points == ALL && share.split.is_empty())?;
     let default = flag.default_variant.as_ref().filter(|_| !was_off);
     let other = [default, off_variant(&flag)].into_iter().flatten().find(|name| **name != variant);
-    let Some(other) = other.or((basis_points == ALL).then_some(&variant)).cloned() else {
+    let Some(other) = other.or((basis_points == ALL && !share.only).then_some(&variant)).cloned() else {
         return refuse(format!(
             "{variant} is what the other users of {key} get; give the share of another variant"
         ));
     };
-    let target = Target { attribute: share.attribute.clone(), ..target(&variant, &other, &share.conditions) };
-    if was_off {
-        // Nobody had the flag, so its earlier audiences must not come back with this one. Exclusions and overrides stay.
-        let excludes = |rule: &_| serves(rule, &other);
-        flag.rules.retain(|rule| target.owns(rule) || excludes(rule) && !rule.conditions.is_empty());
+    let target = Target {
+        other: other.clone(),
+        basis_points,
+        split: share.split.clone(),
+        overrides_exclusions: share.including_excluded,
+        is_one_rule,
+        attribute: share.attribute.clone(),
+        ..target(&flag, &variant, &share.conditions)
+    };
+    if was_off || share.only {
+        // Other audiences must not have it, or come back with this one. Exclusions and overrides stay.
+        let stays = |rule: &featureops_proto::v1::Rule| match was_off {
+            true => serves(rule, &other),
+            false => !super::share::is_partial(rule) && !serves(rule, &variant),
+        };
+        flag.rules.retain(|rule| {
+            same_conditions(&rule.conditions, &share.conditions) || stays(rule) && !rule.conditions.is_empty()
+        });
     }
-    if was_off || share.conditions.is_empty() && basis_points < ALL {
+    if was_off || share.only || share.conditions.is_empty() && basis_points < ALL {
         flag.default_variant = Some(other);
     }
-    Ok(target.apply(&flag, basis_points))
+    checked(&target, flag)
 }

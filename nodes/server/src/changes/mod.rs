@@ -1,6 +1,6 @@
 //! Turns a change request's operations into the record that the state machine stores and applies.
 
-mod edit;
+pub mod edit;
 mod evidence;
 pub mod operation;
 mod review;
@@ -307,8 +307,9 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
             }
             Operation::SetFlag(set) if environment.is_some() && uses_shared_rules(set) => {
                 let flag = definition::flag(required(set.flag.clone(), "flag")?);
-                featureops_evaluation::check(&flag, required(environment.as_ref(), "environment")?)
-                    .map_err(|error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message))?;
+                featureops_evaluation::check(&flag, required(environment.as_ref(), "environment")?).map_err(
+                    |error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message),
+                )?;
                 let set = featureops_proto::log::SetFlag { flag: Some(flag), etag: set.etag.clone() };
                 Entry { command: Some(Command::SetFlag(set)), ..Entry::default() }
             }

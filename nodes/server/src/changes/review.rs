@@ -561,7 +561,8 @@ fn describe_schedule(
     let Some(schedule::Action::Change(change)) = &schedule.action else {
         return format!("archive the flag {key} on {time}");
     };
-    let old = state.flag(environment, key).unwrap_or_default();
+    let mut old = state.flag(environment, key).unwrap_or_default();
+    change.base.iter().for_each(|base| old.rules.clone_from(&base.rules));
     let [old, new] = [Some(old.clone()), featureops_core::definition::changed(old, change).ok()]
         .map(|flag| flag.as_ref().map(words::flag).unwrap_or_default());
     let only = |own: &str, other: &str| {

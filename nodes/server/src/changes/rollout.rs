@@ -4,7 +4,7 @@ use featureops_core::definition::{self, covers, keep_buckets};
 use featureops_guard::suggest::with_defaults;
 use featureops_proto::internal::flag::on_variant;
 use featureops_proto::log::{self, entry::Command};
-use featureops_proto::v1::edit_flag_request::{Edit, Share};
+use featureops_proto::v1::edit_flag_request::Share;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::rollout::Stage;
 use featureops_proto::v1::rule::Serve;
@@ -154,10 +154,10 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
     let (name, held) = (Name::format(environment, Collection::Flags, key), state.flag(environment, key));
     let at = |basis_points: u32| {
         let Rollout { conditions, variant, attribute, .. } = given.clone();
-        edit::apply(
+        edit::first_stage(
             &name,
             held.as_ref(),
-            &Edit::TurnOn(Share { conditions, variant, attribute, basis_points: Some(basis_points) }),
+            Share { conditions, variant, attribute, basis_points: Some(basis_points), ..Share::default() },
         )
     };
     // This explains a flag or a variant that cannot have a share.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use featureops_core::definition::covers;
+use featureops_evaluation::lint::covers;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Split, WeightedVariant};
@@ -26,15 +26,9 @@ pub fn same_conditions(a: &[Condition], b: &[Condition]) -> bool {
             Operator::NotEquals => Operator::NotIn,
             other => other,
         };
-        (
-            condition.attribute.clone(),
-            operator,
-            condition
-                .values
-                .iter()
-                .map(|value| value_text(value).trim_matches('"').to_owned())
-                .collect::<BTreeSet<_>>(),
-        )
+        let values = condition.values.iter().map(|value| value_text(value).trim_matches('"').to_owned());
+        let options = condition.options.as_deref().map(prost::Message::encode_to_vec);
+        (condition.attribute.clone(), operator, values.collect::<BTreeSet<_>>(), options)
     };
     a.iter().map(canonical).collect::<BTreeSet<_>>() == b.iter().map(canonical).collect::<BTreeSet<_>>()
 }
@@ -47,54 +41,56 @@ pub fn is_partial(rule: &Rule) -> bool {
     matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_)))
 }
 
+/// The audience, divided wherever different rules serve the values that it lists.
+pub fn parts(rules: &[Rule], conditions: &[Condition]) -> Vec<Vec<Condition>> {
+    let is_list = |own: &Condition| own.operator() == Operator::In && own.options.is_none();
+    for (at, listed) in conditions.iter().enumerate().filter(|(_, own)| is_list(own)) {
+        let with = |values: Vec<_>| {
+            let mut part = conditions.to_vec();
+            part.get_mut(at).into_iter().for_each(|own| own.values.clone_from(&values));
+            part
+        };
+        let mut groups = std::collections::BTreeMap::<_, Vec<_>>::new();
+        for value in &listed.values {
+            let one = with(vec![value.clone()]);
+            let first = rules.iter().position(|rule| covers(&rule.conditions, &one));
+            groups.entry(first).or_default().push(value.clone());
+        }
+        if groups.len() > 1 {
+            return groups.into_values().flat_map(|values| parts(rules, &with(values))).collect();
+        }
+    }
+    vec![conditions.to_vec()]
+}
+
+#[derive(Default)]
 pub struct Target {
     pub variant: String,
     /// What the rest of the audience gets.
     pub other: String,
-    /// One rule's conditions each.
-    pub audiences: Vec<Vec<Condition>>,
-    pub is_exclusive: bool,
+    pub conditions: Vec<Condition>,
+    pub basis_points: u32,
+    /// If it is not empty, it takes the place of the share.
+    pub split: Vec<WeightedVariant>,
     pub turns_off: bool,
     pub overrides_exclusions: bool,
-    /// Makes the split sticky, and leaves further variants their shares.
-    pub keeps_users: bool,
+    /// The audience gets exactly one rule, which a rollout then grows.
+    pub is_one_rule: bool,
     /// What to split by. Empty: as before.
     pub attribute: String,
+    /// The ids of the flag's rules. A new rule with one of them would inherit that rule's buckets.
+    pub taken_ids: Vec<String>,
 }
 
 impl Target {
-    pub fn owns(&self, rule: &Rule) -> bool {
-        self.audiences.iter().any(|conditions| same_conditions(conditions, &rule.conditions))
-    }
-
-    pub fn current_share(&self, flag: &Flag, now: i64) -> u32 {
-        match flag.rules.iter().find(|rule| self.owns(rule) || rule.conditions.is_empty()) {
-            _ if flag.disabled => 0,
-            Some(rule) => share(flag, rule, &self.variant, now),
-            None => ALL * u32::from(flag.default_variant() == self.variant),
-        }
-    }
-
-    pub fn apply(&self, flag: &Flag, basis_points: u32) -> Flag {
-        let mut flag = flag.clone();
-        // Lifting `disabled` must not revive the old rules.
-        if std::mem::take(&mut flag.disabled) {
-            flag.rules.clear();
-            flag.disabled_serves_safe = false;
-            flag.default_variant = Some(self.other.clone());
-        }
-        if self.is_exclusive {
-            flag.rules.retain(|rule| {
-                self.owns(rule)
-                    || matches!(&rule.serve, Some(Serve::Variant(served)) if *served != self.variant)
-            });
-            flag.default_variant = Some(self.other.clone());
-        }
+    pub fn apply(&self, mut flag: Flag) -> Flag {
         flag.targeting.clear();
-        if basis_points == ALL && self.audiences.iter().all(Vec::is_empty) {
+        if self.basis_points == ALL && self.conditions.is_empty() && self.split.is_empty() {
             self.serve_everyone(&mut flag);
+        } else if self.turns_off || self.is_one_rule {
+            self.put_rule(&mut flag, &self.conditions);
         } else {
-            self.audiences.iter().for_each(|conditions| self.put_rule(&mut flag, conditions, basis_points));
+            parts(&flag.rules, &self.conditions).iter().for_each(|part| self.put_rule(&mut flag, part));
         }
         flag
     }
@@ -106,6 +102,9 @@ impl Target {
                 && !is_partial(rule)
                 && !serves(rule, &self.variant)
         };
+        // Rules behind one for everyone serve nobody, and must not come to life.
+        flag.rules
+            .truncate(flag.rules.iter().position(|rule| rule.conditions.is_empty()).unwrap_or(usize::MAX));
         let kept = flag.rules.iter().rposition(excludes).map_or(0, |at| at + 1);
         flag.rules.truncate(kept);
         for rule in flag.rules.iter_mut().filter(|rule| !excludes(rule)) {
@@ -115,41 +114,48 @@ impl Target {
         if flag.prerequisites.is_empty() || self.turns_off {
             flag.default_variant = Some(self.variant.clone());
         } else {
-            self.put_rule(flag, &[], ALL);
+            self.put_rule(flag, &[]);
         }
     }
 
-    fn put_rule(&self, flag: &mut Flag, conditions: &[Condition], basis_points: u32) {
-        let rules = &mut flag.rules;
-        let existing = rules.iter().position(|rule| same_conditions(conditions, &rule.conditions));
-        let mut rule = match existing {
-            Some(at) => rules.remove(at),
-            None => {
-                let id = (1..=rules.len() + 1)
-                    .map(|number| format!("rule-{number}"))
-                    .find(|id| rules.iter().all(|rule| rule.id != *id));
-                Rule { id: id.unwrap_or_default(), conditions: conditions.to_vec(), ..Rule::default() }
-            }
-        };
+    fn put_rule(&self, flag: &mut Flag, conditions: &[Condition]) {
+        let is_exclusion = |rule: &Rule| !rule.conditions.is_empty() && serves(rule, &self.other);
+        let is_free =
+            |id: &String| !self.taken_ids.contains(id) && flag.rules.iter().all(|rule| rule.id != *id);
+        let id = (1..=u32::MAX).map(|number| format!("rule-{number}")).find(is_free).unwrap_or_default();
+        let mut existing = flag.rules.iter().position(|rule| same_conditions(conditions, &rule.conditions));
+        let held = existing.map(|at| flag.rules.remove(at));
+        // A lifted exclusion gives up its place, which may be ahead of other exclusions.
+        let lifts = !self.turns_off && self.other != self.variant && held.as_ref().is_some_and(is_exclusion);
+        existing = existing.filter(|_| !lifts);
+        let mut rule = held.filter(|_| !lifts).unwrap_or_else(|| Rule {
+            id,
+            conditions: conditions.to_vec(),
+            ..Rule::default()
+        });
         // The rule that has served these users so far, unless it is their own.
-        let wider = rules.iter().position(|own| self.keeps_users && covers(&own.conditions, conditions));
+        let wider = flag.rules.iter().position(|own| covers(&own.conditions, conditions));
         let wider = wider.filter(|at| existing.is_none_or(|own| *at < own));
-        let before = wider.and_then(|at| rules.get(at)).unwrap_or(&rule).serve.clone();
-        rule.serve = Some(self.serve(before.as_ref(), basis_points));
+        let donor = wider.and_then(|at| flag.rules.get(at));
+        let is_enough = donor.is_some_and(|own| {
+            !matches!(own.serve, Some(Serve::Ramp(_)))
+                && share(flag, own, &self.variant, 0) == self.basis_points
+        });
+        if lifts && is_enough && !self.is_one_rule && self.attribute.is_empty() && self.split.is_empty() {
+            return;
+        }
+        rule.serve = Some(self.serve(donor.unwrap_or(&rule).serve.as_ref()));
+        let rules = &mut flag.rules;
         let catch_all = rules.iter().position(|rule| rule.conditions.is_empty()).unwrap_or(rules.len());
-        let at = if self.turns_off
-            || conditions.iter().any(|condition| {
-                ["targetingKey", "email"].contains(&condition.attribute.as_str())
-                    && matches!(condition.operator(), Operator::Equals | Operator::In)
-            }) {
+        let names_users = conditions.iter().any(|condition| {
+            ["targetingKey", "email"].contains(&condition.attribute.as_str())
+                && matches!(condition.operator(), Operator::Equals | Operator::In)
+        });
+        let at = if self.turns_off || names_users {
             0
-        } else if basis_points == ALL && !conditions.is_empty() {
+        } else if !is_partial(&rule) && !conditions.is_empty() {
             // Ahead of percentage rules, but behind explicit exclusions.
-            rules
-                .iter()
-                .rposition(|rule| !rule.conditions.is_empty() && serves(rule, &self.other))
-                .map_or(0, |at| at + 1)
-                .min(existing.unwrap_or(catch_all))
+            rules.iter().rposition(is_exclusion).map_or(0, |at| at + 1).min(existing.unwrap_or(catch_all))
         } else {
             existing.unwrap_or(catch_all)
         };
@@ -157,33 +163,32 @@ impl Target {
     }
 
     /// Keeps an existing split's order, so that users who have the variant keep it as its share grows.
-    fn serve(&self, before: Option<&Serve>, basis_points: u32) -> Serve {
-        if basis_points == ALL {
+    fn serve(&self, before: Option<&Serve>) -> Serve {
+        if self.basis_points == ALL && self.split.is_empty() {
             return Serve::Variant(self.variant.clone());
         }
-        let weights = [(&self.variant, basis_points), (&self.other, ALL - basis_points)];
+        let weights = [(&self.variant, self.basis_points), (&self.other, ALL - self.basis_points)];
         let variants = weights.map(|(variant, weight_basis_points)| WeightedVariant {
             variant: variant.clone(),
             weight_basis_points,
         });
         let mut split = Split {
-            variants: variants.into(),
-            sticky: self.keeps_users,
+            variants: if self.split.is_empty() { variants.into() } else { self.split.clone() },
+            sticky: true,
             attribute: self.attribute.clone(),
-            runs: Vec::new(),
-            hashing: None,
+            ..Split::default()
         };
         match before {
             Some(Serve::Split(before)) => {
-                split.sticky |= before.sticky;
                 if split.attribute.is_empty() {
                     split.attribute.clone_from(&before.attribute);
+                    split.hashing.clone_from(&before.hashing);
                 }
-                let further = before
-                    .variants
-                    .iter()
-                    .filter(|own| own.variant != self.variant && own.variant != self.other);
-                let further: Vec<WeightedVariant> = further.filter(|_| self.keeps_users).cloned().collect();
+                let is_further = |own: &&WeightedVariant| {
+                    self.split.is_empty() && own.variant != self.variant && own.variant != self.other
+                };
+                let further: Vec<WeightedVariant> =
+                    before.variants.iter().filter(is_further).cloned().collect();
                 let taken: u32 = further.iter().map(|own| own.weight_basis_points).sum();
                 if let Some(rest) = split.variants.last_mut().filter(|rest| rest.weight_basis_points >= taken)
                 {
@@ -193,6 +198,13 @@ impl Target {
                 split
                     .variants
                     .sort_by_key(|entry| before.variants.iter().position(|old| old.variant == entry.variant));
+                // Another product's two ranges grow at their boundary.
+                let is_known =
+                    |own: &WeightedVariant| before.variants.iter().any(|old| old.variant == own.variant);
+                split.sticky = before.sticky
+                    || split.hashing.is_none()
+                    || before.variants.len() != 2
+                    || !split.variants.iter().all(is_known);
             }
             Some(Serve::Ramp(ramp)) => split.variants.sort_by_key(|entry| entry.variant != ramp.variant),
             _ => {}

@@ -28,6 +28,10 @@ impl AskService for Asks {
         let (metadata, extensions, request) = request.into_parts();
         let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
         let (plan, id) = (required(request.plan.clone(), "plan")?, request_id(&request.request_id)?);
+        let caller = match plan.environment.as_str() {
+            "" => caller,
+            named => caller.moved_to(named, "AskService/ApplyPlan")?,
+        };
         if plan.flag.is_empty() || request.request_approval || ask::submit::needs_review(&caller, &plan) {
             return Box::pin(ask::submit::apply(&caller, &plan, &request)).await.map(Response::new);
         }

@@ -169,7 +169,7 @@ fn imported(
 ) -> ImportFlagsResponse {
     let told = done.imported.clone().unwrap_or_default();
     for id in &told.kept {
-        let message = "not in the document or archived there, but kept because it is tripped or used by an experiment or another flag; \
+        let message = "not in the document or archived there, but kept because it is tripped or used by an experiment, a rollout or another flag; \
          resolve that, then prune";
         warnings.push(ImportWarning { path: format!("flags.{id}"), message: message.to_owned() });
     }
@@ -242,6 +242,9 @@ impl Environments {
                  repeat it with --keep to keep those as they are here, or with --overwrite to take the file's"
             );
             return Err(refusal::coded(ErrorCode::WrongState, message));
+        }
+        if !(request.prune || request.document.is_empty() || request.flags.is_empty()) {
+            self.0.replica.read(|state| merge.name_missing(state, id, &request.archived));
         }
         let bases = merge.bases(&read.flags);
         read.warnings.splice(..0, merge.warnings);

@@ -21,12 +21,13 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 const TARGETING: &str = "targeting";
+const STATE: &str = "state";
 
 /// Fields that make sense only together are one part.
 fn part_of(field: &str) -> &str {
     match field {
         "type" | "variants" | "float_variants" | "default_variant" | "rules" | "prerequisites" => TARGETING,
-        "disabled" | "disabled_serves_safe" => "state",
+        "disabled" | "disabled_serves_safe" => STATE,
         _ => field,
     }
 }
@@ -123,18 +124,62 @@ impl Merge {
                         );
                     }
                     None if is_unsaid => {}
-                    None => continue,
+                    None => {
+                        // A switch-off here outlasts the same one in the file.
+                        let is_ours = |(_, here): &(u64, u64)| {
+                            part == STATE && live.disabled && ours.get(part) != Some(here)
+                        };
+                        next.here.extend(known.filter(is_ours).map(|(_, here)| (part.to_owned(), here)));
+                        continue;
+                    }
                 }
                 copy(flag, live, field);
                 flag.imported = if part == TARGETING { live.imported } else { flag.imported };
             }
             flag.safe_variant.take_if(|safe| !flag.variants.contains_key(safe));
+            let is_held = live.trip.is_some() || (live.disabled && next.here.contains_key(STATE));
+            let served = live.variants.get(live.safe_variant()).filter(|_| is_held);
+            if let Some(served) = served.filter(|own| flag.variants.get(flag.safe_variant()) != Some(own)) {
+                // What a kill switch serves is never the file's choice.
+                let same = flag.variants.iter().find(|(_, own)| *own == served).map(|(name, _)| name.clone());
+                match same {
+                    Some(name) => flag.safe_variant = Some(name),
+                    None => {
+                        *flag = Flag {
+                            origin: flag.origin.clone(),
+                            ..featureops_proto::internal::flag::definition(live)
+                        }
+                    }
+                }
+                let message =
+                    "is tripped or was switched off here, and keeps serving the same value".to_owned();
+                self.warnings.push(ImportWarning { path: path.clone(), message });
+            }
             if !kept.is_empty() {
                 self.warn(path, &format!("keeps its {}, changed here", kept.join(" and ")));
             }
         }
         self.bases.insert(key, next);
         true
+    }
+
+    /// Names the imported flags that the file lacks. GrowthBook's payload leaves out a feature that is switched off.
+    pub fn name_missing(&mut self, state: &State, environment: &str, archived: &[String]) {
+        let flags = state.flags(environment, "", usize::MAX, false);
+        let is_missing = |key: &&str| {
+            !self.bases.contains_key(*key)
+                && archived.iter().all(|own| own != key)
+                && state.import_base(environment, key).is_some()
+        };
+        let missing: Vec<&str> = flags.iter().map(|flag| key_of(&flag.name)).filter(is_missing).collect();
+        if !missing.is_empty() {
+            let message = format!(
+                "lacks {} from an earlier import, still served here: {:.1000}; turn off or archive any that was switched off or deleted there",
+                featureops_text::format::plural(missing.len() as u64, "flag"),
+                missing.join(", ")
+            );
+            self.warnings.push(ImportWarning { path: "document".to_owned(), message });
+        }
     }
 
     /// What the next import compares with, given the flags as they are written.
@@ -191,6 +236,10 @@ impl Merge {
                 return None;
             }
             _ => {}
+        }
+        if !(live.name.is_empty() || is_equal) {
+            let message = "changes, and with it every flag that uses it".to_owned();
+            self.warnings.push(ImportWarning { path: format!("segments.{id}"), message });
         }
         let etag = live.etag.clone();
         let segment = Segment { name, clauses: said.clauses, ..featureops_core::definition::segment(live) };

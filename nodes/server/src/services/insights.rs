@@ -78,10 +78,9 @@ impl Asked {
         let analysed = self.host.beside(move || {
             let state = sampled.as_ref().map(|automation| automation.replica.copy());
             let mut answer = material.analysis(&question, state.as_ref())?;
-            let searched = sampled
-                .zip(state)
-                .and_then(|(automation, state)| material.segments_in_history(&automation, &state, &question));
-            answer.segments = searched.or(answer.segments);
+            if let Some((automation, state)) = sampled.zip(state) {
+                material.add_history_segments(&automation, &state, &question, &mut answer);
+            }
             Ok::<_, Status>(answer)
         });
         let mut answer = analysed.await??;

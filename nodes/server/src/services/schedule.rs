@@ -59,7 +59,12 @@ impl ScheduleService for Schedules {
                 self.0.replica.read(State::feature_level) >= featureops_state::changes::STRICT_LEVEL;
             let float_variants = written.float_variants && is_known;
             change.flag = Some(Flag { name: flag, float_variants, ..definition(written) });
-            change.base = None;
+            // A plan's stages and ends write only the rules that they are about.
+            change.base.take_if(|_| {
+                !featureops_text::format::key_of(&schedule.name)
+                    .starts_with(featureops_automation::tasks::precondition::SCHEDULE_PREFIX)
+            });
+            change.base = change.base.take().map(|base| Flag { rules: base.rules, ..Flag::default() });
         }
         let command = entry::Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) });
         let write = Write {
@@ -157,7 +162,12 @@ fn rehearse(
         // A schedule that fails leaves the flag unchanged.
         let _ = write(&mut state, &other.author.clone().unwrap_or_default(), other, environment);
     }
-    write(&mut state, author, schedule, environment)
+    // A stage may build on one that is created in the same change.
+    let mut whole = schedule.clone();
+    if let Some(Action::Change(change)) = &mut whole.action {
+        change.base = None;
+    }
+    write(&mut state, author, &whole, environment)
 }
 
 fn write(

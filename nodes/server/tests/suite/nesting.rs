@@ -124,6 +124,11 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
     let outcomes = json!([{ "metric": "revenue", "unit": id, "value": 1 }]);
     match method.name() {
         "SetFlag" => json!({ "flag": flag(environment, id) }),
+        "ImportFlags" => json!({
+            "parent": parent,
+            "flags": [flag(environment, id)],
+            "segments": [{ "segment": { "name": name("segments"), "clauses": [{ "conditions": conditions }] } }],
+        }),
         "SetEnvironment" => json!({ "environment": { "name": parent } }),
         "SetSegment" => {
             json!({ "segment": { "name": name("segments"), "clauses": [{ "conditions": conditions }] } })

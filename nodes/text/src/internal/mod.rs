@@ -1,5 +1,6 @@
 //! For featureops' own crates. These items may change in any release.
 
+pub mod catalogue;
 pub mod fallback;
 pub mod result;
 pub mod review;

@@ -1,5 +1,6 @@
 //! Turns an intent into the API requests that carry it out.
 
+mod later;
 mod serving;
 
 use featureops_language::request::{self, Verb};
@@ -197,7 +198,7 @@ pub fn build(
             diff,
             runbook,
             audiences,
-            reason: String::new(),
+            ..AskPlan::default()
         }),
         notes,
         ..AskResponse::default()
@@ -253,14 +254,24 @@ impl Planner<'_> {
         self.setup.schedules.push(schedule);
     }
 
-    /// A scheduled change holds a copy of the rules, and would undo this plan. Only those made by a plan are cancelled unasked.
     fn cancel_schedules(&mut self, including_foreign: bool) {
+        self.cancel_schedules_unless(including_foreign, |_| false);
+    }
+
+    /// Cancels and returns the scheduled changes that would undo this plan. Only those made by a plan are cancelled unasked.
+    fn cancel_schedules_unless(
+        &mut self,
+        including_foreign: bool,
+        stays: impl Fn(&Schedule) -> bool,
+    ) -> Vec<Schedule> {
+        let mut cancelled = Vec::new();
         for schedule in std::mem::take(&mut self.setup.schedules) {
             let is_later = self.intent.start.is_none_or(|start| seconds(&schedule) >= start);
             let is_ours = key_of(&schedule.name).starts_with(SCHEDULE_PREFIX)
                 && matches!(schedule.action, Some(schedule::Action::Change(_)));
             let text = describe::schedule_text(&schedule);
-            if is_later && (is_ours || including_foreign) {
+            if is_later && (is_ours || including_foreign) && !stays(&schedule) {
+                cancelled.push(schedule.clone());
                 let request = v1::CancelScheduleRequest {
                     name: schedule.name,
                     etag: schedule.etag,
@@ -272,6 +283,7 @@ impl Planner<'_> {
                 self.setup.schedules.push(schedule);
             }
         }
+        cancelled
     }
 
     fn label(&mut self) {

@@ -4,34 +4,16 @@ use featureops_evaluation::lint;
 use featureops_language::request::Verb;
 use featureops_language::{Action, Intent};
 use featureops_proto::v1::ask_step::Request as Step;
+use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::{self, Flag, schedule};
-use prost_types::FieldMask;
 use prost_types::value::Kind;
 
-use super::{Planner, basis_points, seconds};
+use super::{Planner, basis_points, later, seconds};
 use crate::ask::catalog::Values;
-use crate::ask::precondition;
-use crate::ask::targeting::{ALL, Target, off_variant};
+use crate::ask::search::versions;
+use crate::ask::targeting::{ALL, Target, edited, off_variant};
+use crate::changes::edit::first_stage;
 use crate::services::schedule::changed;
-
-const SERVING: [&str; 5] = ["rules", "default_variant", "targeting", "disabled", "disabled_serves_safe"];
-const MAX_LIMIT_HOURS: f64 = 366.0 * 24.0;
-
-fn writing(flag: &Flag, paths: &[&str]) -> schedule::Action {
-    let Flag { rules, default_variant, targeting, disabled, disabled_serves_safe, .. } = flag.clone();
-    schedule::Action::Change(v1::ScheduledChange {
-        flag: Some(Flag {
-            rules,
-            default_variant,
-            targeting,
-            disabled,
-            disabled_serves_safe,
-            ..Flag::default()
-        }),
-        update_mask: Some(FieldMask { paths: paths.iter().map(|path| (*path).to_owned()).collect() }),
-        base: None,
-    })
-}
 
 /// Whether anybody gets something other than the variant that means off.
 fn serves_anybody(flag: &Flag) -> bool {
@@ -43,15 +25,6 @@ fn serves_anybody(flag: &Flag) -> bool {
 }
 
 impl Planner<'_> {
-    /// Off without losing the rules needs feature level 5.
-    fn can_switch(&self) -> bool {
-        self.caller.host.replica.read(|state| state.feature_level()) >= 5
-    }
-
-    fn serving_paths(&self) -> &'static [&'static str] {
-        if self.can_switch() { &SERVING } else { SERVING.split_last().map_or(&[], |(_, older)| older) }
-    }
-
     /// Serves the value, as a new variant if none has it.
     pub(super) fn set_value(&mut self, text: &str, values: &Values) -> Result<(), String> {
         let value = serde_json::from_str(text)
@@ -101,7 +74,7 @@ impl Planner<'_> {
 
     /// Divides the users whom no conditional rule serves.
     pub(super) fn split(&mut self) -> Result<(), String> {
-        let (mut flag, shares) = (self.setup.flag.clone(), &self.request.shares);
+        let (flag, shares) = (self.setup.flag.clone(), &self.request.shares);
         if flag.allocation.is_some() || !flag.targeting.is_empty() || flag.disabled {
             return Err(format!(
                 "{} is off, in an experiment or targeted by JsonLogic, so I cannot split it.",
@@ -121,55 +94,50 @@ impl Planner<'_> {
             .iter()
             .map(|own| format!("\"{}\" to {}%", own.variant, f64::from(own.weight_basis_points) / 100.0))
             .collect();
-        flag.rules.retain(|rule| !rule.conditions.is_empty());
-        let id = (1..=flag.rules.len() + 1)
-            .map(|number| format!("rule-{number}"))
-            .find(|id| flag.rules.iter().all(|rule| rule.id != *id));
-        let serve = Some(v1::rule::Serve::Split(v1::Split { variants, ..Default::default() }));
-        flag.rules.push(v1::Rule {
-            id: id.unwrap_or_default(),
-            conditions: Vec::new(),
-            serve,
-            name: String::new(),
-        });
+        let flag = edited(&flag, &Edit::TurnOn(Share { split: variants, ..Share::default() }))?;
         self.cancel_schedules(false);
         self.write_if_changed(format!("Serve {} of users", parts.join(" and ")), flag);
         Ok(())
     }
 
     /// The flag as a plain "off" or "on" leaves it: only switched, so that its rules survive.
-    fn switched(&self, flag: &Flag, intent: &Intent) -> Option<(Flag, &'static str)> {
+    fn switched(
+        &self,
+        flag: &Flag,
+        intent: &Intent,
+        target: &Target,
+    ) -> Result<Option<(Flag, &'static str)>, String> {
         let is_plain = intent.audience.is_empty()
             && intent.percent.is_none()
             && intent.variant.is_none()
             && self.request.verb == Verb::Flag;
-        let has_targeting = !flag.rules.is_empty()
-            || !flag.targeting.is_empty()
-            || !flag.forced.is_empty()
-            || flag.allocation.is_some();
-        let off = off_variant(flag).filter(|off| flag.safe_variant.as_ref().is_none_or(|safe| safe == *off));
-        let on = Flag { disabled: false, disabled_serves_safe: false, ..flag.clone() };
-        match intent.action {
+        let on = edited(flag, &Edit::Restore(true))?;
+        let has_users = serves_anybody(&Flag { trip: None, ..on.clone() }) || !flag.forced.is_empty();
+        Ok(match intent.action {
             _ if !is_plain => None,
-            Action::Disable if flag.disabled => Some((flag.clone(), "Keep it off")),
-            Action::Disable if has_targeting && self.can_switch() => {
-                let off = Flag {
-                    disabled: true,
-                    disabled_serves_safe: true,
-                    safe_variant: Some(off?.clone()),
-                    ..flag.clone()
-                };
-                Some((off, "Turn it off for everyone, and keep its rules"))
+            Action::Disable if flag.disabled || !has_users && intent.start.is_none() => {
+                Some((flag.clone(), "Keep it off"))
             }
-            Action::Enable
-                if !intent.everyone
-                    && (flag.disabled || self.request.restores)
-                    && serves_anybody(&Flag { trip: None, ..on.clone() }) =>
-            {
+            Action::Disable if !self.can_switch() => {
+                Some((edited(flag, &Edit::TurnOn(target.share(&[], ALL)))?, "Turn it off for everyone"))
+            }
+            Action::Disable => {
+                let off = target.apply(flag, ALL)?;
+                let keeps_rules = off.disabled;
+                Some((
+                    off,
+                    if keeps_rules {
+                        "Turn it off for everyone, and keep its rules"
+                    } else {
+                        "Turn it off for everyone"
+                    },
+                ))
+            }
+            Action::Enable if !intent.everyone && (flag.disabled || self.request.restores) && has_users => {
                 Some((on, "Turn it back on, with the rules that it had"))
             }
             _ => None,
-        }
+        })
     }
 
     /// The share of each stage, in basis points.
@@ -206,95 +174,111 @@ impl Planner<'_> {
     }
 
     pub(super) fn target(&mut self, intent: &Intent, values: &Values) -> Result<(), String> {
-        self.cancel_schedules(false);
         let start = intent.start.unwrap_or_else(|| self.caller.now());
         let mut flag = self.setup.flag.clone();
         for earlier in
             self.setup.schedules.iter().filter(|schedule| intent.start.is_some() && seconds(schedule) < start)
         {
             if let Some(schedule::Action::Change(change)) = &earlier.action {
-                flag = changed(flag, change).map_err(|status| status.message().to_owned())?;
+                flag = Flag {
+                    allocation: flag.allocation.clone(),
+                    ..changed(flag, change).map_err(|status| status.message().to_owned())?
+                };
             }
         }
-        let original = flag.clone();
-        if let Some((next, description)) = self.switched(&flag, intent) {
-            if next.disabled && flag.allocation.is_some() {
-                self.notes.push("Its experiment gets no users while it is off.".to_owned());
+        let history =
+            versions(self.caller, &intent.flag).into_iter().filter_map(|version| version.definition);
+        let past: Vec<Flag> = [flag.clone()].into_iter().chain(history).collect();
+        // A relative share continues the current rollout, as an absolute one does.
+        let is_relative = matches!(self.request.verb, Verb::AddShare | Verb::ScaleShare);
+        let wanted = Intent { percent: intent.percent.or(is_relative.then_some(1.0)), ..intent.clone() };
+        let is_switch = intent.audience.is_empty()
+            && intent.action == Action::Enable
+            && wanted.percent.is_none()
+            && flag.disabled;
+        // An experiment lets its flag be switched.
+        let editable = Flag { allocation: flag.allocation.clone().filter(|_| !is_switch), ..flag.clone() };
+        let target = Target::new((&editable, &past), (self.request, &wanted), values, &mut self.notes)?;
+        let cancelled = match self.switched(&flag, intent, &target)? {
+            Some((next, description)) => {
+                let cancelled = self.cancel_schedules_unless(false, |_| false);
+                if next.disabled && flag.allocation.is_some() {
+                    self.notes.push("Its experiment gets no users while it is off.".to_owned());
+                }
+                match intent.start {
+                    Some(_) => self.schedule_edit(start, description.to_owned(), [&flag, &next], false),
+                    None => self.write_if_changed(description.to_owned(), next.clone()),
+                }
+                self.outcome = Some((next, String::new()));
+                cancelled
             }
-            if intent.start.is_some() {
-                self.require_safe_variant()?;
-                let suffix =
-                    if next.disabled { String::new() } else { precondition::suffix(&flag, &next, false) };
-                self.schedule(
-                    start,
-                    &suffix,
-                    description.to_owned(),
-                    writing(&next, self.serving_paths().get(3..).unwrap_or_default()),
-                );
-            } else {
-                self.write_if_changed(description.to_owned(), next.clone());
-            }
-            self.outcome = Some((next, String::new()));
-        } else {
-            self.retarget(intent, values, flag, start)?;
-        }
-        self.undo_later(&original, start)
+            None => self.retarget(intent, &target, &past, start)?,
+        };
+        self.undo_later(&target, &Self::after_ends(&flag, &cancelled), start)
     }
 
+    /// `past` starts with the flag at the start. Returns the schedules that this overtakes.
     fn retarget(
         &mut self,
         intent: &Intent,
-        values: &Values,
-        mut flag: Flag,
+        target: &Target,
+        past: &[Flag],
         start: i64,
-    ) -> Result<(), String> {
-        // A relative share continues the current rollout, as an absolute one does.
-        let is_relative = matches!(self.request.verb, Verb::AddShare | Verb::ScaleShare);
-        let target = Target::new(
-            &flag,
-            &Intent { percent: intent.percent.or(is_relative.then_some(1.0)), ..intent.clone() },
-            values,
-            &mut self.notes,
-        )?;
-        let stages = self.stages(intent, &target, target.current_share(&flag, start))?;
+    ) -> Result<Vec<v1::Schedule>, String> {
+        let (key, mut flag) = (&intent.flag, past.first().cloned().unwrap_or_default());
+        let comes_back =
+            self.request.restores && intent.action == Action::Enable && self.request.verb == Verb::Flag;
+        let stages = match comes_back && intent.percent.is_none() && !target.is_for_all() && flag.trip.is_none() {
+            true => vec![target.last_share(past, start).ok_or_else(|| {
+                format!("I cannot tell what share of these users had {key}. Give one, or say \"enable {key} for ...\".")
+            })?],
+            false => self.stages(intent, target, target.current_share(&flag, start))?,
+        };
+        // "Back on at 5%" brings the other rules back too.
+        let restores = comes_back && intent.audience.is_empty() && !intent.everyone;
+        let from = if restores { edited(&flag, &Edit::Restore(true))? } else { flag.clone() };
+        let mut next = target.apply(&from, stages.first().copied().unwrap_or(ALL))?;
+        self.avoid_scheduled_ids(&flag, &mut next);
+        let is_rollout = intent.action == Action::Rollout;
+        let cancelled = self.cancel_schedules_unless(false, |own| {
+            !is_rollout && later::is_unrelated(own, target, &flag, &next)
+        });
+        self.notes.extend(target.caveats(&flag, &next));
         let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
         if self.is_one_rollout() {
-            self.start_rollout(&target, &flag, &stages, interval.round() as u32);
-            return Ok(());
+            return self.start_rollout(target, &flag, &stages, interval.round() as u32).map(|()| cancelled);
         }
         for (index, share) in stages.iter().enumerate() {
-            let next = target.apply(&flag, *share);
-            let suffix = precondition::suffix(&flag, &next, intent.action == Action::Disable);
-            flag = next;
+            if index > 0 {
+                next = Target { is_exclusive: false, ..target.clone() }.apply(&flag, *share)?;
+            }
+            if index > 0 || intent.start.is_some() || self.request.lasts_hours.is_some() {
+                later::keep_order(target, &flag, &mut next);
+            }
             let description = match stages.len() {
                 1 => format!("Serve {}", target.describe(*share)),
                 count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
             };
-            if index == 0 {
-                self.notes.extend(target.caveats(&flag));
-            }
             if index == 0 && intent.start.is_none() {
-                self.write_if_changed(description, flag.clone());
-                continue;
+                self.write_if_changed(description, next.clone());
+            } else {
+                self.schedule_edit(
+                    start + (interval * index as f64).round() as i64,
+                    description,
+                    [&flag, &next],
+                    false,
+                );
             }
-            // Later stages leave `disabled` alone, so that they cannot turn the flag back on.
-            let paths = if index == 0 { self.serving_paths() } else { &["rules", "default_variant"] };
-            self.schedule(
-                start + (interval * index as f64).round() as i64,
-                &suffix,
-                description,
-                writing(&flag, paths),
-            );
+            flag.clone_from(&next);
         }
-        if intent.action == Action::Rollout {
+        if is_rollout {
             self.push(
                 "Notify webhooks now, at each stage and when a guardrail acts".to_owned(),
                 Step::Announce(true),
             );
         }
-        self.outcome =
-            Some((flag, if intent.action == Action::Disable { String::new() } else { target.variant }));
-        Ok(())
+        self.outcome = Some((flag, if target.turns_off { String::new() } else { target.variant.clone() }));
+        Ok(cancelled)
     }
 
     /// Whether a rollout can do what is asked. A later start, an end and several audiences take schedules.
@@ -309,11 +293,20 @@ impl Planner<'_> {
                 >= featureops_state::rollouts::LEVEL
     }
 
-    fn start_rollout(&mut self, target: &Target, flag: &Flag, shares: &[u32], seconds: u32) {
+    fn start_rollout(
+        &mut self,
+        target: &Target,
+        flag: &Flag,
+        shares: &[u32],
+        seconds: u32,
+    ) -> Result<(), String> {
         let (caller, last) = (self.caller, shares.last().copied().unwrap_or(ALL));
         if target.is_exclusive {
             let present = target.current_share(flag, caller.now());
-            self.write_if_changed(format!("Serve {}", target.describe(present)), target.apply(flag, present));
+            self.write_if_changed(
+                format!("Serve {}", target.describe(present)),
+                target.apply(flag, present)?,
+            );
         }
         let stage = |share: &u32| v1::rollout::Stage {
             basis_points: *share,
@@ -342,32 +335,17 @@ impl Planner<'_> {
         self.push(description, Step::StartRollout(request));
         // Other rules stay as they are, also at 100%.
         let at = |share: u32| {
-            let mut flag = target.apply(&self.setup.flag, share.min(ALL - 1));
+            let stage = target.share(&target.audiences.concat(), share.min(ALL - 1));
+            let mut flag = first_stage(&flag.name, Some(&self.setup.flag), stage)
+                .map_err(|status| status.message().to_owned())?;
             let whole = flag.rules.iter_mut().filter(|rule| share == ALL && target.owns(rule));
             whole.for_each(|rule| rule.serve = Some(v1::rule::Serve::Variant(target.variant.clone())));
-            flag
+            Ok::<_, String>(flag)
         };
-        let (first, end) = (at(shares.first().copied().unwrap_or(0)), at(last));
-        self.notes.extend(target.caveats(&first));
+        let (first, end) = (at(shares.first().copied().unwrap_or(0))?, at(last)?);
+
         (self.setup.flag, self.setup.rollout, self.outcome) =
             (first, Some(rollout), Some((end, target.variant.clone())));
-    }
-
-    /// Ends a change with a time limit, unless someone edits the targeting before then.
-    fn undo_later(&mut self, original: &Flag, start: i64) -> Result<(), String> {
-        let Some(hours) = self.request.lasts_hours.filter(|_| !self.steps.is_empty()) else { return Ok(()) };
-        if hours > MAX_LIMIT_HOURS {
-            return Err("A time limit can be at most a year.".to_owned());
-        }
-        let temporary = self.outcome.as_ref().map_or(original, |(flag, _)| flag);
-        let suffix = precondition::suffix(temporary, original, !serves_anybody(original));
-        let earlier = crate::services::flag::definition(original.clone());
-        self.schedule(
-            start + (hours * 3_600.0).round() as i64,
-            &suffix,
-            "Restore the earlier targeting".to_owned(),
-            writing(&earlier, self.serving_paths()),
-        );
         Ok(())
     }
 }

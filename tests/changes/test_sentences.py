@@ -1,0 +1,207 @@
+"""On generated flags with several rules, a sentence does what it says to the users that it names, and to no others."""
+
+import random
+import shlex
+
+from local_cluster import wait_for
+
+from session import HERE, SEEDS, NodeTest, soon
+
+USERS = [
+    {"targetingKey": f"u{country}{plan}{n}", "country": country, "plan": plan}
+    for country in ("DE", "FR", "US")
+    for plan in ("pro", "free", "enterprise")
+    for n in range(30)
+]
+CLAUSES = [
+    'country = "DE"',
+    'country in ["DE","FR"]',
+    'country != "US"',
+    'plan = "pro"',
+    'plan in ["pro","enterprise"]',
+    'plan = "free" and country = "FR"',
+]
+AUDIENCES = {
+    "Germany": ("country", {"DE"}),
+    "users in France": ("country", {"FR"}),
+    "users in Germany and France": ("country", {"DE", "FR"}),
+    "pro users": ("plan", {"pro"}),
+    "free users": ("plan", {"free"}),
+    "pro and free users": ("plan", {"pro", "free"}),
+    "non-enterprise users": ("plan", {"pro", "free"}),
+}
+STEPS = 14
+
+
+def matches(rule, user):
+    return all(
+        (user.get(own["attribute"]) in own["values"]) != own["operator"].startswith("NOT_")
+        for own in rule.get("conditions", [])
+    )
+
+
+class Sentences(NodeTest):
+    def create(self, key, *rules):
+        self.node.ok(f"flag create {key}")
+        if rules:
+            self.node.ok(f"flag set {key} --update " + " ".join(f"--rule {shlex.quote(rule)}" for rule in rules))
+
+    def ask(self, text):
+        return self.node.call("AskService/Ask", {"parent": HERE, "text": text})
+
+    def say(self, *sentences):
+        for text in sentences:
+            response = self.ask(text)
+            self.assertEqual(response["kind"], "PLAN", (text, response))
+            self.node.call("AskService/ApplyPlan", {"parent": HERE, "plan": response["plan"]})
+
+    def holders(self, key):
+        return {at for at, variant in enumerate(self.node.variants(USERS)[key]) if variant == "on"}
+
+    def among(self, attribute, *values):
+        return {at for at, user in enumerate(USERS) if user[attribute] in values}
+
+    def step(self, rng, key, before):
+        """Says one sentence, and returns who has the flag then, and whether it was carried out."""
+        who, (attribute, values) = rng.choice(list(AUDIENCES.items()))
+        share, text = rng.choice(
+            [
+                (0, f"turn off {key} for {who}"),
+                (100, f"enable {key} for {who}"),
+                (100, f"enable {key} for {who} too"),
+                (20, f"set {key} to 20% for {who}"),
+                (80, f"set {key} to 80% for {who}"),
+                (None, f"turn {key} back on for {who}"),
+            ]
+        )
+        response, named = self.ask(text), self.among(attribute, *values)
+        if response["kind"] == "PLAN":
+            self.node.call("AskService/ApplyPlan", {"parent": HERE, "plan": response["plan"]})
+        after, rules = self.holders(key), self.node.flag(key).get("rules", [])
+        said = (text, response, rules)
+        self.assertEqual(after - named, before - named, said)
+        if response["kind"] == "CLARIFICATION":
+            self.assertEqual(after, before, said)
+            return after, False
+        if share == 0:
+            self.assertEqual(after & named, set(), said)
+        # A rule on something else, or on a part of a negative audience, may come first.
+        others = [
+            rule
+            for rule in rules
+            if any(own["attribute"] != attribute for own in rule.get("conditions", []))
+            or who.startswith("non-")
+            and any(own["operator"] != "NOT_EQUALS" for own in rule.get("conditions", []))
+        ]
+        for value in values if share else ():
+            plain = {at for at in self.among(attribute, value) if not any(matches(own, USERS[at]) for own in others)}
+            slack = 0 if share == 100 else 4.5 * (0.16 * len(plain)) ** 0.5
+            self.assertLessEqual(abs(len(after & plain) - share / 100 * len(plain)), slack, said)
+        if share == 100:
+            self.assertEqual(before - after, set(), said)
+        return after, True
+
+    def test_only_the_named_users_move(self):
+        done = []
+        for seed in SEEDS:
+            rng, key = random.Random(seed), f"flag-{seed}"
+            serves = ["on", "off", "split on=50%,off=50%", "sticky off=70%,on=30%"]
+            clauses = [*rng.sample(CLAUSES, rng.randint(2, 4)), *["always"] * rng.randint(0, 1)]
+            self.create("vocabulary" + "s" * seed, 'plan in ["pro","free","enterprise"] -> on')
+            self.create(key, *(f"r{at}: {clause} -> {rng.choice(serves)}" for at, clause in enumerate(clauses)))
+            users = self.holders(key)
+            for step in range(STEPS):
+                users, is_done = self.step(rng, key, users)
+                done.append(is_done)
+                if step % 7 == 3 and users - self.among("country", "FR"):
+                    self.say(f"turn off {key}")
+                    self.assertEqual(self.holders(key), set())
+                    if "plan" in (response := self.ask(f"turn off {key} for users in France")):
+                        self.node.call("AskService/ApplyPlan", {"parent": HERE, "plan": response["plan"]})
+                    self.say(f"turn {key} back on")
+                    users -= self.among("country", "FR")
+                    self.assertEqual(self.holders(key), users)
+            for flag in (key, "vocabulary" + "s" * seed):
+                self.node.ok(f"flag archive {flag} --yes")
+        self.assertGreater(sum(done), 0.8 * len(done))
+
+    def test_back_on_means_as_before(self):
+        self.create("tours", 'country = "FR" -> off', 'plan = "pro" -> on', "always -> split off=60%,on=40%")
+        before, french = self.holders("tours"), self.among("country", "FR")
+        self.say("turn off tours for Germany", "turn tours back on for Germany")
+        self.assertEqual(self.holders("tours"), before)
+        self.say("set tours to 0%", "turn tours back on at 10%")
+        self.assertTrue(self.among("plan", "pro") - french < self.holders("tours") < before)
+        self.assertEqual(self.ask("turn tours back on for France")["kind"], "CLARIFICATION")
+
+    def test_a_share_without_an_audience_asks_once_its_rollout_is_complete(self):
+        self.create("drafts", 'country = "FR" -> split on=30%,off=70%')
+        self.say("drafts to 100%")
+        self.assertEqual(self.holders("drafts"), self.among("country", "FR"))
+        self.assertIn("of all users", self.ask("drafts to 60%")["text"])
+
+    def test_an_unrelated_edit_keeps_schedules_and_a_time_limit_has_an_end(self):
+        def pending():
+            return self.node.call("ScheduleService/ListSchedules", {"parent": HERE}).get("schedules", [])
+
+        self.create("sale")
+        self.say("turn on sale for the next 3 hours", "turn off sale for user 7", "turn off sale for Germany")
+        (end,) = pending()
+        self.say("keep sale on for the next 9 hours")
+        (later,) = pending()
+        self.assertEqual((later["change"]["flag"]["defaultVariant"], later["time"] > end["time"]), ("off", True))
+        self.say("turn on sale")
+        self.assertEqual(pending(), [])
+        self.say("keep sale on for the next 5 hours")
+        self.assertTrue(pending()[0]["change"]["flag"]["disabled"])
+        self.say("turn on sale")
+        self.say("gradually roll out wishlist to premium users or users in Germany", "turn off wishlist for user 7")
+        stages = pending()
+        self.assertEqual(len(stages), 3)
+        for stage in stages:
+            self.node.ok(f"schedule cancel {stage['name'].rsplit('/', 1)[1]}")
+        for stage in stages:
+            again = {name: stage[name] for name in ("flag", "change")} | {"time": soon(3)}
+            again["name"] = stage["name"].replace("-stage", "b-stage")
+            self.node.call("ScheduleService/CreateSchedule", {"schedule": again})
+        wait_for("the stages", lambda: not pending())
+        users = [{"targetingKey": key, "country": "DE"} for key in ("7", *(f"d{n}" for n in range(20)))]
+        self.assertEqual(self.node.variants(users)["wishlist"], ["off", *["on"] * 20])
+
+    def test_a_rollout_with_a_later_start_has_all_its_stages(self):
+        self.create("atlas", 'country = "FR" -> off')
+        self.say("gradually roll out atlas to users in Germany starting tomorrow")
+        self.assertEqual(len(self.node.call("ScheduleService/ListSchedules", {"parent": HERE})["schedules"]), 4)
+        self.assertEqual(self.holders("atlas"), set())
+
+    def test_environments_versions_and_exact_keys(self):
+        self.node.ok("--environment staging flag create syncEngineLogging --here")
+        self.node.ok("flag create syncEngineLogging --here")
+        self.say("enable syncEngineLogging in staging")
+        self.assertEqual(self.node.flag("syncEngineLogging", "staging")["defaultVariant"], "on")
+        self.assertEqual(self.holders("syncEngineLogging"), set())
+        self.assertIn("Did you mean syncEngineLogging", self.ask("turn on syncEngine")["text"])
+        self.say("enable syncEngineLogging for app version 4.9 or later")
+        users = [{"targetingKey": "u", "appVersion": own} for own in ("4.8.9", "4.9.0", "4.10.1")]
+        self.assertEqual(self.node.variants(users)["syncEngineLogging"], ["off", "on", "on"])
+        notes = " ".join(self.ask("hand syncEngineLogging to a tenth of all accounts")["notes"])
+        self.assertRegex(notes, "featureops flag on .*llm.model")
+
+    def test_a_token_reaches_no_other_environment_through_a_sentence(self):
+        for environment in ("staging", "production"):
+            self.node.ok(f"--environment {environment} flag create cards --here")
+        plan = self.ask("enable cards in staging")["plan"]
+        self.node.add_people()
+        self.node.tokens["local"] = self.node.json("token create local --role edit --in production")["secret"]
+        for method, body in (("Ask", {"text": "who gets cards in staging?"}), ("ApplyPlan", {"plan": plan})):
+            status, _ = self.node.attempt(f"AskService/{method}", {"parent": HERE, **body}, "local")
+            self.assertEqual(status, 403, method)
+
+    def test_questions_about_use_and_variations(self):
+        self.create("signup-cta")
+        self.create("busy")
+        self.node.call("EvaluationService/Evaluate", {"environment": "production", "flag": "busy"})
+        self.node.ok("flag usage busy")
+        for text in ("list flags that nobody has used in 60 days", "which flags had no evaluations in the last week?"):
+            wait_for(text, lambda text=text: self.ask(text).get("flags") == ["signup-cta"])
+        self.assertIn("Variations for", self.ask("Create test variations for our signup CTA button")["text"])
