@@ -124,7 +124,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             lifts = {row["segment"]: row["lift"] > 0 for row in rows if row.get("lift")}
             self.assertEqual((lifts["ios"], lifts["web"]), (True, False))
             answer = await call("ask", text="should we ship pink?")
-            self.assertIn("ios", answer["text"])
+            self.assertIn("Where platform = ", answer["text"])
 
             await call("raise_alarm", flag="coupons", reason="Checkout fails for its users")
             self.assertEqual((await call("get_flag", flag="coupons"))["trip"]["principal"]["kind"], "AGENT")

@@ -58,6 +58,9 @@ class Sentences(NodeTest):
     def holders(self, key):
         return {at for at, variant in enumerate(self.node.variants(USERS)[key]) if variant == "on"}
 
+    def pending(self):
+        return self.node.call("ScheduleService/ListSchedules", {"parent": HERE}).get("schedules", [])
+
     def among(self, attribute, *values):
         return {at for at, user in enumerate(USERS) if user[attribute] in values}
 
@@ -141,37 +144,63 @@ class Sentences(NodeTest):
         self.assertIn("of all users", self.ask("drafts to 60%")["text"])
 
     def test_an_unrelated_edit_keeps_schedules_and_a_time_limit_has_an_end(self):
-        def pending():
-            return self.node.call("ScheduleService/ListSchedules", {"parent": HERE}).get("schedules", [])
-
         self.create("sale")
         self.say("turn on sale for the next 3 hours", "turn off sale for user 7", "turn off sale for Germany")
-        (end,) = pending()
+        (end,) = self.pending()
         self.say("keep sale on for the next 9 hours")
-        (later,) = pending()
+        (later,) = self.pending()
         self.assertEqual((later["change"]["flag"]["defaultVariant"], later["time"] > end["time"]), ("off", True))
         self.say("turn on sale")
-        self.assertEqual(pending(), [])
+        self.assertEqual(self.pending(), [])
         self.say("keep sale on for the next 5 hours")
-        self.assertTrue(pending()[0]["change"]["flag"]["disabled"])
+        self.assertTrue(self.pending()[0]["change"]["flag"]["disabled"])
         self.say("turn on sale")
         self.say("gradually roll out wishlist to premium users or users in Germany", "turn off wishlist for user 7")
-        stages = pending()
-        self.assertEqual(len(stages), 3)
-        for stage in stages:
-            self.node.ok(f"schedule cancel {stage['name'].rsplit('/', 1)[1]}")
-        for stage in stages:
-            again = {name: stage[name] for name in ("flag", "change")} | {"time": soon(3)}
-            again["name"] = stage["name"].replace("-stage", "b-stage")
-            self.node.call("ScheduleService/CreateSchedule", {"schedule": again})
-        wait_for("the stages", lambda: not pending())
+        self.assertEqual(len(self.pending()), 3)
+        self.run_pending()
         users = [{"targetingKey": key, "country": "DE"} for key in ("7", *(f"d{n}" for n in range(20)))]
         self.assertEqual(self.node.variants(users)["wishlist"], ["off", *["on"] * 20])
+
+    def run_pending(self):
+        """Runs the schedules now, in their order."""
+        found = self.pending()
+        for own in found:
+            self.node.ok(f"schedule cancel {own['name'].rsplit('/', 1)[1]}")
+        for at, own in enumerate(sorted(found, key=lambda own: own["time"])):
+            name = own["name"].replace("/ask-", f"/ask-now{at:02}-")
+            again = {"name": name, "flag": own["flag"], "change": own["change"], "time": soon(3)}
+            self.node.call("ScheduleService/CreateSchedule", {"schedule": again})
+        wait_for("the schedules", lambda: not self.pending())
+
+    def test_what_was_scheduled_happens_whatever_is_said_until_then(self):
+        everyone, german, pro = set(range(len(USERS))), self.among("country", "DE"), self.among("plan", "pro")
+        limited = "turn on F for free users for the next 2 hours"
+        cases = {
+            "alpha": ([limited, "kill F", "resume F"], pro),
+            "bravo": ([limited, "disable F", "turn F back on"], pro),
+            "delta": ([limited, "tag F with web", "undo the last change to F"], pro),
+            "gamma": (["turn off F in 2 hours", "turn on F for user 7", "turn off F for user 8"], set()),
+            "kappa": (["turn on F for everyone in 2 hours", "turn off F for pro users"], everyone - pro),
+            "omega": (["turn off F for the next 2 hours", "turn off F for Germany"], pro - german),
+        }
+        for key, (sentences, _) in cases.items():
+            self.create(key, 'plan = "pro" -> on', 'plan = "free" and country = "IT" -> off')
+            self.say(*(text.replace("F", key) for text in sentences))
+        self.assertEqual(self.ask("turn on omega for user 7")["kind"], "CLARIFICATION")
+        self.run_pending()
+        for key, (_, users) in cases.items():
+            self.assertEqual(self.holders(key), users, key)
+
+    def test_undoing_a_label_keeps_a_rollout(self):
+        self.say("gradually roll out badges to free users", "tag badges with web")
+        self.assertNotIn("ends", str(self.ask("undo the last change to badges").get("notes")))
+        self.say("undo the last change to badges")
+        self.assertEqual(self.node.json("rollout status badges")["state"], "RUNNING")
 
     def test_a_rollout_with_a_later_start_has_all_its_stages(self):
         self.create("atlas", 'country = "FR" -> off')
         self.say("gradually roll out atlas to users in Germany starting tomorrow")
-        self.assertEqual(len(self.node.call("ScheduleService/ListSchedules", {"parent": HERE})["schedules"]), 4)
+        self.assertEqual(len(self.pending()), 4)
         self.assertEqual(self.holders("atlas"), set())
 
     def test_environments_versions_and_exact_keys(self):
@@ -184,7 +213,7 @@ class Sentences(NodeTest):
         self.say("enable syncEngineLogging for app version 4.9 or later")
         users = [{"targetingKey": "u", "appVersion": own} for own in ("4.8.9", "4.9.0", "4.10.1")]
         self.assertEqual(self.node.variants(users)["syncEngineLogging"], ["off", "on", "on"])
-        notes = " ".join(self.ask("hand syncEngineLogging to a tenth of all accounts")["notes"])
+        notes = " ".join(self.ask("enable syncEngineLogging for the five biggest companies")["notes"])
         self.assertRegex(notes, "featureops flag on .*llm.model")
 
     def test_a_token_reaches_no_other_environment_through_a_sentence(self):

@@ -114,9 +114,9 @@ fn variants(
         let rest = 100.0 - shares.iter().map(|(_, percent)| percent).sum::<f64>();
         // Flipt has 1,000 buckets. Its client-side SDKs round each boundary. They also stretch shares that leave a rest, where
         // its server matches nobody.
-        let ends = forms::accumulated(&shares, (100.0 - rest).max(1e-9))
+        let ends: Vec<_> = forms::accumulated(&shares, (100.0 - rest).max(1e-9))
             .map(|(name, end)| (name, (end * if rest > 0.1 { 1_000.0 - 10.0 * rest } else { 1_000.0 }).round() / 1_000.0))
-            .chain((rest > 0.1).then(|| (flag.off.clone(), 1.0)));
+            .chain((rest > 0.1).then(|| (flag.off.clone(), 1.0))).collect();
         let native = if shares.is_empty() {
             flag.off.clone()
         } else {

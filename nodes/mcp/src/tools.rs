@@ -167,7 +167,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "create_flag",
-        description: "Create a flag that is off. It never replaces an existing flag.",
+        description: "Create a flag that is off, or serves its first value. It never replaces an existing flag.",
         effect: Effect::Adds,
         parameters: &[
             FLAG,

@@ -105,7 +105,8 @@ class Agreement(NodeTest):
         relay = self.relay()
         client = self.connect(relay.url, environment=environment, in_process=True)[1]
         relay.mode = "down"
-        local = [key for key, flag in native.items() if "listed" not in str(flag) and "prerequisites" not in flag]
+        needs_node = ("listed", "prerequisites", "'org.length', 'operator'")
+        local = [key for key, flag in native.items() if not any(text in str(flag) for text in needs_node)]
         self.assertGreater(len(local), 4)
         for served, own in zip(expected, read(client, [*local, "even", "accounts"], contexts[:usual]), strict=False):
             for key, (variant, reason) in own.items():

@@ -199,7 +199,7 @@ impl Material {
     #[doc(hidden)]
     pub fn add_history_segments(
         &self,
-        automation: &Automation,
+        automation: &crate::Automation,
         state: &State,
         question: &Question,
         answer: &mut ExperimentAnalysis,

@@ -63,8 +63,9 @@ pub fn search(state: &State, view: &ExperimentView, question: &Question, traffic
 
 /// The clearest findings, as a result names them.
 pub(super) fn notable(search: &SegmentSearch) -> Vec<NotableSegment> {
-    let mut findings: Vec<&SegmentFinding> =
-        search.findings.iter().filter(|own| own.against_others).collect();
+    // An effect of its own is worth naming only if the other users do not share it.
+    let stands_out = |own: &&SegmentFinding| own.against_others || own.effect * own.others_effect < 0.0;
+    let mut findings: Vec<&SegmentFinding> = search.findings.iter().filter(stands_out).collect();
     findings.sort_by(|a, b| a.adjusted_p_value.total_cmp(&b.adjusted_p_value));
     let segment = |own: &SegmentFinding| {
         let condition = |own: &SegmentCondition| match own.value.as_str() {

@@ -99,7 +99,7 @@ pub async fn apply(
         return Err(refusal::invalid(
             "plan.steps",
             plan.steps.len(),
-            "must be 1 to 64, and a kill cannot wait for approval",
+            "must be 1 to 64, and a kill cannot wait for approval; an agent raises an alarm instead",
         ));
     }
     authorize_trips(caller, plan)?;

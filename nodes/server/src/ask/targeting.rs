@@ -238,7 +238,7 @@ impl Target {
         }
         let is_dropped = |rule: &Rule| !self.owns(rule) && flag.rules.iter().all(|own| own.id != rule.id);
         if before.disabled && !flag.disabled && before.rules.iter().any(is_dropped) {
-            notes.push("The flag was off, so the rules that served other users are removed. \"Turn it back on\" would keep them.".to_owned());
+            notes.push("The flag was off, so the rules that served other users are removed. To keep them, say \"turn it back on\" instead of applying this.".to_owned());
         }
         if !flag.disabled && (!flag.forced.is_empty() || !flag.prerequisites.is_empty()) {
             notes.push("The flag's user overrides and prerequisites still apply.".to_owned());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use featureops_core::rebase::changed_fields;
 use featureops_evaluation::lint;
-use featureops_proto::v1::{Flag, Schedule, ScheduledChange, schedule};
+use featureops_proto::v1::{Flag, Rule, Schedule, ScheduledChange, schedule};
 use featureops_text::format::key_of;
 use prost_types::FieldMask;
 
@@ -24,25 +24,67 @@ fn change_of(schedule: &Schedule) -> Option<&ScheduledChange> {
     }
 }
 
-/// Whether a schedule can still do what it was made for after an edit for one audience.
-pub(super) fn is_unrelated(schedule: &Schedule, target: &Target, before: &Flag, after: &Flag) -> bool {
-    let is_narrow = [END, STAGE].iter().any(|suffix| key_of(&schedule.name).ends_with(suffix));
-    let Some(change) =
-        change_of(schedule).filter(|_| is_narrow && !target.is_for_all() && !target.is_exclusive)
-    else {
-        return false;
+/// What a plan does to a flag, as far as pending schedules are concerned.
+#[derive(Clone, Copy)]
+pub(super) enum Overtaking<'a> {
+    /// A kill, or a switch-off for everyone.
+    Stop { is_kill: bool },
+    /// "Turn it on", also where it is on, or any edit for everyone that has a time limit.
+    Start,
+    /// An edit of these rules and fields, and of its audience.
+    Edit { before: &'a Flag, after: &'a Flag, target: Option<&'a Target> },
+}
+
+pub(super) fn turns_on(schedule: &Schedule) -> bool {
+    switches_to(schedule) == Some(true)
+}
+
+fn switches_to(schedule: &Schedule) -> Option<bool> {
+    let change = change_of(schedule).filter(|own| paths_of(own).any(|path| path == "disabled"))?;
+    Some(!change.flag.as_ref()?.disabled)
+}
+
+fn paths_of(change: &ScheduledChange) -> impl Iterator<Item = &String> {
+    change.update_mask.iter().flat_map(|mask| &mask.paths)
+}
+
+/// What is left of a plan's schedule after a later plan: all of it, its part for other audiences, or nothing.
+pub(super) fn remainder(schedule: &Schedule, by: Overtaking<'_>) -> Option<Schedule> {
+    let (change, id) = (change_of(schedule)?, key_of(&schedule.name));
+    let (is_end, is_stage) = (id.ends_with(END), id.ends_with(STAGE));
+    let is_switch = paths_of(change).all(|path| SWITCH.contains(&path.as_str()) || path == "safe_variant");
+    let is_shutdown = is_switch && !is_end && !turns_on(schedule);
+    let (before, after, target) = match by {
+        Overtaking::Stop { is_kill } => {
+            return (is_shutdown || (is_end && (is_kill || !turns_on(schedule)))).then(|| schedule.clone());
+        }
+        Overtaking::Start => return is_shutdown.then(|| schedule.clone()),
+        Overtaking::Edit { .. } if is_switch && !turns_on(schedule) => return Some(schedule.clone()),
+        Overtaking::Edit { before, after, target } => (before, after, target),
     };
-    let (theirs, fields) = (edited_rules(change), changed_fields(before, after));
-    let is_kept = |id: &String| {
-        let [was, is] = [before, after].map(|flag| flag.rules.iter().find(|rule| rule.id == *id));
-        was == is
+    let fields = changed_fields(before, after);
+    let is_whole = target.is_some_and(|own| own.is_for_all() || own.is_exclusive);
+    if !(is_end || is_stage)
+        || (is_whole && is_stage)
+        || paths_of(change).any(|path| path != "rules" && fields.contains(path))
+    {
+        return None;
+    }
+    let [before, after] = [before, after].map(|flag| definition(flag.clone()).rules);
+    let is_overtaken = |rule: &&Rule| {
+        let [was, is] = [&before, &after].map(|rules| rules.iter().find(|own| own.id == rule.id));
+        was != is || target.is_some_and(|own| own.owns(rule))
     };
-    theirs.iter().all(|rule| is_kept(&rule.id) && !target.owns(rule))
-        && change
-            .update_mask
-            .iter()
-            .flat_map(|mask| &mask.paths)
-            .all(|path| path == "rules" || !fields.contains(path))
+    let overtaken: BTreeSet<&String> =
+        edited_rules(change).into_iter().filter(is_overtaken).map(|rule| &rule.id).collect();
+    let mut left = change.clone();
+    for flag in left.base.iter_mut().chain(&mut left.flag) {
+        flag.rules.retain(|rule| !overtaken.contains(&rule.id));
+    }
+    let has_effect = overtaken.is_empty()
+        || !edited_rules(&left).is_empty()
+        || paths_of(change).any(|path| path != "rules");
+    has_effect.then(|| Schedule { action: Some(schedule::Action::Change(left)), ..schedule.clone() })
 }
 
 /// A schedule that reorders rules would fail after any other edit, so they keep their order where the audience allows.
@@ -117,6 +159,20 @@ impl Planner<'_> {
             update_mask: Some(FieldMask { paths: paths.into_iter().collect() }),
         };
         self.schedule(at, &suffix, description, schedule::Action::Change(change));
+    }
+
+    /// Cancels and returns the schedules that this plan overtakes. One that is also for other audiences is made again for them.
+    pub(super) fn overtake(&mut self, by: Overtaking<'_>) -> Vec<Schedule> {
+        let cancelled = self.cancel_schedules_unless(false, |own| remainder(own, by).as_ref() == Some(own));
+        for left in cancelled.iter().filter_map(|own| remainder(own, by)) {
+            let suffix = if key_of(&left.name).ends_with(END) { END } else { STAGE };
+            let description = format!("{:.500}, apart from this audience", left.description);
+            left.action.iter().for_each(|action| {
+                self.schedule(super::seconds(&left), suffix, description.clone(), action.clone())
+            });
+        }
+
+        cancelled
     }
 
     /// Gives each new rule an id that no pending schedule uses for another one.

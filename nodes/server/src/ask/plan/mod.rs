@@ -142,7 +142,7 @@ pub fn build(
         _ if request.verb == Verb::SetValue => planner.set_value(&request.value, values)?,
         _ if matches!(request.verb, Verb::AddValue | Verb::ScaleValue) => planner.adjust_value(values)?,
         _ if request.verb == Verb::Split => planner.split()?,
-        _ if request.verb == Verb::CancelSchedules => planner.cancel_schedules(true),
+        _ if request.verb == Verb::CancelSchedules => planner.cancel_schedules(),
         _ if !matches!(request.verb, Verb::Flag | Verb::AddShare | Verb::ScaleShare) => planner.label(),
         Action::Create if intent.percent.is_none_or(|percent| percent == 0.0) => {}
         Action::Create | Action::Enable | Action::Disable | Action::Rollout => {
@@ -218,8 +218,9 @@ impl Planner<'_> {
         };
         self.push(description, Step::SetFlag(request));
         // An edit of its rule ends a rollout.
-        let own =
-            |flag: &Flag, id: &str| (flag.disabled, flag.rules.iter().find(|rule| rule.id == id).cloned());
+        let own = |flag: &Flag, id: &str| {
+            (flag.disabled, definition(flag.clone()).rules.into_iter().find(|rule| rule.id == id))
+        };
         let ended = self
             .setup
             .rollout
@@ -254,8 +255,8 @@ impl Planner<'_> {
         self.setup.schedules.push(schedule);
     }
 
-    fn cancel_schedules(&mut self, including_foreign: bool) {
-        self.cancel_schedules_unless(including_foreign, |_| false);
+    fn cancel_schedules(&mut self) {
+        self.cancel_schedules_unless(true, |_| false);
     }
 
     /// Cancels and returns the scheduled changes that would undo this plan. Only those made by a plan are cancelled unasked.
@@ -421,7 +422,7 @@ impl Planner<'_> {
         self.setup.flag.trip = Some(v1::Trip { reason: reason.to_owned(), ..Default::default() });
         // An operator who may not edit must still be able to kill.
         if self.caller.may_call("ScheduleService/CancelSchedule").is_ok() {
-            self.cancel_schedules(false);
+            self.overtake(later::Overtaking::Stop { is_kill: true });
         }
         Ok(())
     }
@@ -463,7 +464,7 @@ impl Planner<'_> {
     }
 
     fn pause(&mut self) -> Result<(), String> {
-        self.cancel_schedules(true);
+        self.cancel_schedules();
         let (mut flag, now) = (self.setup.flag.clone(), self.caller.now());
         for rule in flag.rules.iter_mut().filter(|rule| matches!(rule.serve, Some(Serve::Ramp(_)))) {
             let variants = featureops_state::guards::shares::weights(&self.setup.flag, rule, "", now * 1_000);
@@ -498,17 +499,16 @@ impl Planner<'_> {
             .flat_map(|history| history.newest_first())
             .filter_map(|version| Some((version.flag_version, version.definition?)));
         let (version, flag) = versions.nth(1).ok_or_else(|| format!("{key} has no earlier version."))?;
-        self.cancel_schedules(false);
-        self.write_if_changed(
-            format!("Restore the definition of version {version}"),
-            Flag { name: caller.name("flags", key), ..definition(flag) },
-        );
+        let (before, after) =
+            (self.setup.flag.clone(), Flag { name: caller.name("flags", key), ..definition(flag) });
+        self.overtake(later::Overtaking::Edit { before: &before, after: &after, target: None });
+        self.write_if_changed(format!("Restore the definition of version {version}"), after);
         Ok(())
     }
 
     fn archive(&mut self) {
         let (caller, key) = (self.caller, &self.intent.flag);
-        self.cancel_schedules(true);
+        self.cancel_schedules();
         let description = format!("Archive {key}: code that still reads it gets its own default");
         if let Some(start) = self.intent.start {
             self.schedule(start, "", description, schedule::Action::Archive(true));

@@ -8,6 +8,7 @@ use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::{self, Flag, schedule};
 use prost_types::value::Kind;
 
+use super::later::Overtaking;
 use super::{Planner, basis_points, later, seconds};
 use crate::ask::catalog::Values;
 use crate::ask::search::versions;
@@ -95,7 +96,7 @@ impl Planner<'_> {
             .map(|own| format!("\"{}\" to {}%", own.variant, f64::from(own.weight_basis_points) / 100.0))
             .collect();
         let flag = edited(&flag, &Edit::TurnOn(Share { split: variants, ..Share::default() }))?;
-        self.cancel_schedules(false);
+        self.overtake(Overtaking::Start);
         self.write_if_changed(format!("Serve {} of users", parts.join(" and ")), flag);
         Ok(())
     }
@@ -201,7 +202,12 @@ impl Planner<'_> {
         let target = Target::new((&editable, &past), (self.request, &wanted), values, &mut self.notes)?;
         let cancelled = match self.switched(&flag, intent, &target)? {
             Some((next, description)) => {
-                let cancelled = self.cancel_schedules_unless(false, |_| false);
+                let by = match (target.turns_off, flag.disabled && self.request.lasts_hours.is_none()) {
+                    (true, _) => Overtaking::Stop { is_kill: false },
+                    (false, true) => Overtaking::Edit { before: &flag, after: &next, target: None },
+                    (false, false) => Overtaking::Start,
+                };
+                let cancelled = self.overtake(by);
                 if next.disabled && flag.allocation.is_some() {
                     self.notes.push("Its experiment gets no users while it is off.".to_owned());
                 }
@@ -234,15 +240,40 @@ impl Planner<'_> {
             })?],
             false => self.stages(intent, target, target.current_share(&flag, start))?,
         };
+        if flag.disabled
+            && !target.turns_off
+            && !target.is_for_all()
+            && self.setup.schedules.iter().any(|own| later::turns_on(own) && seconds(own) >= start)
+        {
+            return Err(format!(
+                "{key} is off until a scheduled time, and serving these users before then would remove its other rules. Turn it back on first, or ask again afterwards."
+            ));
+        }
         // "Back on at 5%" brings the other rules back too.
         let restores = comes_back && intent.audience.is_empty() && !intent.everyone;
         let from = if restores { edited(&flag, &Edit::Restore(true))? } else { flag.clone() };
         let mut next = target.apply(&from, stages.first().copied().unwrap_or(ALL))?;
         self.avoid_scheduled_ids(&flag, &mut next);
         let is_rollout = intent.action == Action::Rollout;
-        let cancelled = self.cancel_schedules_unless(false, |own| {
-            !is_rollout && later::is_unrelated(own, target, &flag, &next)
+        let is_start =
+            target.is_for_all() && (self.request.lasts_hours.is_some() || stages == [ALL] || is_rollout);
+        let cancelled = self.overtake(match is_start {
+            true => Overtaking::Start,
+            false => Overtaking::Edit { before: &flag, after: &next, target: Some(target) },
         });
+        for needed in flag.prerequisites.iter().filter(|_| !target.turns_off) {
+            let Some(other) = self.caller.flag(&needed.flag) else { continue };
+            if crate::access::grant::check(self.caller.grant(), &self.caller.environment, &needed.flag)
+                .is_ok()
+            {
+                let (variants, serving) =
+                    (needed.variants.join(" or "), crate::ask::describe::serving(&other));
+                self.notes.push(format!(
+                    "The shares hold only for users who get {variants} from {}, which serves: {serving}.",
+                    needed.flag
+                ));
+            }
+        }
         self.notes.extend(target.caveats(&flag, &next));
         let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
         if self.is_one_rollout() {
