@@ -367,12 +367,7 @@ fn results(key: &str, rule: &Value, flag: &mut Flag, out: &mut Builder) -> Resul
             let range = range(rule.at("range"))?;
             filters.push(within(seed, &by, range, (&own, range.1)));
         } else if rule.has("coverage") {
-            filters.push(within(
-                seed,
-                &by,
-                (0.0, coverage),
-                (&own, if coverage > 0.0 { forms::including(coverage) } else { 0.0 }),
-            ));
+            filters.push(within(seed, &by, (0.0, coverage), (&own, coverage)));
         }
         return Ok(vec![(all(filters), flag.variant("", forced))]);
     }

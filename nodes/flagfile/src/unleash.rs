@@ -198,7 +198,7 @@ impl Export<'_> {
                 }
                 shares.push((name, variant.number("weight")?));
             }
-            let sticky = variants.first().filter(|variant| variant.has("stickiness")).unwrap_or(parameters);
+            let sticky = variants.first().filter(|_| !parameters.has("stickiness")).unwrap_or(parameters);
             let by = stickiness(sticky.text("stickiness"), out);
             let total: f64 = shares.iter().map(|(_, weight)| weight).sum();
             let mut hashing =
