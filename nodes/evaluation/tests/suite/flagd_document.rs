@@ -343,7 +343,7 @@ fn the_public_suites_flags_come_out_as_they_went_in() {
             assert!(odd.is_empty(), "{}: {odd:?}", path.display());
             let document = serde_json::from_str(&text).unwrap();
             assert_eq!(
-                export(&imported.flags, &imported.environment),
+                normal(export(&imported.flags, &imported.environment)),
                 normal(document),
                 "{}",
                 path.display()
