@@ -32,6 +32,8 @@ EDITS = {
     "purpose": {"purpose": "PERMANENT"},
     "prerequisites": {"prerequisites": [{"flag": "other", "variants": ["on"]}]},
     "forced": {"forced": {"qa": "b"}},
+    "for_clients": {"forClients": True},
+    "float_variants": {"type": "VALUE_TYPE_NUMBER", "variants": {"a": 1, "b": 2}, "floatVariants": True},
 }
 
 
