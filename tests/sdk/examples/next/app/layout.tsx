@@ -10,7 +10,7 @@ const provider = new FeatureOpsProvider({ url, token: process.env.FLAGS_TOKEN, t
 
 export default async function Layout({ children }: { children: ReactNode }): Promise<ReactNode> {
   const user = (await cookies()).get("user")?.value;
-  const bootstrap = await provider.bootstrap({ targetingKey: user });
+  const bootstrap = await provider.bootstrap(user ? { targetingKey: user } : {});
   return (
     <html lang="en">
       <body>
