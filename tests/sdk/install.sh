@@ -14,7 +14,7 @@ git -c user.name=test -c user.email=test@example.com commit --quiet --message SD
 cd "$work/app"
 python3 -m venv --without-pip venv
 "$FEATUREOPS_PYTHON" -m pip --quiet --disable-pip-version-check --python venv/bin/python \
-  install "featureops[in-process] @ git+file://$work/source#subdirectory=nodes/sdk/python"
+  install "featureops[in-process] @ git+file://localhost$work/source#subdirectory=nodes/sdk/python"
 venv/bin/python -c 'import featureops; featureops.FeatureOpsProvider(in_process=True)'
 
 # npm builds a folder in place, with that folder's own tools.
