@@ -111,6 +111,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             self.assertEqual((sizes, await value("accent")), ([20, 50], "#123ABC"))
 
             await call("create_flag", flag="coupons")
+            self.assertEqual((await call("get_flag", flag="coupons"))["owner"], "coder")
             stages = [{"basis_points": "10%"}, {"basis_points": "100%"}]
             await change("start_rollout", rollout={"name": "coupons", "stages": stages, "by_time": True})
             self.assertEqual((await call("get_flag", flag="coupons"))["rolloutBasisPoints"], 1_000)

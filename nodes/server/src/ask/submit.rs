@@ -27,12 +27,21 @@ pub fn needs_review(caller: &Caller, plan: &AskPlan) -> bool {
 
 /// All but trips and announcements. The same request id gives the same name.
 fn change_of(caller: &Caller, plan: &AskPlan, request_id: &str) -> Option<ChangeRequest> {
-    let operations: Vec<_> = plan
+    let mut operations: Vec<_> = plan
         .steps
         .iter()
         .filter(|step| !is_trip(step) && !matches!(step.request, Some(Operation::Announce(_))))
         .cloned()
         .collect();
+    // A flag that a plan creates belongs to whoever applies it, unless it names an owner.
+    for step in &mut operations {
+        if let Some(Operation::EditFlag(request)) = &mut step.request
+            && let Some(v1::edit_flag_request::Edit::Create(flag)) = &mut request.edit
+            && flag.owner.is_empty()
+        {
+            flag.owner.clone_from(&caller.principal.id);
+        }
+    }
     let unique = if request_id.is_empty() {
         caller.host.replica.read(|state| state.position()).to_string()
     } else {
