@@ -18,7 +18,7 @@ use featureops_simulation::Ambient;
 use featureops_simulation::dice::{STEP, mix};
 
 static ARMED: AtomicBool = AtomicBool::new(false);
-static CHANCE: AtomicU64 = AtomicU64::new(0);
+static RNG_STATE: AtomicU64 = AtomicU64::new(0);
 static ELAPSED_NANOS: AtomicU64 = AtomicU64::new(0);
 
 /// The start time of every run: 2026-01-01T00:00:00Z.
@@ -34,7 +34,7 @@ pub struct Process;
 
 impl Ambient for Process {
     fn arm(&self, seed: u64) {
-        CHANCE.store(seed, Ordering::SeqCst);
+        RNG_STATE.store(seed, Ordering::SeqCst);
         ELAPSED_NANOS.store(0, Ordering::SeqCst);
         ARMED.store(true, Ordering::SeqCst);
     }
@@ -81,7 +81,7 @@ pub fn machine_micros() -> u64 {
 // One atomic step per draw. A run is single-threaded, so a draw from another thread would show as a changed
 // digest.
 fn draw() -> u64 {
-    mix(CHANCE.fetch_add(STEP, Ordering::SeqCst).wrapping_add(STEP))
+    mix(RNG_STATE.fetch_add(STEP, Ordering::SeqCst).wrapping_add(STEP))
 }
 
 unsafe fn fill(buffer: *mut libc::c_void, length: usize) {

@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn a_stream_repeats_and_streams_differ() {
         let draw = |seed, name| {
-            let mut dice = Dice::new(seed, name);
-            (0..8).map(|_| dice.between(0, 1_000_000)).collect::<Vec<_>>()
+            let mut rng = Dice::new(seed, name);
+            (0..8).map(|_| rng.between(0, 1_000_000)).collect::<Vec<_>>()
         };
         assert_eq!(draw(1, "disk"), draw(1, "disk"));
         assert_ne!(draw(1, "disk"), draw(1, "faults"));
@@ -68,8 +68,8 @@ mod tests {
 
     #[test]
     fn a_range_reaches_both_ends_and_nothing_beyond() {
-        let mut dice = Dice::new(7, "range");
-        let drawn: std::collections::BTreeSet<u64> = (0..200).map(|_| dice.between(3, 6)).collect();
+        let mut rng = Dice::new(7, "range");
+        let drawn: std::collections::BTreeSet<u64> = (0..200).map(|_| rng.between(3, 6)).collect();
         assert_eq!(drawn.into_iter().collect::<Vec<_>>(), vec![3, 4, 5, 6]);
     }
 }

@@ -65,7 +65,7 @@ struct Platter {
     values: File<Pairs>,
     marks: File<Option<Mark>>,
     ailment: Ailment,
-    dice: Dice,
+    rng: Dice,
     // Counts crashes. Handles from before a crash are invalid.
     life: u64,
     syncs: u64,
@@ -143,7 +143,7 @@ impl SimulatedDisk {
             values: File::default(),
             marks: File::default(),
             ailment: Ailment::default(),
-            dice: Dice::new(seed, &format!("disk {machine}")),
+            rng: Dice::new(seed, &format!("disk {machine}")),
             life: 0,
             syncs: 0,
             archive: BTreeMap::new(),
@@ -186,7 +186,7 @@ impl SimulatedDisk {
         let durable = platter.marks.durable.as_ref().and_then(|mark| mark.durable)?.index;
         let purged = platter.entries.live.extent().purged.map_or(0, |purged| purged.index);
         if purged < durable {
-            platter.flipped = Some(platter.dice.between(purged.saturating_add(1), durable));
+            platter.flipped = Some(platter.rng.between(purged.saturating_add(1), durable));
         }
         platter.flipped
     }
@@ -242,9 +242,9 @@ impl SimulatedDisk {
             platter.noticed.losses.push(Lost { last, in_snapshot });
         }
         platter.snapshot = Writing::No;
-        let mut lost = platter.entries.crash(&mut platter.dice);
-        lost = lost.saturating_add(platter.values.crash(&mut platter.dice));
-        lost = lost.saturating_add(platter.marks.crash(&mut platter.dice));
+        let mut lost = platter.entries.crash(&mut platter.rng);
+        lost = lost.saturating_add(platter.values.crash(&mut platter.rng));
+        lost = lost.saturating_add(platter.marks.crash(&mut platter.rng));
         match &mut platter.defect {
             Defect::ForgetsVotes => {
                 if let Some(mark) = &mut platter.marks.durable {
@@ -365,7 +365,7 @@ impl Handle {
             let mut platter = self.disk.0.lock();
             let slowness = u64::from(platter.ailment.slowness.max(1));
             platter.noticed.slow_syncs = platter.noticed.slow_syncs.saturating_add(u64::from(slowness > 1));
-            let delay = platter.dice.between(SYNC_MICROS_MIN, SYNC_MICROS_MAX).saturating_mul(slowness);
+            let delay = platter.rng.between(SYNC_MICROS_MIN, SYNC_MICROS_MAX).saturating_mul(slowness);
             let upto = match which {
                 Which::Entries => platter.entries.written,
                 Which::Values => platter.values.written,

@@ -26,10 +26,10 @@ impl Effect {
     /// Draws the effect for a seed. Half of the harmful treatments are harmful from the start.
     #[must_use]
     pub fn of(seed: u64, harms: bool) -> Self {
-        let mut dice = Dice::new(seed, "effect");
+        let mut rng = Dice::new(seed, "effect");
         let last_percent =
-            if dice.percent(DRIFTS_PERCENT) { dice.between(0, CONTROL_PERCENT) } else { TREATED_PERCENT };
-        let from_ms = if dice.percent(50) { 0 } else { dice.between(0, WITHIN_MS) };
+            if rng.percent(DRIFTS_PERCENT) { rng.between(0, CONTROL_PERCENT) } else { TREATED_PERCENT };
+        let from_ms = if rng.percent(50) { 0 } else { rng.between(0, WITHIN_MS) };
         Self { last_percent, harm_from_ms: harms.then_some(from_ms) }
     }
 

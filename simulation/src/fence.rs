@@ -25,10 +25,10 @@ pub struct Unfenced {
 }
 
 impl Unfenced {
-    /// `None` unless `plant` is a fencing bug.
+    /// `None` unless `bug` is a fencing bug.
     #[must_use]
-    pub fn of(plant: Option<Plant>) -> Option<Self> {
-        let is_blind = match plant? {
+    pub fn of(bug: Option<Plant>) -> Option<Self> {
+        let is_blind = match bug? {
             Plant::FenceSkipped => false,
             Plant::EpochIgnored => true,
             _ => return None,

@@ -14,7 +14,7 @@ pub trait Content: Clone + Default {
     /// Does it.
     fn apply(&mut self, operation: Self::Operation);
     /// The part of an interrupted write that becomes durable.
-    fn tear(operation: Self::Operation, dice: &mut Dice) -> Option<Self::Operation>;
+    fn tear(operation: Self::Operation, rng: &mut Dice) -> Option<Self::Operation>;
 }
 
 impl Content for Entries {
@@ -24,9 +24,9 @@ impl Content for Entries {
         Entries::apply(self, operation);
     }
 
-    fn tear(operation: EntryOperation, dice: &mut Dice) -> Option<EntryOperation> {
+    fn tear(operation: EntryOperation, rng: &mut Dice) -> Option<EntryOperation> {
         let EntryOperation::Append(mut entries) = operation else { return None };
-        let kept = dice.between(0, u64::try_from(entries.len()).unwrap_or(0));
+        let kept = rng.between(0, u64::try_from(entries.len()).unwrap_or(0));
         entries.truncate(usize::try_from(kept).unwrap_or(0));
         Some(EntryOperation::Append(entries))
     }
@@ -93,16 +93,16 @@ impl<C: Content> File<C> {
     }
 
     /// Power fails. Returns how many operations were lost.
-    pub fn crash(&mut self, dice: &mut Dice) -> u64 {
+    pub fn crash(&mut self, rng: &mut Dice) -> u64 {
         let waiting = u64::try_from(self.pending.len()).unwrap_or(0);
-        let reached = dice.between(0, waiting);
+        let reached = rng.between(0, waiting);
         for _ in 0..reached {
             if let Some((_, operation)) = self.pending.pop_front() {
                 self.durable.apply(operation);
             }
         }
         if let Some((_, operation)) = self.pending.pop_front()
-            && let Some(torn) = C::tear(operation, dice)
+            && let Some(torn) = C::tear(operation, rng)
         {
             self.durable.apply(torn);
         }

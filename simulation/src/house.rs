@@ -30,8 +30,8 @@ fn peer_address(machine: &Machine) -> String {
     format!("{}:{PEER_PORT}", machine.name)
 }
 
-fn config_of(machine: &Machine, world: &World) -> NodeConfig {
-    let plan = &world.plan;
+fn config_of(machine: &Machine, simulation: &World) -> NodeConfig {
+    let plan = &simulation.plan;
     let mut config = NodeConfig {
         listen: SocketAddr::from(([0, 0, 0, 0], PORT)),
         node: machine.number,
@@ -49,7 +49,7 @@ fn config_of(machine: &Machine, world: &World) -> NodeConfig {
         config.advertise = peer_address(machine);
         // The first machine bootstraps the cluster once. On a new disk it joins like any other.
         if machine.number > 1 || machine.life.emptied() > 0 {
-            let others = world.machines.iter().filter(|other| other.number != machine.number);
+            let others = simulation.machines.iter().filter(|other| other.number != machine.number);
             config.join = others.map(peer_address).collect();
         }
     }
@@ -58,15 +58,15 @@ fn config_of(machine: &Machine, world: &World) -> NodeConfig {
 
 /// Runs a node from power-on to power loss. A start that fails during a disk fault is retried, as by a
 /// service manager. Any other failed start leaves the machine idle.
-pub async fn node(machine: Machine, world: World) -> turmoil::Result {
+pub async fn node(machine: Machine, simulation: World) -> turmoil::Result {
     loop {
         while !machine.life.is_powered() {
             tokio::time::sleep(LOOK).await;
         }
         let environment = machine.environment();
         let life = machine.life();
-        world.trace.note("node", format!("{} starts life {life}", machine.name));
-        let config = config_of(&machine, &world);
+        simulation.trace.note("node", format!("{} starts life {life}", machine.name));
+        let config = config_of(&machine, &simulation);
         let (disk, began) = (machine.life.emptied(), now_micros());
         let hinders = || machine.life.stands() || machine.disk.ailment() != Ailment::default();
         // Use counters, because a pause that begins and ends during the start is visible at neither end.
@@ -87,32 +87,36 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
                     served: now_micros(),
                     hindered: hindered || hinders() || delays_before != delays(),
                 };
-                world.history.write(|seen| seen.starts.push(started));
+                simulation.history.write(|seen| seen.starts.push(started));
                 if machine.disk.is_flipped() {
                     let fault = format!("{} serves with flipped bits in its log", machine.name);
-                    world.history.write(|seen| seen.ended.push(fault));
+                    simulation.history.write(|seen| seen.ended.push(fault));
                 }
                 let mut looks = 0_u64;
                 while !machine.life.takes_restart() {
                     if looks.is_multiple_of(CHECKPOINT_LOOKS) {
                         let (position, digest) = node.digest();
-                        world.trace.note("digest", format!("{} {position} {digest:016x}", machine.name));
+                        simulation.trace.note("digest", format!("{} {position} {digest:016x}", machine.name));
                         let checkpoint = Checkpoint { machine: machine.number, life, position, digest };
-                        world.history.write(|seen| seen.checkpoints.push(checkpoint));
+                        simulation.history.write(|seen| seen.checkpoints.push(checkpoint));
+                    }
+                    if machine.life.takes_history_request() {
+                        // After a failure, the client asks again.
+                        let _ = node.enable_history().await;
                     }
                     looks = looks.saturating_add(1);
                     tokio::time::sleep(LOOK).await;
                 }
                 machine.life.set_serves(false);
-                world.trace.note("node", format!("{} ends in order", machine.name));
+                simulation.trace.note("node", format!("{} ends in order", machine.name));
                 node.shutdown().await;
                 continue;
             }
             Err(error) => {
-                world.trace.note("node", format!("{} did not start: {error}", machine.name));
+                simulation.trace.note("node", format!("{} did not start: {error}", machine.name));
                 if machine.disk.is_flipped() && error.to_string().contains("disk loss") {
                     // Expected: the disk will be replaced.
-                    world.history.write(|seen| seen.ended_well.push(DAMAGE_REFUSED));
+                    simulation.history.write(|seen| seen.ended_well.push(DAMAGE_REFUSED));
                     return std::future::pending().await;
                 }
                 // A real process releases its ports on exit. Here the previous boot may still be answering a
@@ -121,7 +125,7 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
                 let ails =
                     held || refused || refuses() || error.to_string().contains("no space to initialize");
                 if !ails || error.to_string().contains("disk loss") {
-                    world.history.write(|seen| seen.refused_starts.push(error.to_string()));
+                    simulation.history.write(|seen| seen.refused_starts.push(error.to_string()));
                     return std::future::pending().await;
                 }
             }

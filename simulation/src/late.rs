@@ -53,17 +53,19 @@ impl Late {
 
 /// Sends a delayed duplicate if that fault is active, and returns whether it did. The duplicate may overtake
 /// the original, and its response is discarded.
-pub fn again<Q, A, F, R>(world: &World, sent: &Caller, what: &str, request: &Q, act: F) -> bool
+pub fn again<Q, A, F, R>(simulation: &World, sent: &Caller, what: &str, request: &Q, act: F) -> bool
 where
     Q: Clone + 'static,
     A: std::fmt::Debug + 'static,
     F: FnOnce(Channel, Request<Q>) -> R + 'static,
     R: Future<Output = Result<Response<A>, Status>> + 'static,
 {
-    let Some((after, number)) = world.late.draw(world.plan.machines) else { return false };
-    let Some(machine) = world.machines.iter().find(|machine| machine.number == number) else { return false };
-    let (history, request, what) = (world.history.clone(), request.clone(), format!("late {what}"));
-    let mut caller = Caller::new(&sent.name, &sent.principal, &machine.name, world.trace.clone());
+    let Some((after, number)) = simulation.late.draw(simulation.plan.machines) else { return false };
+    let Some(machine) = simulation.machines.iter().find(|machine| machine.number == number) else {
+        return false;
+    };
+    let (history, request, what) = (simulation.history.clone(), request.clone(), format!("late {what}"));
+    let mut caller = Caller::new(&sent.name, &sent.principal, &machine.name, simulation.trace.clone());
     tokio::task::spawn_local(async move {
         tokio::time::sleep(after).await;
         if let Answer::Ok(_) = caller.call(&what, request, act).await {
@@ -89,8 +91,8 @@ where
     R: Future<Output = Result<Response<A>, Status>> + 'static,
 {
     for sends in 1..=SENDS_MAX {
-        if let Some(world) = late {
-            again(world, caller, what, request, act);
+        if let Some(simulation) = late {
+            again(simulation, caller, what, request, act);
         }
         match caller.call(what, request.clone(), act).await {
             Answer::Unknown(_) => tokio::time::sleep(PAUSE).await,

@@ -14,6 +14,8 @@ pub mod dice;
 pub mod disk;
 pub mod effect;
 pub mod faults;
+mod feature_bugs;
+pub mod features;
 pub mod fence;
 pub mod file;
 pub mod folds;

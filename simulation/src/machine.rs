@@ -81,9 +81,9 @@ struct SeededEntropy(Mutex<Dice>);
 
 impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        let mut dice = self.0.lock();
+        let mut rng = self.0.lock();
         for part in bytes.chunks_mut(8) {
-            let word = dice.bits().to_le_bytes();
+            let word = rng.bits().to_le_bytes();
             for (byte, drawn) in part.iter_mut().zip(word) {
                 *byte = drawn;
             }
@@ -144,6 +144,8 @@ pub struct Life {
     level_max: Arc<AtomicU32>,
     /// The size of a requested burst of evaluations.
     flood: Arc<AtomicU64>,
+    /// The node is asked to turn the event history on.
+    history: Arc<AtomicBool>,
 }
 
 impl Life {
@@ -244,6 +246,16 @@ impl Life {
         self.flood.swap(0, Ordering::Relaxed)
     }
 
+    /// Asks the node to turn the event history on.
+    pub(crate) fn ask_for_history(&self) {
+        self.history.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes a pending request for that.
+    pub(crate) fn takes_history_request(&self) -> bool {
+        self.history.swap(false, Ordering::Relaxed)
+    }
+
     /// How often its disk was emptied.
     #[must_use]
     pub fn emptied(&self) -> u64 {
@@ -288,13 +300,13 @@ impl Machine {
     #[must_use]
     pub fn environment(&self) -> Environment {
         let life = self.starts.fetch_add(1, Ordering::Relaxed);
-        let dice = |what: &str| Dice::new(self.seed, &format!("{what} {} {life}", self.name));
+        let rng = |what: &str| Dice::new(self.seed, &format!("{what} {} {life}", self.name));
         Environment {
             clock: Arc::new(self.clock.clone()),
-            entropy: Arc::new(SeededEntropy(Mutex::new(dice("entropy")))),
+            entropy: Arc::new(SeededEntropy(Mutex::new(rng("entropy")))),
             storage: Arc::new(self.disk.clone()),
             transport: Arc::new(Net::of(self.resets.clone())),
-            compute: Arc::new(Processor::new(dice("work"), self.owners.clone())),
+            compute: Arc::new(Processor::new(rng("work"), self.owners.clone())),
         }
     }
 }

@@ -11,7 +11,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use featureops_simulation::plan::{Plan, Plant};
+use featureops_simulation::features::Options;
+use featureops_simulation::plan::Plan;
+
+use crate::command::bugs::Bug;
 
 /// Runs real nodes on simulated machines, injects faults, and checks what their clients saw.
 #[derive(Parser)]
@@ -41,10 +44,10 @@ enum Command {
     },
     /// Inject each known bug, and count the seeds until a checker finds it
     #[command(name = "bugs", alias = "plants")]
-    Plants {
+    Bugs {
         /// Only this bug
-        #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = plant)]
-        plant: Option<Plant>,
+        #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = bug)]
+        bug: Option<Bug>,
         /// The most seeds to try per bug
         #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         within: u64,
@@ -146,19 +149,34 @@ impl Programme {
 #[derive(Args, Clone, Copy, Default)]
 pub struct Kind {
     /// Inject a bug, to check that it is found. An unknown name lists them all
-    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = plant)]
-    plant: Option<Plant>,
+    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = bug)]
+    bug: Option<Bug>,
     /// Voting nodes [default: chosen by the seed]
     #[arg(long, value_name = "1|3|5", value_parser = voters)]
     nodes: Option<u64>,
     /// Simulated seconds under faults [default: chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(8..=3_600))]
     seconds: Option<u64>,
+    /// Judge experiments by the event history, in multi-node runs that check results. Such a run may not repeat exactly
+    #[arg(long)]
+    event_history: bool,
 }
 
 impl Kind {
+    fn options(self) -> Options {
+        let mut options = Options::default();
+        (options.bug, options.event_history) = (self.bug.and_then(Bug::of_feature), self.event_history);
+        options
+    }
+
+    /// The command line that applies `verb` to a plan of this kind.
+    fn command(self, plan: &Plan, verb: &str) -> String {
+        let bug = self.options().bug.map_or_else(String::new, |bug| format!(" --inject {}", bug.name));
+        format!("{}{bug}{}", plan.command(verb), if self.event_history { " --event-history" } else { "" })
+    }
+
     fn plan(self, seed: u64) -> Plan {
-        let mut plan = Plan::among(seed, self.plant, self.nodes);
+        let mut plan = Plan::among(seed, self.bug.and_then(Bug::of_plan), self.nodes);
         if let Some(seconds) = self.seconds {
             plan.end_after(seconds);
         }
@@ -224,9 +242,9 @@ fn places(text: &str) -> Result<Places, String> {
     text.split(',').map(place).collect::<Result<_, _>>().map(Places)
 }
 
-fn plant(name: &str) -> Result<Plant, String> {
-    Plant::parse(name).ok_or_else(|| {
-        let known: Vec<&str> = Plant::ALL.iter().map(|(_, known, _)| *known).collect();
+fn bug(name: &str) -> Result<Bug, String> {
+    Bug::all().find(|bug| bug.name() == name).ok_or_else(|| {
+        let known: Vec<&str> = Bug::all().map(Bug::name).collect();
         format!("unknown bug '{name}'; choose from {}", known.join(", "))
     })
 }
@@ -237,9 +255,7 @@ fn main() -> ExitCode {
     let done = match Line::parse().command {
         Command::Run(run) => command::run::one(&run),
         Command::Sweep { seeds, jobs, kind, few } => command::sweep::many(seeds, jobs, kind, few),
-        Command::Plants { plant, within, seconds, jobs } => {
-            command::plants::found(plant, within, seconds, jobs)
-        }
+        Command::Bugs { bug, within, seconds, jobs } => command::bugs::found(bug, within, seconds, jobs),
         Command::Meta { seed, kind } => command::meta::twice(seed, kind),
         Command::Replay { seed, renew, jobs } => command::replay::known(seed, renew.as_deref(), jobs),
         Command::Shrink { seed, kind } => command::shrink::least(seed, kind),

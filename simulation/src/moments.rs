@@ -15,6 +15,7 @@ use crate::history::Seen;
 use crate::house::DAMAGE_REFUSED;
 use crate::late::ANSWERED as LATE_ANSWERED;
 use crate::workload::flood::ANSWERED as FLOOD_ANSWERED;
+use crate::workload::rollouts;
 use crate::workload::steward::{KEPT_OUT, RAISED};
 
 /// A power loss within this many entries of a compaction counts as coinciding with it.
@@ -164,7 +165,7 @@ impl Marks {
             add(LOST_NEAR_FOLD, near(&folds));
             add(LOST_NEAR_THINNING, near(&refolded.thinnings));
             add(LOST_IN_SNAPSHOT, noticed.losses.iter().filter(|lost| lost.in_snapshot).count());
-            add(NO_ROOM, usize::try_from(noticed.snapshots_without_room).unwrap_or(usize::MAX));
+            add(DISK_FULL, usize::try_from(noticed.snapshots_without_room).unwrap_or(usize::MAX));
             let from = |held: &dyn Fn(&Opened, u64) -> bool| {
                 let is = |opened: &&Opened| folds.iter().any(|fold| held(opened, *fold));
                 noticed.opened.iter().filter(is).count()
@@ -178,6 +179,10 @@ impl Marks {
         of_cluster(seen, &mut add);
         of_automation(seen, &mut add);
         Self(marks)
+    }
+
+    pub(crate) fn extend(&mut self, counters: impl Iterator<Item = (&'static str, u64)>) {
+        self.0.extend(counters);
     }
 }
 
@@ -223,7 +228,12 @@ fn of_cluster(seen: &Seen, add: &mut impl FnMut(&'static str, usize)) {
 
 fn of_automation(seen: &Seen, add: &mut impl FnMut(&'static str, usize)) {
     let Some((_, log)) = seen.refolded.first() else { return };
-    let steps = || log.automation.guard_steps.iter().filter(|step| step.accepted);
+    let steps = || {
+        log.automation
+            .guard_steps
+            .iter()
+            .filter(|step| step.accepted && step.environment != rollouts::ENVIRONMENT)
+    };
     add(STEPPED_DOWN, steps().filter(|step| step.action == GuardAction::StepDown).count());
     add(ROLLED_BACK, steps().filter(|step| step.action == GuardAction::Rollback).count());
     let pairs = steps().zip(steps().skip(1));
@@ -256,7 +266,7 @@ const THINNED: &str = "a ledger thinned";
 const LOST_NEAR_FOLD: &str = "power lost near a compaction";
 const LOST_NEAR_THINNING: &str = "power lost near a thinning";
 const LOST_IN_SNAPSHOT: &str = "power lost in a snapshot";
-const NO_ROOM: &str = "disk full during a snapshot";
+const DISK_FULL: &str = "disk full during a snapshot";
 const FROM_BEFORE: &str = "restored before a compaction, compacted again";
 const FROM_AFTER: &str = "restored after a compaction";
 
@@ -267,19 +277,19 @@ pub const OF_LEDGERS: &[&str] = &[
     LOST_NEAR_FOLD,
     LOST_NEAR_THINNING,
     LOST_IN_SNAPSHOT,
-    NO_ROOM,
+    DISK_FULL,
     FROM_BEFORE,
     FROM_AFTER,
 ];
 
-/// All counters.
+/// All counters, except those of [`crate::features`].
 pub const NAMES: &[&str] = &[
     FOLDED,
     THINNED,
     LOST_NEAR_FOLD,
     LOST_NEAR_THINNING,
     LOST_IN_SNAPSHOT,
-    NO_ROOM,
+    DISK_FULL,
     FROM_BEFORE,
     FROM_AFTER,
     LEADER_CHANGED,

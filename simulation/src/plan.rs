@@ -37,45 +37,45 @@ impl Brim {
     /// Percentage of runs with these budgets.
     const PERCENT: u64 = 40;
 
-    fn of(seed: u64, plant: Option<Plant>) -> Option<Self> {
-        let mut dice = Dice::new(seed, "brim");
-        let planted = matches!(plant, Some(Plant::LeakyFold | Plant::ShortFold));
-        if !dice.percent(Self::PERCENT) && !planted {
+    fn of(seed: u64, bug: Option<Plant>) -> Option<Self> {
+        let mut rng = Dice::new(seed, "brim");
+        let injected = matches!(bug, Some(Plant::LeakyFold | Plant::ShortFold));
+        if !rng.percent(Self::PERCENT) && !injected {
             return None;
         }
-        let some = |dice: &mut Dice, percent, low, high| {
-            let drawn = dice.between(low, high);
-            if dice.percent(percent) { drawn } else { 0 }
+        let some = |rng: &mut Dice, percent, low, high| {
+            let drawn = rng.between(low, high);
+            if rng.percent(percent) { drawn } else { 0 }
         };
         let mut brim = Self {
-            experiment_sums: dice.between(12, 150),
-            sums: some(&mut dice, 25, 20, 300),
-            experiment_units: some(&mut dice, 60, 40, 300),
-            experiment_crossed: some(&mut dice, 30, 4, 40),
-            crowd: dice.between(100, 1_500),
-            events_max: dice.between(4, 40),
-            snapshot_every_entries: dice.between(20, 200),
+            experiment_sums: rng.between(12, 150),
+            sums: some(&mut rng, 25, 20, 300),
+            experiment_units: some(&mut rng, 60, 40, 300),
+            experiment_crossed: some(&mut rng, 30, 4, 40),
+            crowd: rng.between(100, 1_500),
+            events_max: rng.between(4, 40),
+            snapshot_every_entries: rng.between(20, 200),
             aims: Vec::new(),
         };
-        for _ in 0..dice.between(1, 4) {
-            let moment = dice.pick(Moment::ALL).copied().unwrap_or(Moment::Fold);
+        for _ in 0..rng.between(1, 4) {
+            let moment = rng.pick(Moment::ALL).copied().unwrap_or(Moment::Fold);
             let most = if moment == Moment::Snapshot { 8 } else { 1 };
-            let skips = dice.between(0, most);
+            let skips = rng.between(0, most);
             // Within the sync of the entry, or some entries later.
-            let after_ms = if dice.percent(60) { dice.between(0, 30) } else { dice.between(0, 400) };
-            let fault = match dice.between(0, 9) {
-                0..=4 => Fault::Crash { down_ms: dice.between(20, 200) },
-                5..=6 => Fault::Crash { down_ms: dice.between(500, 3_000) },
-                7 => Fault::CrashTwice { between_ms: dice.between(1, 200) },
-                8 => Fault::FailingSync { for_ms: dice.between(50, 600) },
-                _ => Fault::FullDisk { for_ms: dice.between(50, 1_000) },
+            let after_ms = if rng.percent(60) { rng.between(0, 30) } else { rng.between(0, 400) };
+            let fault = match rng.between(0, 9) {
+                0..=4 => Fault::Crash { down_ms: rng.between(20, 200) },
+                5..=6 => Fault::Crash { down_ms: rng.between(500, 3_000) },
+                7 => Fault::CrashTwice { between_ms: rng.between(1, 200) },
+                8 => Fault::FailingSync { for_ms: rng.between(50, 600) },
+                _ => Fault::FullDisk { for_ms: rng.between(50, 1_000) },
             };
             // A full disk is interesting only right as a snapshot starts.
-            let full = moment == Moment::Snapshot && dice.percent(40);
-            let fault = if full { Fault::FullDisk { for_ms: dice.between(50, 1_000) } } else { fault };
+            let full = moment == Moment::Snapshot && rng.percent(40);
+            let fault = if full { Fault::FullDisk { for_ms: rng.between(50, 1_000) } } else { fault };
             brim.aims.push(Aim { moment, skips, after_ms: if full { 0 } else { after_ms }, fault });
         }
-        if plant == Some(Plant::LeakyFold) {
+        if bug == Some(Plant::LeakyFold) {
             // The bug shows only when a restart replays a compaction.
             let fault = Fault::Crash { down_ms: 100 };
             brim.aims = vec![Aim { moment: Moment::Fold, skips: 0, after_ms: 150, fault }];
@@ -111,9 +111,9 @@ const UPGRADES_PERCENT: u64 = 15;
 const FORMED_MS: u64 = 6_000;
 
 /// The number of voters for a seed.
-fn machines_of(seed: u64, plant: Option<Plant>) -> u64 {
-    if let Some(plant) = plant {
-        return if plant.is_of_clusters() { 3 } else { 1 };
+fn machines_of(seed: u64, bug: Option<Plant>) -> u64 {
+    if let Some(bug) = bug {
+        return if bug.is_of_clusters() { 3 } else { 1 };
     }
     match Dice::new(seed, "machines").between(0, 99) {
         0..=39 => 1,
@@ -203,8 +203,8 @@ impl Plan {
 
     /// The plan of a seed.
     #[must_use]
-    pub fn of(seed: u64, plant: Option<Plant>) -> Self {
-        Self::among(seed, plant, None)
+    pub fn of(seed: u64, bug: Option<Plant>) -> Self {
+        Self::among(seed, bug, None)
     }
 
     /// Overrides the length of the fault phase, for a quick look or an unoptimized build. A longer phase
@@ -224,37 +224,37 @@ impl Plan {
 
     /// The plan of a seed, optionally overriding its number of voters.
     #[must_use]
-    pub fn among(seed: u64, plant: Option<Plant>, voters: Option<u64>) -> Self {
-        let mut dice = Dice::new(seed, "plan");
-        let machines = voters.unwrap_or_else(|| machines_of(seed, plant));
-        let faults_ms = dice.between(52_000, 55_000);
-        let latency_min_ms = dice.between(1, 3);
+    pub fn among(seed: u64, bug: Option<Plant>, voters: Option<u64>) -> Self {
+        let mut rng = Dice::new(seed, "plan");
+        let machines = voters.unwrap_or_else(|| machines_of(seed, bug));
+        let faults_ms = rng.between(52_000, 55_000);
+        let latency_min_ms = rng.between(1, 3);
         let mut plan = Self {
             seed,
             machines,
             spares: 0,
             keep_entries: 1_000,
             churn_max_ms: 0,
-            services: dice.between(1, 4),
+            services: rng.between(1, 4),
             visitors: 1,
-            units: dice.between(20, 400),
-            effect: Effect::of(seed, dice.percent(40)),
+            units: rng.between(20, 400),
+            effect: Effect::of(seed, rng.percent(40)),
             faults_ms,
             healed_ms: 6_000,
             tick_ms: if Dice::new(seed, "tick").percent(FINE_PERCENT) { 1 } else { TICK_MS },
             latency_min_ms,
-            latency_max_ms: latency_min_ms.saturating_add(dice.between(1, 40)),
-            think_max_ms: dice.between(12, 100),
-            snapshot_every_entries: dice.between(30, 600),
+            latency_max_ms: latency_min_ms.saturating_add(rng.between(1, 40)),
+            think_max_ms: rng.between(12, 100),
+            snapshot_every_entries: rng.between(30, 600),
             // A separate random stream, so that this option does not change a seed's other options.
             snapshot_every_bytes: Dice::new(seed, "snapshot bytes").between(4 << 10, 256 << 10),
-            repeats_percent: dice.between(0, 40),
-            autonomy: dice.between(2, 4),
+            repeats_percent: rng.between(0, 40),
+            autonomy: rng.between(2, 4),
             faults: Vec::new(),
             restarts: true,
-            brim: Brim::of(seed, plant),
+            brim: Brim::of(seed, bug),
             upgrades: false,
-            plant,
+            plant: bug,
             voters,
             seconds: None,
             kept: None,
@@ -266,48 +266,48 @@ impl Plan {
             plan.widen();
             return plan;
         }
-        let mut dice = Dice::new(seed, "faults");
-        let count = dice.between(8, 18);
+        let mut rng = Dice::new(seed, "faults");
+        let count = rng.between(8, 18);
         let mut kinds = BTreeSet::new();
         for drawn in 0..100 {
             if drawn >= count && kinds.len() >= KINDS_MIN {
                 break;
             }
-            let fault = Fault::draw(&mut dice);
+            let fault = Fault::draw(&mut rng);
             kinds.insert(fault.kind());
             // No faults before the experiments run, because there is nothing to lose yet.
-            let at_ms = dice.between(1_500, faults_ms.saturating_sub(500));
+            let at_ms = rng.between(1_500, faults_ms.saturating_sub(500));
             plan.faults.push(ScheduledFault { at_ms, machine: 1, fault });
         }
         plan.stop_some();
         plan.burden(1_500);
-        if plant == Some(Plant::DroppedSync) {
+        if bug == Some(Plant::DroppedSync) {
             let at_ms = faults_ms / 2;
             plan.faults.push(ScheduledFault { at_ms, machine: 1, fault: Fault::Crash { down_ms: 300 } });
         }
         plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
         // Correcting a clock looks like a jump to a running node. Only a restart accepts the clock as it is.
         let jumped = plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Clock { .. }));
-        plan.restarts = jumped || plant.is_some() || Dice::new(seed, "heal").percent(50);
+        plan.restarts = jumped || bug.is_some() || Dice::new(seed, "heal").percent(50);
         plan
     }
 
     /// Halts the state machine late in a few runs. Writes need not succeed after that.
     fn stop_some(&mut self) {
-        let mut dice = Dice::new(self.seed, "unknown");
-        if dice.percent(STOPS_PERCENT) && self.plant.is_none() {
-            let at_ms = dice.between(self.faults_ms / 2, self.faults_ms.saturating_sub(5_000));
+        let mut rng = Dice::new(self.seed, "unknown");
+        if rng.percent(STOPS_PERCENT) && self.plant.is_none() {
+            let at_ms = rng.between(self.faults_ms / 2, self.faults_ms.saturating_sub(5_000));
             self.faults.push(ScheduledFault { at_ms, machine: LEADER, fault: Fault::Unknown });
         }
     }
 
     /// Adds owner and load faults, from a separate random stream so that other options are unaffected.
     fn burden(&mut self, from_ms: u64) {
-        let mut dice = Dice::new(self.seed, "load");
-        for _ in 0..dice.between(0, 4) {
-            let at_ms = dice.between(from_ms, self.faults_ms.saturating_sub(500));
-            let machine = dice.between(1, self.machines);
-            self.faults.push(ScheduledFault { at_ms, machine, fault: Fault::draw_load(&mut dice) });
+        let mut rng = Dice::new(self.seed, "load");
+        for _ in 0..rng.between(0, 4) {
+            let at_ms = rng.between(from_ms, self.faults_ms.saturating_sub(500));
+            let machine = rng.between(1, self.machines);
+            self.faults.push(ScheduledFault { at_ms, machine, fault: Fault::draw_load(&mut rng) });
         }
     }
 
@@ -325,29 +325,29 @@ impl Plan {
 
     /// Turns this into a multi-node run: longer, with more faults of more kinds.
     fn widen(&mut self) {
-        let mut dice = Dice::new(self.seed, "cluster");
+        let mut rng = Dice::new(self.seed, "cluster");
         self.brim = None;
-        self.spares = dice.between(0, 1);
+        self.spares = rng.between(0, 1);
         if self.tick_ms == TICK_MS {
             self.tick_ms = CLUSTER_TICK_MS;
         }
-        self.faults_ms = dice.between(50_000, 54_000);
+        self.faults_ms = rng.between(50_000, 54_000);
         self.healed_ms = 8_000;
-        self.services = dice.between(1, 3);
-        self.think_max_ms = dice.between(20, 120);
+        self.services = rng.between(1, 3);
+        self.think_max_ms = rng.between(20, 120);
         // Latency between nodes is usually low.
-        self.latency_max_ms = self.latency_min_ms.saturating_add(dice.between(1, 15));
-        self.snapshot_every_entries = dice.between(60, 500);
-        self.keep_entries = dice.between(10, 200);
-        self.churn_max_ms = dice.between(2_000, 9_000);
+        self.latency_max_ms = self.latency_min_ms.saturating_add(rng.between(1, 15));
+        self.snapshot_every_entries = rng.between(60, 500);
+        self.keep_entries = rng.between(10, 200);
+        self.churn_max_ms = rng.between(2_000, 9_000);
         let last_ms = self.faults_ms.saturating_sub(500);
         let mut kinds = BTreeSet::new();
-        let count = dice.between(12, 28);
+        let count = rng.between(12, 28);
         for drawn in 0..100 {
             if drawn >= count && kinds.len() >= KINDS_MIN {
                 break;
             }
-            let (machine, fault) = Fault::draw_among(&mut dice, self.machines.saturating_add(self.spares));
+            let (machine, fault) = Fault::draw_among(&mut rng, self.machines.saturating_add(self.spares));
             // A fault that may hit a powered-off spare does not count.
             if machine <= self.machines
                 && !matches!(fault, Fault::Clog { .. } | Fault::Split { .. } | Fault::SplitOneWay { .. })
@@ -355,7 +355,7 @@ impl Plan {
                 kinds.insert(fault.kind());
             }
             // No faults before the cluster has formed; they would only delay it.
-            self.faults.push(ScheduledFault { at_ms: dice.between(FORMED_MS, last_ms), machine, fault });
+            self.faults.push(ScheduledFault { at_ms: rng.between(FORMED_MS, last_ms), machine, fault });
         }
         let mut release = Dice::new(self.seed, "release");
         if release.percent(UPGRADES_PERCENT) && self.plant.is_none() {
@@ -392,7 +392,7 @@ impl Plan {
         }
         self.faults.sort_by_key(|scheduled| scheduled.at_ms);
         let jumped = self.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Clock { .. }));
-        self.restarts = jumped || self.plant.is_some() || dice.percent(50);
+        self.restarts = jumped || self.plant.is_some() || rng.percent(50);
     }
 
     /// Machines in all.
@@ -404,13 +404,13 @@ impl Plan {
     /// The command line that applies `verb` (run, shrink or report) to this plan.
     #[must_use]
     pub fn command(&self, verb: &str) -> String {
-        let plant = self.plant.map_or_else(String::new, |plant| format!(" --inject {}", plant.name()));
+        let bug = self.plant.map_or_else(String::new, |bug| format!(" --inject {}", bug.name()));
         let kept =
             self.kept.as_ref().map_or_else(String::new, |kept| format!(" --faults {}", told_places(kept)));
         let voters = self.voters.map_or_else(String::new, |voters| format!(" --nodes {voters}"));
         let seconds = self.seconds.map_or_else(String::new, |seconds| format!(" --seconds {seconds}"));
         format!(
-            "cargo run --release -p simulation -- {verb} --seed {}{voters}{seconds}{plant}{kept}",
+            "cargo run --release -p simulation -- {verb} --seed {}{voters}{seconds}{bug}{kept}",
             self.seed
         )
     }
@@ -463,6 +463,9 @@ impl fmt::Display for Plan {
         )?;
         if self.has_shop() {
             writeln!(f, "  with guarded flags and a campaign")?;
+        }
+        if crate::features::are_active(self) {
+            writeln!(f, "  with change requests, rollouts, sign-in links and results")?;
         }
         if let Some(brim) = &self.brim {
             write!(f, "{brim}")?;

@@ -14,11 +14,11 @@ use crate::plan::{Place, Plan, Plant};
 
 /// Injects the plan's bug into the history. Returns false if there is no suitable place.
 pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
-    match plan.plant.filter(|plant| plant.place() == Place::Record) {
+    match plan.plant.filter(|bug| bug.place() == Place::Record) {
         None => true,
         // The operator injects this one when the command is answered.
         Some(Plant::LostCommand) => true,
-        Some(cluster) if cluster.is_of_clusters() => plant_in_cluster(cluster, plan, seen),
+        Some(cluster) if cluster.is_of_clusters() => inject_in_cluster(cluster, plan, seen),
         Some(Plant::TreatmentUnderTrip) => {
             let place = seen
                 .evaluations
@@ -148,7 +148,7 @@ pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
         Some(Plant::UnsoundState) => {
             let mut folded = seen.refolded.iter_mut().filter(|(_, log)| !log.digests.is_empty());
             let Some((_, log)) = folded.next() else { return false };
-            log.unsound = Some("planted".to_owned());
+            log.unsound = Some("injected".to_owned());
             true
         }
         Some(Plant::StaleRead) => {
@@ -199,8 +199,8 @@ pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
 }
 
 /// Injects a bug that needs several nodes.
-fn plant_in_cluster(plant: Plant, plan: &Plan, seen: &mut Seen) -> bool {
-    match plant {
+fn inject_in_cluster(bug: Plant, plan: &Plan, seen: &mut Seen) -> bool {
+    match bug {
         Plant::TwoLeaders => {
             let said = seen.standings.iter().rposition(|standing| standing.leads);
             let Some(said) = said.and_then(|said| seen.standings.get(said)).cloned() else { return false };

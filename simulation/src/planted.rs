@@ -156,7 +156,7 @@ impl Plant {
     /// Looks up a bug by name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.iter().find(|(_, text, _)| *text == name).map(|(plant, _, _)| *plant)
+        Self::ALL.iter().find(|(_, text, _)| *text == name).map(|(bug, _, _)| *bug)
     }
 
     /// Where it is injected.
@@ -186,6 +186,6 @@ impl Plant {
     /// Its name.
     #[must_use]
     pub fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(plant, _, _)| *plant == self).map_or("", |(_, text, _)| *text)
+        Self::ALL.iter().find(|(bug, _, _)| *bug == self).map_or("", |(_, text, _)| *text)
     }
 }

@@ -58,21 +58,21 @@ impl Owners {
 
 /// The processor for one boot of a node.
 pub struct Processor {
-    dice: Mutex<Dice>,
+    rng: Mutex<Dice>,
     owners: Owners,
 }
 
 impl Processor {
-    /// A processor that draws the duration of work from `dice`.
+    /// A processor that draws the duration of work from `rng`.
     #[must_use]
-    pub fn new(dice: Dice, owners: Owners) -> Self {
-        Self { dice: Mutex::new(dice), owners }
+    pub fn new(rng: Dice, owners: Owners) -> Self {
+        Self { rng: Mutex::new(rng), owners }
     }
 }
 
 impl Compute for Processor {
     fn run(&self, work: Work) -> BoxFuture<'static, ()> {
-        let takes = Duration::from_micros(self.dice.lock().between(10, WORK_US_MAX));
+        let takes = Duration::from_micros(self.rng.lock().between(10, WORK_US_MAX));
         Box::pin(async move {
             tokio::time::sleep(takes).await;
             work();

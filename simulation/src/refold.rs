@@ -286,9 +286,9 @@ pub fn refold(
     entries: Vec<LogEntry>,
     places: &[u64],
     units: &[(String, u64)],
-    plant: Option<Plant>,
+    bug: Option<Plant>,
 ) -> Refolded {
-    let mut unfenced = Unfenced::of(plant);
+    let mut unfenced = Unfenced::of(bug);
     let places: BTreeSet<u64> = places.iter().copied().collect();
     let mut refolded = Refolded::default();
     let (mut state, mut unfolded) = (State::new(), Unfolded::default());
@@ -309,7 +309,7 @@ pub fn refold(
         let times = refolded.requests.get(&command.request_id).map_or(0, |arrived| arrived.times);
         let folded = match &mut unfenced {
             Some(unfenced) => unfenced.pass(&record.proposal, &state, &epochs),
-            None if plant == Some(Plant::RequestForgotten) && times > 0 => forgotten(&command, times),
+            None if bug == Some(Plant::RequestForgotten) && times > 0 => forgotten(&command, times),
             None => record.proposal.clone(),
         };
         let guard_step = GuardStep::before(&state, &command);
@@ -344,7 +344,7 @@ pub fn refold(
             }
             Some(Command::Tick(_)) | None => {}
             Some(_) => {
-                if plant == Some(Plant::OpenGeneration) {
+                if bug == Some(Plant::OpenGeneration) {
                     state = left_open(&state).unwrap_or(state);
                 }
                 refolded.resumed.extend(resumed(&state, entry.position.index, &mut tripped));

@@ -25,6 +25,7 @@ use crate::chronicle::Chronicle;
 use crate::defect::Defect;
 use crate::disk::Ailment;
 use crate::faults::{Fault, ScheduledFault};
+use crate::features::{self, Options, Recorder};
 use crate::harm::{Harm, PEOPLE, SENTINELS, Step, aimed, is_felt, steps};
 use crate::history::{Checkpoint, History, Seen};
 use crate::house::node;
@@ -38,8 +39,8 @@ use crate::refold::refold;
 use crate::trace::{Landmark, Trace, TraceSubscriber};
 use crate::wires::Wires;
 use crate::workload::{
-    LeaderCell, Stage, StageCell, Works, World, adviser, auditor, crowd, eraser, flood, lister, operator,
-    overseer, sentinel, service, shop, steward, witness,
+    LeaderCell, Stage, StageCell, Works, World, adviser, approvals, auditor, crowd, eraser, flood, lister,
+    operator, overseer, results, rollouts, sentinel, service, shop, steward, witness,
 };
 
 /// Simulated time after which a run that does not finish is aborted.
@@ -92,12 +93,23 @@ fn epoch() -> std::time::SystemTime {
 
 /// Runs a simulation to its end.
 pub fn run(plan: Plan, ambient: &dyn Ambient, trace: Trace, level: tracing::Level) -> Outcome {
-    ambient.arm(plan.seed);
-    let subscriber = TraceSubscriber::new(trace.clone(), level);
-    tracing::subscriber::with_default(subscriber, || inhabit(plan, ambient, &trace))
+    run_with(plan, Options::default(), ambient, trace, level)
 }
 
-fn inhabit(plan: Plan, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
+/// Like [`run`], with options.
+pub fn run_with(
+    plan: Plan,
+    options: Options,
+    ambient: &dyn Ambient,
+    trace: Trace,
+    level: tracing::Level,
+) -> Outcome {
+    ambient.arm(plan.seed);
+    let subscriber = TraceSubscriber::new(trace.clone(), level);
+    tracing::subscriber::with_default(subscriber, || simulate(plan, options, ambient, &trace))
+}
+
+fn simulate(plan: Plan, options: Options, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
     let history = History::default();
     hear_panics(&history, trace);
     let machines: Vec<Machine> =
@@ -116,7 +128,7 @@ fn inhabit(plan: Plan, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
         machines.iter().for_each(|machine| machine.life.set_level_max(Some(FIRST_FEATURE_LEVEL)));
     }
     let late = Late::new(plan.seed);
-    let world = World {
+    let simulation = World {
         plan: Arc::new(plan),
         machines: Arc::new(machines),
         history: history.clone(),
@@ -128,19 +140,25 @@ fn inhabit(plan: Plan, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
         late,
         given_up: GivenUp::default(),
     };
-    let (simulated_ms, fault) = live(&world, ambient, trace);
+    let recorder = Recorder::default();
+    let (simulated_ms, fault) = live(&simulation, &recorder, options, ambient, trace);
     let mut seen = history.take();
     if let Some(fault) = fault {
         seen.ended.push(fault);
     }
-    read_again(&world, &mut seen);
-    let marks = Marks::of(&seen);
-    let is_unplanted = !plant(&world.plan, &mut seen);
+    read_again(&simulation, &mut seen);
+    let mut observed = recorder.with(std::mem::take);
+    let mut marks = Marks::of(&seen);
+    marks.extend(observed.coverage(options));
+    let is_unplanted = !plant(&simulation.plan, &mut seen)
+        || options.bug.is_some_and(|bug| (bug.inject)(&mut observed).is_none());
     if is_unplanted {
-        trace.note("plant", "found no place");
+        trace.note("bug", "could not be injected");
     }
-    let asked = checks::ALL.iter().filter(|(id, _, _)| checks::is_asked(id, &world.plan));
-    let findings: Vec<_> = asked.map(|(id, title, check)| (*id, *title, check(&world.plan, &seen))).collect();
+    let asked = checks::ALL.iter().filter(|(id, _, _)| checks::is_asked(id, &simulation.plan));
+    let mut findings: Vec<_> =
+        asked.map(|(id, title, check)| (*id, *title, check(&simulation.plan, &seen))).collect();
+    findings.extend(checks::OF_FEATURES.iter().map(|(id, title, check)| (*id, *title, check(&observed))));
     for (id, _, finding) in &findings {
         let kind = if finding.violations.is_empty() { "checked" } else { "finding" };
         trace.note(kind, format!("{id} looked at {} {:?}", finding.looked, finding.violations));
@@ -158,23 +176,23 @@ fn inhabit(plan: Plan, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
 }
 
 /// Replays the logs from the first entry, for comparison with the nodes.
-fn read_again(world: &World, seen: &mut Seen) {
+fn read_again(simulation: &World, seen: &mut Seen) {
     let places: Vec<u64> = seen.checkpoints.iter().map(|checkpoint| checkpoint.position).collect();
     // Erased units are looked up by hash, using the machines' unit key.
-    let key = world.machines.iter().find_map(|machine| UnitKeyStore::read(machine).ok().flatten());
+    let key = simulation.machines.iter().find_map(|machine| UnitKeyStore::read(machine).ok().flatten());
     let hash = |unit: &String| Some((unit.clone(), key.as_ref()?.hash(unit.as_bytes())));
     if key.is_none() && !seen.erased.is_empty() {
         seen.ended.push("no machine has a unit key by which to look for erased units".to_owned());
     }
     let erased: BTreeSet<String> = seen.erased.iter().map(|erased| erased.unit.clone()).collect();
     let erased: Vec<(String, u64)> = erased.iter().filter_map(hash).collect();
-    let is_alone = world.machines.len() == 1;
+    let is_alone = simulation.machines.len() == 1;
     // The longest log of the newest term is the history of all.
-    let last = world.machines.iter().filter_map(|machine| machine.disk.last()).max();
-    let entries = match (world.machines.first(), last) {
+    let last = simulation.machines.iter().filter_map(|machine| machine.disk.last()).max();
+    let entries = match (simulation.machines.first(), last) {
         (Some(machine), _) if is_alone => machine.disk.archive(),
         (_, Some(last)) => {
-            let (chain, is_whole) = world.chronicle.chain(last);
+            let (chain, is_whole) = simulation.chronicle.chain(last);
             if !is_whole {
                 seen.contradictions.push(format!("no log reaches from the first entry to {last}"));
             }
@@ -182,14 +200,14 @@ fn read_again(world: &World, seen: &mut Seen) {
         }
         _ => Vec::new(),
     };
-    seen.contradictions.extend(world.chronicle.faults());
-    let refolded = refold(entries, &places, &erased, world.plan.plant);
+    seen.contradictions.extend(simulation.chronicle.faults());
+    let refolded = refold(entries, &places, &erased, simulation.plan.plant);
     for (position, digest) in &refolded.digests {
         // The replay counts as one more replica.
         let checkpoint = Checkpoint { machine: 0, life: 0, position: *position, digest: *digest };
         seen.checkpoints.push(checkpoint);
     }
-    for machine in world.machines.iter() {
+    for machine in simulation.machines.iter() {
         seen.refolded.push((machine.number, refolded.clone()));
         seen.noticed.push((machine.number, machine.disk.noticed()));
         seen.owner_steps = seen.owner_steps.saturating_add(machine.owners.steps());
@@ -213,8 +231,14 @@ fn hear_panics(history: &History, trace: &Trace) {
 }
 
 /// Executes the plan. Returns the simulated milliseconds, and the error if the run ended early.
-fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<String>) {
-    let plan = &world.plan;
+fn live(
+    simulation: &World,
+    recorder: &Recorder,
+    options: Options,
+    ambient: &dyn Ambient,
+    trace: &Trace,
+) -> (u64, Option<String>) {
+    let plan = &simulation.plan;
     let mut sim = turmoil::Builder::new()
         .rng_seed(plan.seed)
         .epoch(epoch())
@@ -225,25 +249,25 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
         .max_message_latency(Duration::from_millis(plan.latency_max_ms))
         .tcp_capacity(65_536)
         .build();
-    for machine in world.machines.iter() {
-        let (machine, world) = (machine.clone(), world.clone());
-        sim.host(machine.name.clone(), move || node(machine.clone(), world.clone()));
+    for machine in simulation.machines.iter() {
+        let (machine, simulation) = (machine.clone(), simulation.clone());
+        sim.host(machine.name.clone(), move || node(machine.clone(), simulation.clone()));
     }
     let active = Arc::new(AtomicU64::new(0));
-    let (people, sentinels) = clients(world, &active);
+    let (people, sentinels) = clients(simulation, recorder, options, &active);
     sim.client(PEOPLE, together(people));
     sim.client(SENTINELS, together(sentinels));
 
     let mut waiting: VecDeque<ScheduledFault> = plan.faults.clone().into();
     let mut schedule: VecDeque<(u64, u64, Step)> = VecDeque::new();
     let mut harm = Harm {
-        machines: &world.machines,
+        machines: &simulation.machines,
         wires: Wires::default(),
         latency_max_ms: plan.latency_max_ms,
         standing: BTreeSet::new(),
         ailments: Vec::new(),
         trace,
-        late: world.late.clone(),
+        late: simulation.late.clone(),
     };
     let mut followers: Vec<Option<Follower>> =
         (1..=plan.machines).map(|number| Follower::new(plan, number)).collect();
@@ -254,28 +278,28 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
         ambient.turn(sim.elapsed());
         trace.turn(sim.elapsed());
         // The chosen machine may become leader, and write the command, only after the fault phase.
-        if plan.stops() && world.machines.iter().any(|machine| machine.disk.wrote_unknown()) {
-            world.given_up.set();
+        if plan.stops() && simulation.machines.iter().any(|machine| machine.disk.wrote_unknown()) {
+            simulation.given_up.set();
         }
         if now_ms < plan.faults_ms {
-            for (follower, machine) in followers.iter_mut().zip(world.machines.iter()) {
+            for (follower, machine) in followers.iter_mut().zip(simulation.machines.iter()) {
                 let struck = follower.as_mut().map(|follower| follower.look(&machine.disk, now_ms));
                 let struck = struck.unwrap_or_default();
                 if !struck.is_empty() {
                     trace.note("aimed", format!("{struck:?}"));
                     schedule.extend(steps(&struck, plan.machines));
                     schedule.make_contiguous().sort_by_key(|(at, _, _)| *at);
-                    world.history.write(|seen| seen.struck.extend(struck));
+                    simulation.history.write(|seen| seen.struck.extend(struck));
                 }
             }
             while waiting.front().is_some_and(|next| next.at_ms <= now_ms)
                 && let Some(next) = waiting.pop_front()
             {
-                let next = sparing(world, aimed(next, world.leader.get()));
+                let next = sparing(simulation, aimed(next, simulation.leader.get()));
                 schedule.extend(steps(&[next], plan.all_machines()));
                 schedule.make_contiguous().sort_by_key(|(at, _, _)| *at);
-                if is_felt(&world.machines, &next) {
-                    world.history.write(|seen| seen.done.push(next));
+                if is_felt(&simulation.machines, &next) {
+                    simulation.history.write(|seen| seen.done.push(next));
                 }
             }
             while schedule.front().is_some_and(|(at, _, _)| *at <= now_ms)
@@ -283,14 +307,14 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
             {
                 harm.perform(&mut sim, number, step, now_ms);
             }
-            plant_live(world, now_ms);
+            inject_live(simulation, now_ms);
         } else if !healed {
             healed = true;
             harm.heal(&mut sim, plan.restarts, now_ms);
-            world.stage.enter(Stage::Healed);
+            simulation.stage.enter(Stage::Healed);
         }
         if plan.machines > 1 {
-            for machine in world.machines.iter().filter(|machine| machine.life.takes_retirement()) {
+            for machine in simulation.machines.iter().filter(|machine| machine.life.takes_retirement()) {
                 harm.perform(&mut sim, machine.number, Step::Crash, now_ms);
                 harm.perform(&mut sim, machine.number, Step::Empty, now_ms);
                 harm.perform(&mut sim, machine.number, Step::Start, now_ms);
@@ -301,12 +325,12 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
         }
         if now_ms >= plan.faults_ms.saturating_add(plan.healed_ms) {
             if settled_at.is_none() {
-                world.stage.enter(Stage::Closing);
+                simulation.stage.enter(Stage::Closing);
             }
             if active.load(Ordering::SeqCst) == 0 {
                 let since = *settled_at.get_or_insert(now_ms);
                 if now_ms >= since.saturating_add(SETTLE_MS) {
-                    world.stage.enter(Stage::Audit);
+                    simulation.stage.enter(Stage::Audit);
                 }
             }
         }
@@ -323,12 +347,12 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
 
 /// Downgrades a disk loss to a power loss unless all other disks are intact and in use and no membership
 /// change is in progress.
-fn sparing(world: &World, mut scheduled: ScheduledFault) -> ScheduledFault {
+fn sparing(simulation: &World, mut scheduled: ScheduledFault) -> ScheduledFault {
     if let Fault::LoseDisk { down_ms } | Fault::FlippedBits { for_ms: down_ms } = scheduled.fault {
-        let voters = world.machines.iter().filter(|machine| machine.life.is_powered());
+        let voters = simulation.machines.iter().filter(|machine| machine.life.is_powered());
         let all_serve = voters.clone().all(|machine| machine.life.serves_from().is_some());
         let votes = voters.clone().any(|machine| machine.number == scheduled.machine);
-        if !all_serve || !votes || !world.works.begin(scheduled.machine) {
+        if !all_serve || !votes || !simulation.works.begin(scheduled.machine) {
             scheduled.fault = Fault::Crash { down_ms };
         }
     }
@@ -336,9 +360,9 @@ fn sparing(world: &World, mut scheduled: ScheduledFault) -> ScheduledFault {
 }
 
 /// Injects the bugs that start during the run.
-fn plant_live(world: &World, now_ms: u64) {
-    let plan = &world.plan;
-    let others = || world.machines.iter().filter(|machine| machine.number > 1);
+fn inject_live(simulation: &World, now_ms: u64) {
+    let plan = &simulation.plan;
+    let others = || simulation.machines.iter().filter(|machine| machine.number > 1);
     // A few seconds before all machines lose power.
     let copies_ms = (plan.faults_ms / 2).saturating_sub(3_000);
     let is_copied = (copies_ms..copies_ms.saturating_add(plan.tick_ms)).contains(&now_ms);
@@ -349,11 +373,11 @@ fn plant_live(world: &World, now_ms: u64) {
             }
         }
         Some(Plant::VoteForgotten) if now_ms == 0 => {
-            world.machines.iter().for_each(|machine| machine.disk.plant(Defect::ForgetsVotes));
+            simulation.machines.iter().for_each(|machine| machine.disk.plant(Defect::ForgetsVotes));
         }
         // The copies are some seconds old when power fails in the middle.
         Some(Plant::EarlyAck) if is_copied => {
-            world.machines.iter().for_each(|machine| machine.disk.roll_back());
+            simulation.machines.iter().for_each(|machine| machine.disk.roll_back());
         }
         Some(Plant::MinorityCommit) if is_copied => {
             others().for_each(|machine| machine.disk.roll_back());
@@ -367,37 +391,52 @@ type Client = Pin<Box<dyn Future<Output = turmoil::Result>>>;
 
 /// The ordinary clients and the sentinels, whose links are never partitioned. Each group shares one simulator
 /// host, because every host is polled a thousand times per simulated second.
-fn clients(world: &World, active: &Arc<AtomicU64>) -> (Vec<Client>, Vec<Client>) {
-    let plan = &world.plan;
+fn clients(
+    simulation: &World,
+    recorder: &Recorder,
+    options: Options,
+    active: &Arc<AtomicU64>,
+) -> (Vec<Client>, Vec<Client>) {
+    let plan = &simulation.plan;
     let (mut people, mut sentinels): (Vec<Client>, Vec<Client>) = (Vec::new(), Vec::new());
     let mut add = |client: Client| people.push(Box::pin(counted(Arc::clone(active), client)));
     for number in 1..=plan.services {
-        add(Box::pin(service::run(world.clone(), format!("service-{number}"), false)));
+        add(Box::pin(service::run(simulation.clone(), format!("service-{number}"), false)));
     }
     for number in 1..=plan.visitors {
-        add(Box::pin(service::run(world.clone(), format!("visitor-{number}"), true)));
+        add(Box::pin(service::run(simulation.clone(), format!("visitor-{number}"), true)));
     }
-    add(Box::pin(operator::run(world.clone())));
-    add(Box::pin(overseer::run(world.clone())));
-    add(Box::pin(adviser::run(world.clone())));
-    add(Box::pin(lister::run(world.clone())));
-    add(Box::pin(eraser::run(world.clone())));
-    add(Box::pin(flood::run(world.clone())));
+    add(Box::pin(operator::run(simulation.clone())));
+    add(Box::pin(overseer::run(simulation.clone())));
+    add(Box::pin(adviser::run(simulation.clone())));
+    add(Box::pin(lister::run(simulation.clone())));
+    add(Box::pin(eraser::run(simulation.clone())));
+    add(Box::pin(flood::run(simulation.clone())));
     if plan.has_shop() {
-        add(Box::pin(shop::run(world.clone())));
+        add(Box::pin(shop::run(simulation.clone())));
+    }
+    if features::are_active(plan) {
+        add(Box::pin(approvals::run(simulation.clone(), recorder.clone())));
+        for kind in [rollouts::Kind::Harmless, rollouts::Kind::Harmful, rollouts::Kind::Manual] {
+            add(Box::pin(rollouts::run(simulation.clone(), recorder.clone(), kind)));
+        }
+        add(Box::pin(results::run(simulation.clone(), recorder.clone(), options.has_history(plan))));
     }
     if let Some(brim) = &plan.brim {
-        add(Box::pin(crowd::run(world.clone(), brim.clone())));
+        add(Box::pin(crowd::run(simulation.clone(), brim.clone())));
     }
     if plan.machines > 1 {
-        add(Box::pin(steward::run(world.clone())));
-        add(Box::pin(witness::run(world.clone())));
+        add(Box::pin(steward::run(simulation.clone())));
+        add(Box::pin(witness::run(simulation.clone())));
     }
-    for machine in world.machines.iter() {
-        let watch = sentinel::run(world.clone(), machine.clone());
+    for machine in simulation.machines.iter() {
+        let watch = sentinel::run(simulation.clone(), machine.clone());
         sentinels.push(Box::pin(counted(Arc::clone(active), watch)));
     }
-    people.push(Box::pin(auditor::run(world.clone())));
+    people.push(Box::pin(auditor::run(simulation.clone())));
+    if features::are_active(plan) {
+        people.push(Box::pin(results::audit(simulation.clone(), recorder.clone())));
+    }
     (people, sentinels)
 }
 

@@ -9,9 +9,11 @@ use crate::automation::GuardStep;
 use crate::faults::Fault;
 use crate::history::Seen;
 use crate::plan::Plan;
+use crate::workload::rollouts;
 use crate::workload::shop::{ENVIRONMENT, HARMLESS_FLAG};
 
-/// U1: a decision comes once, from the current owner, on the current flag. It replays, and no variant gains traffic from it.
+/// U1: a decision comes once, from the current owner, on the current flag. It replays, and no variant gains traffic from it,
+/// except by a rollout's next stage, which N1 checks.
 pub fn fenced(_: &Plan, seen: &Seen) -> Finding {
     seen.refolded.first().map(|(_, log)| check(&log.automation.guard_steps)).unwrap_or_default()
 }
@@ -20,12 +22,13 @@ fn check(steps: &[GuardStep]) -> Finding {
     let (mut finding, mut sequences) = (Finding::default(), BTreeSet::new());
     for step in steps.iter().filter(|step| step.accepted) {
         let grew = step.shares_after.iter().zip(&step.shares_before).any(|(after, before)| after > before);
+        let may_grow = step.environment == rollouts::ENVIRONMENT && step.action == GuardAction::Unspecified;
         let must_shrink = step.environment == ENVIRONMENT && step.action == GuardAction::StepDown;
         for (holds, violation) in [
             ((step.stamp.epoch, step.stamp.expected_flag_version) == step.current, "was stale"),
             (sequences.insert((&step.flag, step.stamp.sequence)), "was accepted twice"),
             (step.replays, "does not replay"),
-            (!grew, "gave a variant more traffic"),
+            (!grew || may_grow, "gave a variant more traffic"),
             (!must_shrink || step.shares_after != step.shares_before, "moved no traffic"),
             (step.flag != HARMLESS_FLAG, "was a false alarm"),
         ] {

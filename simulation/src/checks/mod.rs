@@ -5,6 +5,7 @@
 
 mod advice;
 mod allocation;
+mod approvals;
 mod audit;
 pub mod bounds;
 mod campaigns;
@@ -29,9 +30,12 @@ mod reads;
 mod receipts;
 mod replay;
 mod requests;
+mod results;
+mod rollouts;
 mod schedules;
 mod trips;
 
+use crate::features::Observed;
 use crate::history::Seen;
 use crate::plan::Plan;
 
@@ -122,4 +126,22 @@ pub const ALL: &[(&str, &str, Check)] = &[
     ("C1", "campaign steps happen once, within bounds", campaigns::bounded),
     ("C2", "a campaign runs and stops cleanly", campaigns::progresses),
     ("V", "service returns after the faults end", convergence::served),
+];
+
+type FeatureCheck = fn(&Observed) -> Finding;
+
+/// The checkers of the workloads in [`crate::features`]. They have no cases in a run without those.
+pub(crate) const OF_FEATURES: &[(&str, &str, FeatureCheck)] = &[
+    ("K1", "a change applies whole and at most once", approvals::whole),
+    ("K2", "acknowledged reviews stay", approvals::durable),
+    ("K3", "nothing applies without another person's approval", approvals::approved),
+    ("K4", "a timed change applies, and not early", approvals::on_time),
+    ("N1", "a rollout takes its stages in order and in time", rollouts::staged),
+    ("N2", "a growing rollout keeps its users", rollouts::sticky),
+    ("N3", "a rollout completes unless it is harmful", rollouts::ends),
+    ("N4", "a person's pause or cancellation wins", rollouts::obeys),
+    ("J1", "a user who signed in keeps their variant", results::linked),
+    ("J2", "one user takes a device", results::claimed_once),
+    ("X1", "a result counts acknowledged events once", results::counted),
+    ("X2", "only the better variant ships, and that replays", results::shipped),
 ];

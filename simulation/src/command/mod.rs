@@ -1,9 +1,9 @@
 //! The subcommands, one per file. Each returns whether the simulation passed; an error means that it could
 //! not be run.
 
+pub mod bugs;
 pub mod campaigns;
 pub mod meta;
-pub mod plants;
 pub mod programme;
 pub mod replay;
 pub mod report;
@@ -28,21 +28,24 @@ use crate::{CANNOT, Kind, Places, ambient};
 const ALLOCATOR: &str = "glibc.malloc.mmap_threshold=1073741824:glibc.malloc.trim_threshold=4294967296:glibc.malloc.top_pad=33554432";
 
 /// The message for a bug that could not be injected.
-const UNPLANTED: &str = "the bug could not be injected in this run; try another seed";
+const NOT_INJECTED: &str = "the bug could not be injected in this run; try another seed";
 
 /// A command that runs one seed in a new process of this program.
 fn child(seed: u64, kind: Kind) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--seed", &seed.to_string()]);
     command.env("GLIBC_TUNABLES", ALLOCATOR);
-    if let Some(plant) = kind.plant {
-        command.args(["--inject", plant.name()]);
+    if let Some(bug) = kind.bug {
+        command.args(["--inject", bug.name()]);
     }
     if let Some(nodes) = kind.nodes {
         command.args(["--nodes", &nodes.to_string()]);
     }
     if let Some(seconds) = kind.seconds {
         command.args(["--seconds", &seconds.to_string()]);
+    }
+    if kind.event_history {
+        command.arg("--event-history");
     }
     Ok(command)
 }
@@ -101,8 +104,8 @@ fn of_file(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
 /// A run's plan, optionally with only the given faults.
 fn planned(seed: u64, kind: Kind, faults: Option<&Places>) -> io::Result<Plan> {
     let mut plan = kind.plan(seed);
-    if let Some(plant) = kind.plant.filter(|plant| plant.is_of_clusters() && plan.machines == 1) {
-        let name = plant.name();
+    if let Some(bug) = plan.plant.filter(|bug| bug.is_of_clusters() && plan.machines == 1) {
+        let name = bug.name();
         return Err(io::Error::other(format!("--nodes 1: {name} needs several nodes; use 3 or 5")));
     }
     let Some(Places(kept)) = faults else { return Ok(plan) };

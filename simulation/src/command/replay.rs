@@ -32,9 +32,9 @@ fn read(line: &'static str) -> io::Result<Known> {
 /// A process cannot be started, or the list cannot be read or written.
 pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<bool> {
     let lines = KNOWN.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let mut worlds = lines.map(read).collect::<io::Result<Vec<Known>>>()?;
-    worlds.retain(|known| only.is_none_or(|only| only == known.seed));
-    if worlds.is_empty() {
+    let mut runs = lines.map(read).collect::<io::Result<Vec<Known>>>()?;
+    runs.retain(|known| only.is_none_or(|only| only == known.seed));
+    if runs.is_empty() {
         return Err(io::Error::other(format!(
             "that seed is not in the list; use `featureops-sim run --seed {}`",
             only.unwrap_or_default()
@@ -44,7 +44,7 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
         // Check that the file is writable before spending minutes on the runs.
         OpenOptions::new().append(true).create(true).open(path).map_err(of_file(path))?;
     }
-    let lived = side_by_side(&worlds, jobs, |known| {
+    let lived = side_by_side(&runs, jobs, |known| {
         let (passed, text) = live(&mut child(known.seed, Kind::default())?)?;
         let digest = digest_of(&text).unwrap_or("none").to_owned();
         let is_same = known.digest == "-" || known.digest == digest;
@@ -58,7 +58,7 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
     let is_same = lived.iter().all(|(_, is_same, _)| *is_same);
     if let Some(path) = renew {
         let head = KNOWN.lines().filter(|line| line.starts_with('#')).map(|line| format!("{line}\n"));
-        let renewed = worlds
+        let renewed = runs
             .iter()
             .zip(&lived)
             .map(|(known, (digest, _, _))| format!("{} {digest} {}\n", known.seed, known.cause));

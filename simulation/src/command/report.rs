@@ -6,9 +6,9 @@ use std::io;
 use std::path::Path;
 
 use featureops_simulation::trace::{Echo, Trace};
-use featureops_simulation::world::{Outcome, run};
+use featureops_simulation::world::{Outcome, run_with};
 
-use super::{UNPLANTED, of_file, planned};
+use super::{NOT_INJECTED, of_file, planned};
 use crate::{Kind, Places, ambient};
 
 /// Width of a second, height of a row, and room for the names, in pixels.
@@ -25,13 +25,14 @@ pub fn drawn(seed: u64, kind: Kind, faults: Option<&Places>, out: &Path) -> io::
     // Check that the file is writable before the run, without truncating it.
     OpenOptions::new().write(true).create(true).truncate(false).open(out).map_err(of_file(out))?;
     let (options, machines) = (plan.to_string(), plan.all_machines());
-    let outcome = run(plan, &ambient::Process, Trace::new(Echo::Nowhere), tracing::Level::INFO);
+    let outcome =
+        run_with(plan, kind.options(), &ambient::Process, Trace::new(Echo::Nowhere), tracing::Level::INFO);
     let page = page(seed, &options, machines, &outcome);
     std::fs::write(out, page).map_err(of_file(out))?;
     let (events, violations) = (outcome.landmarks.len(), outcome.violations().count());
     println!("{}: {events} events of seed {seed}, {violations} violations", out.display());
     if outcome.is_unplanted {
-        println!("{UNPLANTED}");
+        println!("{NOT_INJECTED}");
     }
     Ok(outcome.passes())
 }

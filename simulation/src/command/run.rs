@@ -5,9 +5,9 @@ use std::io;
 
 use featureops_simulation::checks;
 use featureops_simulation::trace::{Echo, Trace};
-use featureops_simulation::world::{Outcome, run};
+use featureops_simulation::world::{Outcome, run_with};
 
-use super::{UNPLANTED, of_file, planned};
+use super::{NOT_INJECTED, of_file, planned};
 use crate::{Run, ambient};
 
 /// Violations shown.
@@ -27,10 +27,11 @@ pub fn one(asked: &Run) -> io::Result<bool> {
     if !asked.digest {
         print!("{plan}");
     }
-    let again = ["run", "shrink", "report"].map(|verb| plan.command(verb));
+    let again = ["run", "shrink", "report"].map(|verb| asked.kind.command(&plan, verb));
     let began = ambient::machine_micros();
     let trace = Trace::new(echo);
-    let outcome = run(plan, &ambient::Process, trace.clone(), tracing::Level::INFO);
+    let outcome =
+        run_with(plan, asked.kind.options(), &ambient::Process, trace.clone(), tracing::Level::INFO);
     if let Some((path, error)) = asked.history.as_deref().zip(trace.take_echo_error()) {
         return Err(of_file(path)(error));
     }
@@ -45,7 +46,7 @@ pub fn one(asked: &Run) -> io::Result<bool> {
         println!("violation {id}: {text}");
     }
     if outcome.is_unplanted {
-        println!("{UNPLANTED}");
+        println!("{NOT_INJECTED}");
         return Ok(false);
     }
     if violations.is_empty() {

@@ -7,11 +7,11 @@ use std::io;
 
 use featureops_simulation::plan::told_places;
 
-use super::{UNPLANTED, child, live};
+use super::{NOT_INJECTED, child, live};
 use crate::Kind;
 
 /// Maximum runs.
-const WORLDS_MAX: usize = 120;
+const RUNS_MAX: usize = 120;
 
 /// Prints the remaining faults. Returns true only if the run does not fail at all.
 ///
@@ -22,8 +22,8 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
     let faults = plan.told_faults();
     let mut kept: Vec<usize> = (0..faults.len()).collect();
     let text = told(seed, kind, &kept)?;
-    if text.contains(UNPLANTED) {
-        println!("{UNPLANTED}");
+    if text.contains(NOT_INJECTED) {
+        println!("{NOT_INJECTED}");
         return Ok(false);
     }
     let wanted = violated(&text);
@@ -32,18 +32,18 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
         return Ok(true);
     };
     println!("seed {seed} fails by {first} with {} faults", kept.len());
-    let mut worlds = 1_usize;
+    let mut runs = 1_usize;
     let mut part = kept.len();
     while part > 0 {
         let mut from = 0;
-        while from < kept.len() && worlds < WORLDS_MAX {
+        while from < kept.len() && runs < RUNS_MAX {
             let without: Vec<usize> = kept
                 .iter()
                 .enumerate()
                 .filter(|(at, _)| !(from..from.saturating_add(part)).contains(at))
                 .map(|(_, fault)| *fault)
                 .collect();
-            worlds = worlds.saturating_add(1);
+            runs = runs.saturating_add(1);
             if violated(&told(seed, kind, &without)?).contains(first) {
                 println!("  {} faults still fail", without.len());
                 kept = without;
@@ -56,7 +56,7 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
     for (at, fault) in faults.iter().enumerate().filter(|(at, _)| kept.contains(at)) {
         println!("  {at}: {fault}");
     }
-    println!("{} --faults {}", plan.command("run"), told_places(&kept));
+    println!("{} --faults {}", kind.command(&plan, "run"), told_places(&kept));
     Ok(false)
 }
 

@@ -18,7 +18,7 @@ struct Sums {
     /// Injected faults by kind.
     faults: BTreeMap<String, u64>,
     failed: BTreeSet<u64>,
-    worlds: u64,
+    runs: u64,
     events: u64,
     simulated_ms: u64,
     /// Simulated time of the shortest run.
@@ -31,7 +31,7 @@ struct Sums {
 
 impl Sums {
     fn take(&mut self, text: &str) {
-        self.worlds = self.worlds.saturating_add(1);
+        self.runs = self.runs.saturating_add(1);
         for line in text.lines() {
             if let Some(rest) = line.strip_prefix("digest ") {
                 let mut words = rest.split(' ');
@@ -80,7 +80,7 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
     let none = Sums { shortest_ms: u64::MAX, fewest_kinds: usize::MAX, ..Sums::default() };
     let sums = Mutex::new(none);
     let seeds: Vec<u64> = (from..to).collect();
-    let worlds = seeds.len();
+    let runs = seeds.len();
     side_by_side(&seeds, jobs, |seed| {
         let (passed, text) = live(&mut child(*seed, kind)?)?;
         let mut sums = sums.lock();
@@ -89,8 +89,8 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
             sums.failed.insert(*seed);
             println!("{text}");
         }
-        if sums.worlds.is_multiple_of(100) {
-            eprintln!("{} of {worlds} runs, failed {:?}", sums.worlds, sums.failed);
+        if sums.runs.is_multiple_of(100) {
+            eprintln!("{} of {runs} runs, failed {:?}", sums.runs, sums.failed);
         }
         Ok(())
     })?;
@@ -102,8 +102,8 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
             never.push(name.trim());
         }
     }
-    for (name, (times, worlds)) in &sums.marks {
-        println!("situation {name}: {times} times in {worlds} runs");
+    for (name, (times, runs)) in &sums.marks {
+        println!("situation {name}: {times} times in {runs} runs");
         if *times == 0 {
             never.push(name.as_str());
         }
@@ -119,7 +119,7 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
     }
     let took_ms = ambient::machine_micros().saturating_sub(began) / 1_000;
     println!(
-        "{worlds} runs, {} events, {} s simulated in {} s of processes, {took_ms} ms; failed {:?}",
+        "{runs} runs, {} events, {} s simulated in {} s of processes, {took_ms} ms; failed {:?}",
         sums.events,
         sums.simulated_ms / 1_000,
         sums.took_ms / 1_000,

@@ -66,59 +66,59 @@ pub struct Truth {
 }
 
 /// A number from `low` to `high` whose logarithm is uniform.
-fn log_uniform(dice: &mut Dice, low: f64, high: f64) -> f64 {
-    low * (high / low).powf(unit(dice))
+fn log_uniform(rng: &mut Dice, low: f64, high: f64) -> f64 {
+    low * (high / low).powf(unit(rng))
 }
 
 /// Uniform in [0, 1).
-pub fn unit(dice: &mut Dice) -> f64 {
-    (dice.bits() >> 11) as f64 / (1u64 << 53) as f64
+pub fn unit(rng: &mut Dice) -> f64 {
+    (rng.bits() >> 11) as f64 / (1u64 << 53) as f64
 }
 
 impl Truth {
     /// Two of five have no arm that differs; one of five drifts; one of four has an arm that regresses.
-    pub fn draw(dice: &mut Dice, hours: u32) -> Self {
-        let policy = match dice.between(0, 9) {
+    pub fn draw(rng: &mut Dice, hours: u32) -> Self {
+        let policy = match rng.between(0, 9) {
             0..=5 => Policy::Thompson,
             6..=7 => Policy::Fixed,
             _ => Policy::Ramp,
         };
-        let arms = if policy == Policy::Ramp { 1 } else { dice.between(1, 4) };
-        let differs = dice.percent(60);
+        let arms = if policy == Policy::Ramp { 1 } else { rng.between(1, 4) };
+        let differs = rng.percent(60);
         let mut lifts = vec![0.0];
         for _ in 0..arms {
             // As in practice: most ideas do little, some harm, and few have a large effect.
-            let lift = (unit(dice) + unit(dice) + unit(dice) - 1.5) * 0.2;
+            let lift = (unit(rng) + unit(rng) + unit(rng) - 1.5) * 0.2;
             lifts.push(if differs { lift } else { 0.0 });
         }
-        let drift = match dice.between(0, 9) {
-            0 => Drift::Fades { half: log_uniform(dice, 72.0, 336.0) },
+        let drift = match rng.between(0, 9) {
+            0 => Drift::Fades { half: log_uniform(rng, 72.0, 336.0) },
             1 => Drift::Turns {
-                at: u32::try_from(dice.between(u64::from(hours / 4), u64::from(hours / 2))).unwrap_or(0),
+                at: u32::try_from(rng.between(u64::from(hours / 4), u64::from(hours / 2))).unwrap_or(0),
             },
             _ => Drift::Steady,
         };
-        let regression = dice.percent(25).then(|| Regression {
-            arm: usize::try_from(dice.between(1, arms)).unwrap_or(1),
-            from: u32::try_from(dice.between(0, u64::from(hours / 2))).unwrap_or(0),
-            factor: log_uniform(dice, 1.3, 4.0),
+        let regression = rng.percent(25).then(|| Regression {
+            arm: usize::try_from(rng.between(1, arms)).unwrap_or(1),
+            from: u32::try_from(rng.between(0, u64::from(hours / 2))).unwrap_or(0),
+            factor: log_uniform(rng, 1.3, 4.0),
         });
-        let kind = if dice.percent(60) { Kind::Proportion } else { Kind::Mean };
+        let kind = if rng.percent(60) { Kind::Proportion } else { Kind::Mean };
         Self {
             kind,
             policy,
             base: if kind == Kind::Proportion {
-                log_uniform(dice, 0.02, 0.3)
+                log_uniform(rng, 0.02, 0.3)
             } else {
-                log_uniform(dice, 2.0, 40.0)
+                log_uniform(rng, 2.0, 40.0)
             },
             lifts,
             drift,
-            swings: (0.4 * unit(dice), 0.2 * unit(dice)),
-            units: log_uniform(dice, 500.0, 5_000.0),
-            errors: log_uniform(dice, 0.01, 0.06),
+            swings: (0.4 * unit(rng), 0.2 * unit(rng)),
+            units: log_uniform(rng, 500.0, 5_000.0),
+            errors: log_uniform(rng, 0.01, 0.06),
             regression,
-            is_new: dice.percent(50),
+            is_new: rng.percent(50),
         }
     }
 
@@ -172,11 +172,11 @@ impl Truth {
     }
 
     /// Draws one unit's value from a distribution with mean `mean`; 0 means no conversion.
-    pub fn value(&self, mean: f64, dice: &mut Dice) -> f64 {
+    pub fn value(&self, mean: f64, rng: &mut Dice) -> f64 {
         match self.kind {
-            Kind::Proportion => f64::from(u8::from(unit(dice) < mean)),
+            Kind::Proportion => f64::from(u8::from(unit(rng) < mean)),
             // Few pay, and what they pay is exponential.
-            _ if unit(dice) < PAYING => -(1.0 - unit(dice)).ln() * mean / PAYING,
+            _ if unit(rng) < PAYING => -(1.0 - unit(rng)).ln() * mean / PAYING,
             _ => 0.0,
         }
     }
@@ -192,8 +192,8 @@ mod tests {
 
     #[test]
     fn a_year_of_ground_truths_covers_every_kind_with_plausible_values() {
-        let mut dice = Dice::new(3, "truth");
-        let all: Vec<Truth> = (0..500).map(|_| Truth::draw(&mut dice, 672)).collect();
+        let mut rng = Dice::new(3, "truth");
+        let all: Vec<Truth> = (0..500).map(|_| Truth::draw(&mut rng, 672)).collect();
         let share = |is: &dyn Fn(&Truth) -> bool| all.iter().filter(|truth| is(truth)).count();
         assert!(
             (120..=280).contains(&share(
@@ -218,10 +218,10 @@ mod tests {
 
     #[test]
     fn values_have_the_mean_that_was_asked_for() {
-        let mut dice = Dice::new(5, "values");
+        let mut rng = Dice::new(5, "values");
         for kind in [Kind::Proportion, Kind::Mean] {
-            let truth = Truth { kind, ..Truth::draw(&mut dice, 672) };
-            let sum: f64 = (0..200_000).map(|_| truth.value(0.25, &mut dice)).sum();
+            let truth = Truth { kind, ..Truth::draw(&mut rng, 672) };
+            let sum: f64 = (0..200_000).map(|_| truth.value(0.25, &mut rng)).sum();
             assert!((sum / 200_000.0 - 0.25).abs() < 0.01, "{kind:?}: {sum}");
         }
     }

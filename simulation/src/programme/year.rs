@@ -57,8 +57,8 @@ struct Running {
     number: u32,
     /// Numbers of the primary metric and of the errors.
     metrics: (u32, u32),
-    mind: Owner,
-    chance: Chance,
+    owner: Owner,
+    rng: Chance,
     began: u32,
     /// Units affected by the regression.
     harmed: u64,
@@ -75,7 +75,7 @@ struct Running {
 pub struct Team {
     fold: Fold,
     size: Size,
-    dice: Dice,
+    rng: Dice,
     /// Experiments started.
     begun: u32,
     enrollments: Enrollments,
@@ -101,7 +101,7 @@ impl Team {
         Ok(Self {
             fold: Fold::new(ENVIRONMENT)?,
             size,
-            dice: Dice::new(seed, &format!("team {number}")),
+            rng: Dice::new(seed, &format!("team {number}")),
             begun: 0,
             enrollments: Enrollments::default(),
             score: Score::default(),
@@ -144,7 +144,7 @@ impl Team {
     fn begin(&mut self, hour: u32) -> Result<Running, Fault> {
         self.begun += 1;
         let id = format!("e{}", self.begun);
-        let truth = Truth::draw(&mut self.dice, self.size.length.saturating_mul(24));
+        let truth = Truth::draw(&mut self.rng, self.size.length.saturating_mul(24));
         let arms: Vec<String> = (0..truth.lifts.len()).map(variant).collect();
         let variants: BTreeMap<_, _> = arms.iter().map(|arm| (arm.clone(), arm.as_str().into())).collect();
         self.fold.person(entry::Command::SetFlag(log::SetFlag {
@@ -227,11 +227,11 @@ impl Team {
         of_policy.experiments += 1;
         of_policy.without_effect += u64::from(truth.lifts.iter().all(|lift| *lift == 0.0));
         Ok(Running {
-            traffic: Traffic::new(self.dice.bits(), Audience::of(truth.units)),
+            traffic: Traffic::new(self.rng.bits(), Audience::of(truth.units)),
             delayed: BTreeMap::new(),
             lifts: vec![(0.0, 0); truth.lifts.len()],
-            chance: Chance::from_seed(self.dice.bits()),
-            mind: Owner::new(Config::default()),
+            rng: Chance::from_seed(self.rng.bits()),
+            owner: Owner::new(Config::default()),
             truth,
             id,
             number,
@@ -255,7 +255,7 @@ impl Team {
         let age = hour.saturating_sub(experiment.began);
         let truth = &experiment.truth;
         let wanted = truth.arrivals(hour);
-        let count = wanted as u64 + u64::from(unit(&mut self.dice) < wanted.fract());
+        let count = wanted as u64 + u64::from(unit(&mut self.rng) < wanted.fract());
 
         let best = truth.best(age);
         let even =
@@ -330,8 +330,7 @@ impl Team {
             let decisions = state.flag_decisions(&view.environment, &view.flag);
             let frozen = frozen_view(view, &definition, &flag, decisions);
             let now_ms = self.fold.now_ms();
-            let actions =
-                experiment.mind.step(Event::Frozen(Box::new(frozen)), now_ms, &mut experiment.chance);
+            let actions = experiment.owner.step(Event::Frozen(Box::new(frozen)), now_ms, &mut experiment.rng);
             let submitted = actions.into_iter().find_map(|action| match action {
                 Action::Submit { stamp, decision } => Some((stamp, decision)),
                 Action::Note(_) => None,
@@ -345,10 +344,10 @@ impl Team {
             };
             let is_accepted = accepted.is_ok();
             self.score.refused += u64::from(!is_accepted);
-            experiment.mind.step(
+            experiment.owner.step(
                 Event::Replied { sequence: stamp.sequence, accepted },
                 now_ms,
-                &mut experiment.chance,
+                &mut experiment.rng,
             );
             if is_accepted {
                 self.accepted(experiment, hour)?;

@@ -53,18 +53,18 @@ macro_rules! read {
 }
 
 /// Waits for its stage, then reads.
-pub async fn run(world: World) -> turmoil::Result {
-    while !world.stage.reached(Stage::Audit) {
+pub async fn run(simulation: World) -> turmoil::Result {
+    while !simulation.stage.reached(Stage::Audit) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    if world.given_up.get() {
+    if simulation.given_up.get() {
         return Ok(());
     }
-    for machine in world.machines.iter().filter(|machine| machine.life.is_powered()) {
+    for machine in simulation.machines.iter().filter(|machine| machine.life.is_powered()) {
         let number = machine.number;
-        let mut caller = Caller::new("auditor", "human:auditor", &machine.name, world.trace.clone());
-        let settled = settle(&mut caller, &world.plan).await;
-        world.history.write(|seen| seen.settled.push((number, settled)));
+        let mut caller = Caller::new("auditor", "human:auditor", &machine.name, simulation.trace.clone());
+        let settled = settle(&mut caller, &simulation.plan).await;
+        simulation.history.write(|seen| seen.settled.push((number, settled)));
     }
     Ok(())
 }

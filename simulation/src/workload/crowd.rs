@@ -20,26 +20,26 @@ use crate::plan::Brim;
 use crate::trace::now_micros;
 
 struct Crowd {
-    world: World,
+    simulation: World,
     caller: Caller,
-    dice: Dice,
+    rng: Dice,
     brim: Brim,
     sequence: u64,
     request: u64,
 }
 
 /// Reports until the run closes.
-pub async fn run(world: World, brim: Brim) -> turmoil::Result {
-    let caller = world.caller("crowd", "human:keeper");
-    let dice = Dice::new(world.plan.seed, "crowd");
-    let mut crowd = Crowd { world, caller, dice, brim, sequence: 0, request: 0 };
+pub async fn run(simulation: World, brim: Brim) -> turmoil::Result {
+    let caller = simulation.caller("crowd", "human:keeper");
+    let rng = Dice::new(simulation.plan.seed, "crowd");
+    let mut crowd = Crowd { simulation, caller, rng, brim, sequence: 0, request: 0 };
     crowd.set_budgets(false).await;
-    while !crowd.world.stage.reached(Stage::Closing) {
-        let pause = crowd.dice.between(5, 80);
+    while !crowd.simulation.stage.reached(Stage::Closing) {
+        let pause = crowd.rng.between(5, 80);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        if crowd.dice.percent(1) {
+        if crowd.rng.percent(1) {
             crowd.tighten().await;
-        } else if crowd.dice.percent(40) {
+        } else if crowd.rng.percent(40) {
             crowd.expose().await;
         } else {
             crowd.act().await;
@@ -56,7 +56,7 @@ fn arm_of(unit: u64, crosses: bool) -> &'static str {
 
 impl Crowd {
     fn unit(&mut self) -> u64 {
-        self.dice.between(1, self.brim.crowd)
+        self.rng.between(1, self.brim.crowd)
     }
 
     fn sequence(&mut self) -> u64 {
@@ -90,16 +90,16 @@ impl Crowd {
         let less = |budget: u64, least: u64| if budget == 0 { 0 } else { (budget / 10 * 9).max(least) };
         self.brim.experiment_sums = less(self.brim.experiment_sums, 20);
         self.brim.experiment_units = less(self.brim.experiment_units, 30);
-        let thin = self.dice.percent(70);
+        let thin = self.rng.percent(70);
         self.set_budgets(thin).await;
     }
 
     async fn expose(&mut self) {
-        let experiment = self.dice.pick(EXPERIMENTS).copied().unwrap_or_default();
+        let experiment = self.rng.pick(EXPERIMENTS).copied().unwrap_or_default();
         let mut exposures = Vec::new();
-        for _ in 0..self.dice.between(1, self.brim.events_max) {
+        for _ in 0..self.rng.between(1, self.brim.events_max) {
             let unit = self.unit();
-            let crosses = unit.is_multiple_of(16) && self.dice.percent(50);
+            let crosses = unit.is_multiple_of(16) && self.rng.percent(50);
             exposures.push(v1::Exposure {
                 experiment: experiment.to_owned(),
                 unit: name(unit),
@@ -109,7 +109,7 @@ impl Crowd {
         }
         let named: Vec<(String, String)> =
             exposures.iter().map(|one| (experiment.to_owned(), one.unit.clone())).collect();
-        self.world.history.write(|seen| seen.asked.extend(named.iter().cloned()));
+        self.simulation.history.write(|seen| seen.asked.extend(named.iter().cloned()));
         let batch = v1::ReportExposuresRequest {
             environment: ENVIRONMENT.to_owned(),
             producer: "crowd".to_owned(),
@@ -123,17 +123,17 @@ impl Crowd {
     }
 
     async fn act(&mut self) {
-        let flag = self.dice.pick(EXPERIMENTS).copied().unwrap_or_default();
+        let flag = self.rng.pick(EXPERIMENTS).copied().unwrap_or_default();
         let mut outcomes = Vec::new();
-        for _ in 0..self.dice.between(1, self.brim.events_max) {
+        for _ in 0..self.rng.between(1, self.brim.events_max) {
             let unit = name(self.unit());
-            let (metric, value) = match self.dice.between(0, 3) {
+            let (metric, value) = match self.rng.between(0, 3) {
                 0 => (converted(flag), None),
                 1 => (clicks(flag), Some(1.0)),
                 // Always fractional, so that a partial value can be distinguished from a missing one.
                 _ => (
                     spent(flag),
-                    Some(f64::from(u16::try_from(self.dice.between(0, 400)).unwrap_or(0)) + 0.25),
+                    Some(f64::from(u16::try_from(self.rng.between(0, 400)).unwrap_or(0)) + 0.25),
                 ),
             };
             outcomes.push(v1::Outcome { metric, unit, value, ..v1::Outcome::default() });
@@ -185,7 +185,7 @@ impl Crowd {
             Answer::Refused(code) => record.refused = Some(code),
             Answer::Unknown(_) => {}
         }
-        self.world.history.write(|seen| seen.reports.push(record));
+        self.simulation.history.write(|seen| seen.reports.push(record));
     }
 }
 

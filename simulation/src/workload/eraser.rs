@@ -23,9 +23,9 @@ use crate::late::until_answered;
 const UNITS: u64 = 12;
 
 struct Eraser {
-    world: World,
+    simulation: World,
     caller: Caller,
-    dice: Dice,
+    rng: Dice,
     sequence: u64,
     request: u64,
     /// Units whose state is unknown.
@@ -33,15 +33,15 @@ struct Eraser {
 }
 
 /// Exposes and erases until the run closes, then erases all its units.
-pub async fn run(world: World) -> turmoil::Result {
-    let caller = world.caller("eraser", "human:eraser");
-    let dice = Dice::new(world.plan.seed, "eraser");
-    let mut eraser = Eraser { world, caller, dice, sequence: 0, request: 0, lost: BTreeSet::new() };
-    while !eraser.world.stage.reached(Stage::Closing) {
-        let pause = eraser.dice.between(200, 2_000);
+pub async fn run(simulation: World) -> turmoil::Result {
+    let caller = simulation.caller("eraser", "human:eraser");
+    let rng = Dice::new(simulation.plan.seed, "eraser");
+    let mut eraser = Eraser { simulation, caller, rng, sequence: 0, request: 0, lost: BTreeSet::new() };
+    while !eraser.simulation.stage.reached(Stage::Closing) {
+        let pause = eraser.rng.between(200, 2_000);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        let unit = eraser.dice.between(1, UNITS);
-        if eraser.dice.percent(60) {
+        let unit = eraser.rng.between(1, UNITS);
+        if eraser.rng.percent(60) {
             eraser.report(unit).await;
         } else {
             eraser.erase(unit).await;
@@ -60,8 +60,8 @@ fn unit_name(unit: u64) -> String {
 impl Eraser {
     /// An exposure, and sometimes a click.
     async fn report(&mut self, unit: u64) {
-        let experiment = self.dice.pick(EXPERIMENTS).copied().unwrap_or_default();
-        let arm = self.dice.pick(ARMS).copied().unwrap_or_default();
+        let experiment = self.rng.pick(EXPERIMENTS).copied().unwrap_or_default();
+        let arm = self.rng.pick(ARMS).copied().unwrap_or_default();
         let exposure = v1::Exposure {
             experiment: experiment.to_owned(),
             unit: unit_name(unit),
@@ -83,9 +83,9 @@ impl Eraser {
             self.lose(unit);
             return;
         }
-        if self.dice.percent(50) {
+        if self.rng.percent(50) {
             let click = ErasedClick { experiment: experiment.to_owned(), unit: unit_name(unit) };
-            self.world.history.write(|seen| seen.erased_clicks.push(click));
+            self.simulation.history.write(|seen| seen.erased_clicks.push(click));
             self.sequence = self.sequence.saturating_add(1);
             let batch = v1::ReportOutcomesRequest {
                 environment: ENVIRONMENT.to_owned(),
@@ -105,7 +105,7 @@ impl Eraser {
     /// Excludes a unit, because one of its events may be logged after its last erasure.
     fn lose(&mut self, unit: u64) {
         self.lost.insert(unit);
-        self.world.history.write(|seen| seen.unsure.extend([unit_name(unit)]));
+        self.simulation.history.write(|seen| seen.unsure.extend([unit_name(unit)]));
     }
 
     /// Whether there was an answer in the end.
@@ -140,13 +140,13 @@ impl Eraser {
         match until_answered(None, &mut self.caller, "erase", &request, act).await.0 {
             Answer::Ok(answer) => {
                 let erased = Erased { unit: unit_name(unit), stays: u64::from(answer.stays) };
-                self.world.history.write(|seen| {
+                self.simulation.history.write(|seen| {
                     seen.unsure.remove(&erased.unit);
                     seen.erased.push(erased);
                 });
             }
             // The erasure was rejected, so the unit may remain.
-            Answer::Refused(_) => self.world.history.write(|seen| seen.unsure.extend([unit_name(unit)])),
+            Answer::Refused(_) => self.simulation.history.write(|seen| seen.unsure.extend([unit_name(unit)])),
             Answer::Unknown(_) => self.lose(unit),
         }
     }

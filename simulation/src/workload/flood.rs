@@ -14,16 +14,16 @@ pub const ANSWERED: &str = "flood answered whole";
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Sends the requested bursts until the run closes.
-pub async fn run(world: World) -> turmoil::Result {
-    while !world.stage.reached(Stage::Closing) {
+pub async fn run(simulation: World) -> turmoil::Result {
+    while !simulation.stage.reached(Stage::Closing) {
         tokio::time::sleep(LOOK).await;
-        for machine in world.machines.iter() {
+        for machine in simulation.machines.iter() {
             let calls = machine.life.takes_flood();
             if calls > 0 {
-                let answered = pour(&world, &machine.name, calls).await;
-                world.trace.note("flood", format!("{} answered {answered} of {calls}", machine.name));
+                let answered = pour(&simulation, &machine.name, calls).await;
+                simulation.trace.note("flood", format!("{} answered {answered} of {calls}", machine.name));
                 if answered == calls {
-                    world.history.write(|seen| seen.ended_well.push(ANSWERED));
+                    simulation.history.write(|seen| seen.ended_well.push(ANSWERED));
                 }
             }
         }
@@ -31,8 +31,8 @@ pub async fn run(world: World) -> turmoil::Result {
     Ok(())
 }
 
-async fn pour(world: &World, node: &str, calls: u64) -> u64 {
-    let mut caller = Caller::new("flood", "agent:flood", node, world.trace.clone());
+async fn pour(simulation: &World, node: &str, calls: u64) -> u64 {
+    let mut caller = Caller::new("flood", "agent:flood", node, simulation.trace.clone());
     let deadline = caller.deadline;
     let Some(channel) = caller.channel() else { return 0 };
     let ask = |unit: u64| {

@@ -21,23 +21,23 @@ const SEGMENT: &str = "beta";
 const UNITS: u64 = 24;
 
 struct Lister {
-    world: World,
+    simulation: World,
     caller: Caller,
-    dice: Dice,
+    rng: Dice,
     request: u64,
     /// Whether a unit is on the list, as far as that is known.
     listed: BTreeMap<u64, bool>,
 }
 
 /// Changes the list until the run closes, then queries every unit.
-pub async fn run(world: World) -> turmoil::Result {
-    let caller = world.caller("lister", "human:lister");
-    let dice = Dice::new(world.plan.seed, "lister");
+pub async fn run(simulation: World) -> turmoil::Result {
+    let caller = simulation.caller("lister", "human:lister");
+    let rng = Dice::new(simulation.plan.seed, "lister");
     let listed = (0..UNITS).map(|unit| (unit, false)).collect();
-    let mut lister = Lister { world, caller, dice, request: 0, listed };
+    let mut lister = Lister { simulation, caller, rng, request: 0, listed };
     lister.set_up().await;
-    while !lister.world.stage.reached(Stage::Closing) {
-        let pause = lister.dice.between(100, 1_500);
+    while !lister.simulation.stage.reached(Stage::Closing) {
+        let pause = lister.rng.between(100, 1_500);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let unit = lister.change().await;
         lister.ask(unit).await;
@@ -77,13 +77,13 @@ impl Lister {
     async fn change(&mut self) -> u64 {
         let (mut add, mut remove) = (Vec::new(), Vec::new());
         for unit in 0..UNITS {
-            match self.dice.between(0, 99) {
+            match self.rng.between(0, 99) {
                 0..=14 => add.push(unit),
                 15..=29 => remove.push(unit),
                 _ => {}
             }
         }
-        let one = self.dice.between(0, UNITS.saturating_sub(1));
+        let one = self.rng.between(0, UNITS.saturating_sub(1));
         if add.is_empty() && remove.is_empty() {
             add.push(one);
         }
@@ -98,7 +98,7 @@ impl Lister {
         let act = |channel, request| async move {
             SegmentServiceClient::new(channel).update_segment_units(request).await
         };
-        match until_answered(Some(&self.world), &mut self.caller, "update units", &request, act).await {
+        match until_answered(Some(&self.simulation), &mut self.caller, "update units", &request, act).await {
             (Answer::Ok(_), _) => {
                 self.listed.extend(add.iter().map(|unit| (*unit, true)));
                 self.listed.extend(remove.iter().map(|unit| (*unit, false)));
@@ -124,7 +124,7 @@ impl Lister {
         let asked = self.caller.call("test segment", request, act).await.ok();
         if let Some(answer) = asked.filter(|_| !self.caller.was_stale) {
             let membership = Membership { unit: unit_name(unit), expected, told: answer.contained };
-            self.world.history.write(|seen| seen.memberships.push(membership));
+            self.simulation.history.write(|seen| seen.memberships.push(membership));
         }
     }
 }

@@ -6,13 +6,17 @@
 //! the history.
 
 pub mod adviser;
+pub(crate) mod approvals;
 pub mod auditor;
+mod client;
 pub mod crowd;
 pub mod eraser;
 pub mod flood;
 pub mod lister;
 pub mod operator;
 pub mod overseer;
+pub(crate) mod results;
+pub(crate) mod rollouts;
 pub mod sentinel;
 pub mod service;
 pub mod shop;

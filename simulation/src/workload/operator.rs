@@ -31,13 +31,13 @@ use crate::plan::Plant;
 use crate::trace::now_micros;
 
 struct Operator {
-    world: World,
+    simulation: World,
     caller: Caller,
     // A client whose principal may not approve.
     agent: Caller,
-    dice: Dice,
+    rng: Dice,
     request: u64,
-    planted: bool,
+    injected: bool,
 }
 
 /// Repeats one call until it is answered, and records it.
@@ -47,8 +47,8 @@ macro_rules! command {
         let what = format!("{} {}", $verb, $flag);
         let asked = now_micros();
         let act = |channel, request| async move { $client::new(channel).$method(request).await };
-        let (world, caller) = (&operator.world, &mut operator.caller);
-        let outcome = match until_answered(Some(world), caller, &what, &$request, act).await.0 {
+        let (simulation, caller) = (&operator.simulation, &mut operator.caller);
+        let outcome = match until_answered(Some(simulation), caller, &what, &$request, act).await.0 {
             Answer::Ok(answer) => CommandOutcome::Done($version(&answer)),
             Answer::Refused(code) => CommandOutcome::Refused(code),
             Answer::Unknown(_) => CommandOutcome::Unknown,
@@ -74,14 +74,14 @@ fn flag_version(flag: &v1::Flag) -> Option<u64> {
 }
 
 /// Creates the resources, then acts until the run closes.
-pub async fn run(world: World) -> turmoil::Result {
-    let caller = world.caller("operator", "human:operator");
-    let dice = Dice::new(world.plan.seed, "operator");
-    let agent = world.caller("operator", "agent:copilot");
-    let mut operator = Operator { world, caller, agent, dice, request: 0, planted: false };
+pub async fn run(simulation: World) -> turmoil::Result {
+    let caller = simulation.caller("operator", "human:operator");
+    let rng = Dice::new(simulation.plan.seed, "operator");
+    let agent = simulation.caller("operator", "agent:copilot");
+    let mut operator = Operator { simulation, caller, agent, rng, request: 0, injected: false };
     operator.set_up().await;
-    while !operator.world.stage.reached(Stage::Closing) {
-        let pause = operator.dice.between(20, 300);
+    while !operator.simulation.stage.reached(Stage::Closing) {
+        let pause = operator.rng.between(20, 300);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         operator.act().await;
     }
@@ -97,16 +97,16 @@ impl Operator {
         asked: u64,
         mut outcome: CommandOutcome,
     ) {
-        if self.world.plan.plant == Some(Plant::LostCommand)
-            && !self.planted
+        if self.simulation.plan.plant == Some(Plant::LostCommand)
+            && !self.injected
             && let CommandOutcome::Done(Some(version)) = &mut outcome
         {
             *version = version.saturating_add(1_000);
-            self.planted = true;
+            self.injected = true;
         }
         let record =
             Commanded { asked, answered: now_micros(), request, verb, flag: flag.to_owned(), outcome };
-        self.world.history.write(|seen| seen.commands.push(record));
+        self.simulation.history.write(|seen| seen.commands.push(record));
     }
 
     fn request_id(&mut self) -> String {
@@ -124,7 +124,7 @@ impl Operator {
         };
         command!(self, "set layer", LAYER, LayerServiceClient, set_layer, request, no_version);
         // A layer leaves each of the two experiments at most half of the units, so only some runs use one.
-        let layered = self.dice.percent(50);
+        let layered = self.rng.percent(50);
         for flag in EXPERIMENTS {
             let mut metrics = vec![
                 (converted(flag), Kind::Proportion),
@@ -132,7 +132,7 @@ impl Operator {
                 (errors(flag), Kind::Proportion),
             ];
             let mut secondary_metrics = vec![clicks(flag)];
-            if self.world.plan.brim.is_some() {
+            if self.simulation.plan.brim.is_some() {
                 metrics.extend([(spent(flag), Kind::Mean), (spent_a_click(flag), Kind::Ratio)]);
                 secondary_metrics.extend([spent(flag), spent_a_click(flag)]);
             }
@@ -156,7 +156,7 @@ impl Operator {
                 command!(self, "set metric", flag, MetricServiceClient, set_metric, request, no_version);
             }
             self.set_flag(flag, "first").await;
-            let climbs = self.dice.percent(40);
+            let climbs = self.rng.percent(40);
             let arm = |(number, variant): (usize, &&str)| v1::Arm {
                 variant: (*variant).to_owned(),
                 established: number == 0,
@@ -217,7 +217,7 @@ impl Operator {
     }
 
     async fn start(&mut self, flag: &str) {
-        let autonomy = i32::try_from(self.world.plan.autonomy).unwrap_or(2).saturating_add(1);
+        let autonomy = i32::try_from(self.simulation.plan.autonomy).unwrap_or(2).saturating_add(1);
         let request = v1::StartExperimentRequest {
             name: experiment_name(flag),
             autonomy,
@@ -228,11 +228,11 @@ impl Operator {
     }
 
     async fn act(&mut self) {
-        let flag = self.dice.pick(EXPERIMENTS).copied().unwrap_or(PLAIN_FLAG);
-        match self.dice.between(0, 99) {
+        let flag = self.rng.pick(EXPERIMENTS).copied().unwrap_or(PLAIN_FLAG);
+        match self.rng.between(0, 99) {
             0..=19 => {
-                let flag = if self.dice.percent(50) { flag } else { PLAIN_FLAG };
-                let description = format!("edit {}", self.dice.between(0, 999_999));
+                let flag = if self.rng.percent(50) { flag } else { PLAIN_FLAG };
+                let description = format!("edit {}", self.rng.between(0, 999_999));
                 self.set_flag(flag, &description).await;
             }
             20..=34 => self.read(flag).await,
@@ -251,7 +251,7 @@ impl Operator {
                 command!(self, "pause", flag, ExperimentServiceClient, pause_experiment, request, no_version);
             }
             70..=79 => {
-                let control = u32::try_from(self.dice.between(1_000, 9_999)).unwrap_or(5_000);
+                let control = u32::try_from(self.rng.between(1_000, 9_999)).unwrap_or(5_000);
                 let request = v1::SetAllocationRequest {
                     name: experiment_name(flag),
                     weights_basis_points: vec![control, 10_000_u32.saturating_sub(control)],
@@ -287,9 +287,8 @@ impl Operator {
 
     /// Sets what the flag's owner may do alone.
     async fn autonomy(&mut self, flag: &str) {
-        let level = |dice: &mut Dice| i32::try_from(dice.between(1, 5)).unwrap_or(3);
-        let autonomy =
-            v1::AutonomyLevels { growth: level(&mut self.dice), protection: level(&mut self.dice) };
+        let level = |rng: &mut Dice| i32::try_from(rng.between(1, 5)).unwrap_or(3);
+        let autonomy = v1::AutonomyLevels { growth: level(&mut self.rng), protection: level(&mut self.rng) };
         let request = v1::SetFlagAutonomyRequest {
             name: flag_name(flag),
             autonomy: Some(autonomy),
@@ -309,8 +308,8 @@ impl Operator {
 
     /// Gives the experiment more or less of its layer, or holds more units out of both.
     async fn place(&mut self, flag: &str) {
-        let basis_points = u32::try_from(self.dice.between(4_000, 5_500)).unwrap_or(4_500);
-        if self.dice.percent(60) {
+        let basis_points = u32::try_from(self.rng.between(4_000, 5_500)).unwrap_or(4_500);
+        if self.rng.percent(60) {
             let name = experiment_name(flag);
             let request_id = self.request_id();
             let request = v1::SetLayerShareRequest { name, basis_points, request_id, ..Default::default() };
@@ -343,8 +342,8 @@ impl Operator {
         };
         let request_id = self.request_id();
         let name = Name::format(ENVIRONMENT, Collection::Schedules, &request_id);
-        let ahead_ms = i64::try_from(self.dice.between(100, 4_000)).unwrap_or(100);
-        let flag = if self.dice.percent(50) { flag } else { PLAIN_FLAG };
+        let ahead_ms = i64::try_from(self.rng.between(100, 4_000)).unwrap_or(100);
+        let flag = if self.rng.percent(50) { flag } else { PLAIN_FLAG };
         let change = v1::ScheduledChange {
             base: None,
             flag: Some(v1::Flag { description: format!("by {request_id}"), ..v1::Flag::default() }),
@@ -360,7 +359,7 @@ impl Operator {
         let request =
             v1::CreateScheduleRequest { schedule: Some(schedule), request_id, validate_only: false };
         command!(self, "schedule", flag, ScheduleServiceClient, create_schedule, request, no_version);
-        if self.dice.percent(20) {
+        if self.rng.percent(20) {
             let request_id = self.request_id();
             let request =
                 v1::CancelScheduleRequest { name, request_id, ..v1::CancelScheduleRequest::default() };
@@ -404,7 +403,7 @@ impl Operator {
             let (name, note) = (decision.name.clone(), "by drill".to_owned());
             let request_id = self.request_id();
             match decision.status() {
-                v1::decision::Status::Proposed if self.dice.percent(25) => {
+                v1::decision::Status::Proposed if self.rng.percent(25) => {
                     let request = v1::ApproveDecisionRequest {
                         name,
                         note,
@@ -423,7 +422,7 @@ impl Operator {
                     );
                     std::mem::swap(&mut self.caller, &mut self.agent);
                 }
-                v1::decision::Status::Proposed if self.dice.percent(70) => {
+                v1::decision::Status::Proposed if self.rng.percent(70) => {
                     let request = v1::ApproveDecisionRequest {
                         name,
                         note,
@@ -457,7 +456,7 @@ impl Operator {
                         no_version
                     );
                 }
-                v1::decision::Status::Applied if self.dice.percent(10) => {
+                v1::decision::Status::Applied if self.rng.percent(10) => {
                     let request = v1::RevertDecisionRequest {
                         name,
                         note,
@@ -486,7 +485,7 @@ impl Operator {
         if let Some(answer) = self.caller.call(&format!("get {flag}"), request, act).await.ok() {
             let (answered, flag, stale) = (now_micros(), flag.to_owned(), self.caller.was_stale);
             let read = FlagRead { asked, answered, machine, stale, flag, version: answer.flag_version };
-            self.world.history.write(|seen| seen.reads.push(read));
+            self.simulation.history.write(|seen| seen.reads.push(read));
         }
     }
 }

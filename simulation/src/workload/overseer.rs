@@ -15,14 +15,14 @@ use crate::late::until_answered;
 use crate::trace::now_micros;
 
 /// Sets budgets until the run closes.
-pub async fn run(world: World) -> turmoil::Result {
-    let mut caller = world.caller("overseer", "human:overseer");
-    let mut dice = Dice::new(world.plan.seed, "overseer");
+pub async fn run(simulation: World) -> turmoil::Result {
+    let mut caller = simulation.caller("overseer", "human:overseer");
+    let mut rng = Dice::new(simulation.plan.seed, "overseer");
     let mut number = 0_u64;
-    while !world.stage.reached(Stage::Closing) {
-        tokio::time::sleep(Duration::from_millis(dice.between(2_000, 8_000))).await;
+    while !simulation.stage.reached(Stage::Closing) {
+        tokio::time::sleep(Duration::from_millis(rng.between(2_000, 8_000))).await;
         number = number.saturating_add(1);
-        let budget = u32::try_from(dice.between(4_500, 9_000)).unwrap_or(9_000);
+        let budget = u32::try_from(rng.between(4_500, 9_000)).unwrap_or(9_000);
         let oversight = v1::Oversight {
             name: format!("environments/{ENVIRONMENT}/oversight"),
             new_arm_budget_basis_points: Some(budget),
@@ -37,7 +37,9 @@ pub async fn run(world: World) -> turmoil::Result {
             AdministrationServiceClient::new(channel).set_oversight(request).await
         };
         let asked = now_micros();
-        if let (Answer::Ok(_), _) = until_answered(Some(&world), &mut caller, "budget", &request, act).await {
+        if let (Answer::Ok(_), _) =
+            until_answered(Some(&simulation), &mut caller, "budget", &request, act).await
+        {
             let command = Commanded {
                 asked,
                 answered: now_micros(),
@@ -46,7 +48,7 @@ pub async fn run(world: World) -> turmoil::Result {
                 flag: String::new(),
                 outcome: CommandOutcome::Done(None),
             };
-            world.history.write(|seen| seen.commands.push(command));
+            simulation.history.write(|seen| seen.commands.push(command));
         }
     }
     Ok(())

@@ -18,34 +18,40 @@ use crate::trace::now_micros;
 /// Pause between requests.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long a node may take for an evaluation, over a few attempts.
-const PATIENCE: Duration = Duration::from_millis(1_200);
+const TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Attempts. The first may fail on a connection from before a restart.
 const ATTEMPTS: usize = 3;
 
 /// Polls one machine until the run closes.
-pub async fn run(world: World, machine: Machine) -> turmoil::Result {
+pub async fn run(simulation: World, machine: Machine) -> turmoil::Result {
     let name = format!("sentinel-{}", machine.number);
-    let mut caller = Caller::new(&name, "agent:sentinel", &machine.name, world.trace.clone());
-    caller.deadline = PATIENCE;
+    let mut caller = Caller::new(&name, "agent:sentinel", &machine.name, simulation.trace.clone());
+    caller.deadline = TIMEOUT;
     let mut asked = 0_usize;
     // The disk that the node last served from, identified by the machine's wipe count.
     let mut served = None;
-    while !world.stage.reached(Stage::Closing) {
+    while !simulation.stage.reached(Stage::Closing) {
         tokio::time::sleep(PAUSE).await;
         asked = asked.saturating_add(1);
         if !machine.life.is_powered() {
             continue;
         }
         if asked.is_multiple_of(2) {
-            look(&world, &machine, &mut caller).await;
+            look(&simulation, &machine, &mut caller).await;
         } else if let Some(flag) = EXPERIMENTS.get(asked / 2 % EXPERIMENTS.len()) {
-            probe(&world, &machine, &mut caller, flag, &mut served).await;
+            probe(&simulation, &machine, &mut caller, flag, &mut served).await;
         }
     }
     Ok(())
 }
 
-async fn probe(world: &World, machine: &Machine, caller: &mut Caller, flag: &str, served: &mut Option<u64>) {
+async fn probe(
+    simulation: &World,
+    machine: &Machine,
+    caller: &mut Caller,
+    flag: &str,
+    served: &mut Option<u64>,
+) {
     let disk = machine.life.emptied();
     let (serves, stood, minor) =
         (machine.life.serves_from(), machine.life.times_stood(), machine.life.is_minor());
@@ -81,7 +87,7 @@ async fn probe(world: &World, machine: &Machine, caller: &mut Caller, flag: &str
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let _ = tokio::time::timeout(PATIENCE, attempts).await;
+    let _ = tokio::time::timeout(TIMEOUT, attempts).await;
     // A request proves nothing if the node stopped or paused during it.
     let ran = serves.is_some() && serves == machine.life.serves_from();
     let moved = stood == machine.life.times_stood() && !machine.life.stands();
@@ -95,10 +101,10 @@ async fn probe(world: &World, machine: &Machine, caller: &mut Caller, flag: &str
         minor: minor && machine.life.is_minor(),
         version,
     };
-    world.history.write(|seen| seen.probes.push(probe));
+    simulation.history.write(|seen| seen.probes.push(probe));
 }
 
-async fn look(world: &World, machine: &Machine, caller: &mut Caller) {
+async fn look(simulation: &World, machine: &Machine, caller: &mut Caller) {
     let act = |channel, request| async move { ClusterServiceClient::new(channel).get_cluster(request).await };
     let asked = now_micros();
     let answer = caller.call("get cluster", v1::GetClusterRequest::default(), act).await;
@@ -111,7 +117,7 @@ async fn look(world: &World, machine: &Machine, caller: &mut Caller) {
         leads: cluster.leader == cluster.node && cluster.node == machine.number,
     };
     if standing.leader != 0 {
-        world.leader.note(standing.term, standing.leader, &world.trace);
+        simulation.leader.note(standing.term, standing.leader, &simulation.trace);
     }
-    world.history.write(|seen| seen.standings.push(standing));
+    simulation.history.write(|seen| seen.standings.push(standing));
 }

@@ -32,9 +32,9 @@ struct Batch {
 }
 
 struct Service {
-    world: World,
+    simulation: World,
     caller: Caller,
-    dice: Dice,
+    rng: Dice,
     receipts: BTreeMap<(String, String), Receipted>,
     sequence: u64,
     unanswered: VecDeque<Batch>,
@@ -45,13 +45,13 @@ struct Service {
 
 /// Runs until the run closes and every batch is answered. A visitor only evaluates, so it has nothing to wait
 /// for.
-pub async fn run(world: World, name: String, visits: bool) -> turmoil::Result {
-    let dice = Dice::new(world.plan.seed, &name);
-    let caller = world.caller(&name, &format!("agent:{name}"));
+pub async fn run(simulation: World, name: String, visits: bool) -> turmoil::Result {
+    let rng = Dice::new(simulation.plan.seed, &name);
+    let caller = simulation.caller(&name, &format!("agent:{name}"));
     let mut service = Service {
-        world,
+        simulation,
         caller,
-        dice,
+        rng,
         receipts: BTreeMap::new(),
         sequence: 0,
         unanswered: VecDeque::new(),
@@ -60,9 +60,9 @@ pub async fn run(world: World, name: String, visits: bool) -> turmoil::Result {
         visits,
     };
     loop {
-        let think = service.dice.between(1, service.world.plan.think_max_ms);
+        let think = service.rng.between(1, service.simulation.plan.think_max_ms);
         tokio::time::sleep(Duration::from_millis(think)).await;
-        if service.world.stage.reached(Stage::Closing) {
+        if service.simulation.stage.reached(Stage::Closing) {
             service.cut_batch();
             if service.unanswered.is_empty() {
                 return Ok(());
@@ -75,7 +75,7 @@ pub async fn run(world: World, name: String, visits: bool) -> turmoil::Result {
             service.evaluate().await;
             continue;
         }
-        if service.unanswered.len() >= UNANSWERED_MAX || service.dice.percent(15) {
+        if service.unanswered.len() >= UNANSWERED_MAX || service.rng.percent(15) {
             service.send().await;
         } else {
             service.evaluate().await;
@@ -89,8 +89,8 @@ pub async fn run(world: World, name: String, visits: bool) -> turmoil::Result {
 impl Service {
     /// Occasionally switches nodes, since any node accepts events and evaluations.
     fn wander(&mut self) {
-        if self.dice.percent(5)
-            && let Some(machine) = self.dice.pick(&self.world.machines)
+        if self.rng.percent(5)
+            && let Some(machine) = self.rng.pick(&self.simulation.machines)
         {
             let name = machine.name.clone();
             self.caller.move_to(&name);
@@ -100,17 +100,17 @@ impl Service {
     /// The target machine and its node's boot number.
     fn asked(&self) -> (u64, u64) {
         let machine = self.caller.machine();
-        let found = self.world.machines.iter().find(|found| found.number == machine);
+        let found = self.simulation.machines.iter().find(|found| found.number == machine);
         found.map_or((machine, 0), |found| (machine, found.life()))
     }
 
     async fn evaluate(&mut self) {
-        let unit = format!("unit-{}", self.dice.between(1, self.world.plan.units));
-        let experiment = self.dice.pick(EXPERIMENTS).copied().unwrap_or(PLAIN_FLAG);
-        let flag = if self.dice.percent(10) { PLAIN_FLAG } else { experiment };
+        let unit = format!("unit-{}", self.rng.between(1, self.simulation.plan.units));
+        let experiment = self.rng.pick(EXPERIMENTS).copied().unwrap_or(PLAIN_FLAG);
+        let flag = if self.rng.percent(10) { PLAIN_FLAG } else { experiment };
         let key = (flag.to_owned(), unit.clone());
-        let sent = if self.dice.percent(50) { self.receipts.get(&key).cloned() } else { None };
-        let no_exposure = self.dice.percent(20);
+        let sent = if self.rng.percent(50) { self.receipts.get(&key).cloned() } else { None };
+        let no_exposure = self.rng.percent(20);
         let mut context = BTreeMap::from([("targetingKey".to_owned(), text(&unit))]);
         if let Some(sent) = &sent {
             context.insert("featureopsReceipt".to_owned(), text(&sent.receipt));
@@ -123,7 +123,7 @@ impl Service {
             expected_type: v1::ValueType::String.into(),
         };
         let (asked, (machine, life)) = (now_micros(), self.asked());
-        self.world.history.write(|seen| seen.asked.extend([(flag.to_owned(), unit.clone())]));
+        self.simulation.history.write(|seen| seen.asked.extend([(flag.to_owned(), unit.clone())]));
         let what = format!("evaluate {flag} {unit}");
         let act =
             |channel, request| async move { EvaluationServiceClient::new(channel).evaluate(request).await };
@@ -153,19 +153,19 @@ impl Service {
                     exposes: !no_exposure,
                     answer,
                 };
-                self.world.history.write(|seen| seen.evaluations.push(record));
+                self.simulation.history.write(|seen| seen.evaluations.push(record));
             }
             Answer::Refused(text) if text == GIVEN_UP => {}
             Answer::Unknown(_) if !self.caller.was_own_fault => {}
             Answer::Refused(text) | Answer::Unknown(text) => {
-                self.world.history.write(|seen| seen.failed_evaluations.push(format!("{what}: {text}")));
+                self.simulation.history.write(|seen| seen.failed_evaluations.push(format!("{what}: {text}")));
             }
         }
     }
 
     /// What the unit does after it was served an arm.
     fn after_arm(&mut self, flag: &str, unit: &str, no_exposure: bool, answer: &v1::EvaluateResponse) {
-        if no_exposure || self.dice.percent(20) {
+        if no_exposure || self.rng.percent(20) {
             let exposure = v1::Exposure {
                 experiment: flag.to_owned(),
                 unit: unit.to_owned(),
@@ -196,9 +196,9 @@ impl Service {
             });
             self.unanswered.push_back(Batch { body, record });
         }
-        let (effect, now_ms) = (self.world.plan.effect, now_micros() / 1_000);
+        let (effect, now_ms) = (self.simulation.plan.effect, now_micros() / 1_000);
         let treated = answer.variant.as_deref() == Some("treatment");
-        if treated && effect.harms(now_ms) && self.dice.percent(60) {
+        if treated && effect.harms(now_ms) && self.rng.percent(60) {
             self.outcomes.push(v1::Outcome {
                 metric: errors(flag),
                 unit: unit.to_owned(),
@@ -206,10 +206,10 @@ impl Service {
                 ..v1::Outcome::default()
             });
         }
-        if self.dice.percent(effect.clicks_percent(treated, now_ms)) {
-            let receipt = if self.dice.percent(50) { answer.receipt.clone() } else { String::new() };
+        if self.rng.percent(effect.clicks_percent(treated, now_ms)) {
+            let receipt = if self.rng.percent(50) { answer.receipt.clone() } else { String::new() };
             for metric in [converted(flag), clicks(flag)] {
-                let late = self.dice.percent(5);
+                let late = self.rng.percent(5);
                 self.outcomes.push(v1::Outcome {
                     metric,
                     unit: unit.to_owned(),
@@ -262,42 +262,42 @@ impl Service {
                 let act = |channel, request| async move {
                     FactServiceClient::new(channel).report_exposures(request).await
                 };
-                batch.record.copied |= again(&self.world, &self.caller, &what, request, act);
+                batch.record.copied |= again(&self.simulation, &self.caller, &what, request, act);
                 self.caller.call(&what, request.clone(), act).await
             }
             Body::Outcomes(request) => {
                 let act = |channel, request| async move {
                     FactServiceClient::new(channel).report_outcomes(request).await
                 };
-                batch.record.copied |= again(&self.world, &self.caller, &what, request, act);
+                batch.record.copied |= again(&self.simulation, &self.caller, &what, request, act);
                 self.caller.call(&what, request.clone(), act).await
             }
         };
         match answer {
             Answer::Ok(answer) => {
                 if answer.counted > 0 {
-                    self.plant_double(&batch).await;
+                    self.report_twice(&batch).await;
                 }
                 batch.record.answers.push(answer);
                 batch.record.answered = now_micros();
                 let again = batch.record.answers.len() == 1
-                    && self.dice.percent(self.world.plan.repeats_percent)
-                    && !self.world.stage.reached(Stage::Closing);
+                    && self.rng.percent(self.simulation.plan.repeats_percent)
+                    && !self.simulation.stage.reached(Stage::Closing);
                 if again {
                     self.unanswered.push_back(batch);
                 } else {
-                    self.world.history.write(|seen| seen.reports.push(batch.record));
+                    self.simulation.history.write(|seen| seen.reports.push(batch.record));
                 }
             }
             Answer::Refused(code) => {
                 batch.record.refused = Some(code);
-                self.world.history.write(|seen| seen.reports.push(batch.record));
+                self.simulation.history.write(|seen| seen.reports.push(batch.record));
             }
             Answer::Unknown(_) if batch.record.sends >= SENDS_MAX => {
-                self.world.history.write(|seen| seen.reports.push(batch.record));
+                self.simulation.history.write(|seen| seen.reports.push(batch.record));
             }
             Answer::Unknown(_) => {
-                tokio::time::sleep(Duration::from_millis(self.dice.between(20, 200))).await;
+                tokio::time::sleep(Duration::from_millis(self.rng.between(20, 200))).await;
                 self.unanswered.push_front(batch);
             }
         }
@@ -305,9 +305,9 @@ impl Service {
 
     /// The injected bug: resends the outcomes under another producer name, to model a node without
     /// deduplication.
-    async fn plant_double(&mut self, batch: &Batch) {
+    async fn report_twice(&mut self, batch: &Batch) {
         let Body::Outcomes(request) = &batch.body else { return };
-        if self.doubled || self.world.plan.plant != Some(Plant::DoubleCount) {
+        if self.doubled || self.simulation.plan.plant != Some(Plant::DoubleCount) {
             return;
         }
         self.doubled = true;
@@ -317,7 +317,7 @@ impl Service {
             let act = |channel, request| async move {
                 FactServiceClient::new(channel).report_outcomes(request).await
             };
-            if let Answer::Ok(_) = self.caller.call("report planted", request.clone(), act).await {
+            if let Answer::Ok(_) = self.caller.call("report injected", request.clone(), act).await {
                 return;
             }
         }

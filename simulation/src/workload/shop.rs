@@ -61,7 +61,7 @@ macro_rules! call {
         let request = $request;
         let act = |channel, request| async move { $client::new(channel).$method(request).await };
         let what = stringify!($method);
-        Box::pin(until_answered(Some(&$shop.world), &mut $shop.caller, what, &request, act)).await.0.ok()
+        Box::pin(until_answered(Some(&$shop.simulation), &mut $shop.caller, what, &request, act)).await.0.ok()
     }};
 }
 
@@ -79,28 +79,28 @@ async fn evaluate(
 }
 
 struct Shop {
-    world: World,
+    simulation: World,
     caller: Caller,
-    dice: Dice,
+    rng: Dice,
     requests: u64,
     batches: u64,
 }
 
 /// Sends traffic until the run closes, then stops the campaign.
-pub async fn run(world: World) -> turmoil::Result {
-    let (caller, dice) = (world.caller("shop", "human:shop"), Dice::new(world.plan.seed, "shop"));
-    let mut shop = Shop { world, caller, dice, requests: 0, batches: 0 };
-    while shop.set_up().await.is_none() && !shop.world.stage.reached(Stage::Closing) {
+pub async fn run(simulation: World) -> turmoil::Result {
+    let (caller, rng) = (simulation.caller("shop", "human:shop"), Dice::new(simulation.plan.seed, "shop"));
+    let mut shop = Shop { simulation, caller, rng, requests: 0, batches: 0 };
+    while shop.set_up().await.is_none() && !shop.simulation.stage.reached(Stage::Closing) {
         tokio::time::sleep(PAUSE).await;
     }
-    while !shop.world.stage.reached(Stage::Closing) {
+    while !shop.simulation.stage.reached(Stage::Closing) {
         shop.send_traffic().await;
-        if shop.dice.percent(25) && !shop.world.stage.reached(Stage::Healed) {
+        if shop.rng.percent(25) && !shop.simulation.stage.reached(Stage::Healed) {
             shop.resume().await;
         }
     }
     for _ in 0..EXTRA_BATCHES {
-        if shop.world.plan.stops() || shop.is_tripped(HARMFUL_FLAG).await {
+        if shop.simulation.plan.stops() || shop.is_tripped(HARMFUL_FLAG).await {
             break;
         }
         shop.send_traffic().await;
@@ -214,15 +214,15 @@ impl Shop {
     /// Evaluates the flags for new users on a random node, and reports what they did.
     async fn send_traffic(&mut self) {
         tokio::time::sleep(PAUSE).await;
-        if self.dice.percent(20)
-            && let Some(machine) = self.dice.pick(self.world.machines.as_slice())
+        if self.rng.percent(20)
+            && let Some(machine) = self.rng.pick(self.simulation.machines.as_slice())
             && machine.life.is_powered()
         {
             self.caller.move_to(&machine.name);
         }
         let mut visits: Vec<(&str, String)> = Vec::new();
         for (flag, users) in [(HARMFUL_FLAG, 40), (HARMLESS_FLAG, 10), (CAMPAIGN, 100)] {
-            visits.extend((0..users).map(|_| (flag, format!("{:x}", self.dice.bits()))));
+            visits.extend((0..users).map(|_| (flag, format!("{:x}", self.rng.bits()))));
         }
         let requests = visits.iter().map(|(flag, user)| v1::EvaluateRequest {
             environment: ENVIRONMENT.to_owned(),
@@ -236,7 +236,7 @@ impl Shop {
         };
         let mut outcomes = Vec::new();
         for ((flag, unit), variant) in visits.into_iter().zip(variants) {
-            if flag == CAMPAIGN && self.dice.percent(conversion(&variant).into()) {
+            if flag == CAMPAIGN && self.rng.percent(conversion(&variant).into()) {
                 outcomes.push(v1::Outcome {
                     metric: PURCHASE.to_owned(),
                     unit: unit.clone(),
@@ -244,7 +244,7 @@ impl Shop {
                 });
             }
             // The noise is below the guardrail's limit of 5%, so chance cannot explain a false alarm.
-            let value = self.dice.between(100, 104) * if variant == SLOW { 3 } else { 1 };
+            let value = self.rng.between(100, 104) * if variant == SLOW { 3 } else { 1 };
             outcomes.push(v1::Outcome {
                 metric: latency(flag),
                 unit,

@@ -21,7 +21,7 @@ use crate::trace::now_micros;
 /// Pause between polls.
 const LOOK: Duration = Duration::from_millis(250);
 /// Polls to wait for a replacement machine to be ready before giving up.
-const PATIENCE: u64 = 40;
+const LOOKS_MAX: u64 = 40;
 
 /// A coverage counter.
 pub const RAISED: &str = "feature level raised";
@@ -57,9 +57,9 @@ enum Work {
 }
 
 struct Steward {
-    world: World,
+    simulation: World,
     caller: Caller,
-    dice: Dice,
+    rng: Dice,
     request: u64,
     work: Work,
     drained: BTreeSet<u64>,
@@ -69,17 +69,17 @@ struct Steward {
 }
 
 /// Manages the cluster until the run closes and every node is a voter.
-pub async fn run(world: World) -> turmoil::Result {
-    let caller = world.caller("steward", "human:steward");
-    let dice = Dice::new(world.plan.seed, "steward");
+pub async fn run(simulation: World) -> turmoil::Result {
+    let caller = simulation.caller("steward", "human:steward");
+    let rng = Dice::new(simulation.plan.seed, "steward");
     let (work, drained) = (Work::None, BTreeSet::new());
     let mut steward =
-        Steward { world, caller, dice, request: 0, work, drained, next_ms: 8_000, raised: false };
+        Steward { simulation, caller, rng, request: 0, work, drained, next_ms: 8_000, raised: false };
     loop {
         tokio::time::sleep(LOOK).await;
-        let leader = steward.world.leader.get();
+        let leader = steward.simulation.leader.get();
         if let Some(machine) = steward.machine(leader)
-            && steward.dice.percent(70)
+            && steward.rng.percent(70)
         {
             steward.caller.move_to(&machine.name);
         }
@@ -87,13 +87,13 @@ pub async fn run(world: World) -> turmoil::Result {
             |channel, request| async move { ClusterServiceClient::new(channel).get_cluster(request).await };
         let asked = steward.caller.call("look at cluster", v1::GetClusterRequest::default(), act).await;
         let Some(cluster) = asked.ok() else {
-            if steward.world.given_up.get() && steward.world.stage.reached(Stage::Closing) {
+            if steward.simulation.given_up.get() && steward.simulation.stage.reached(Stage::Closing) {
                 return Ok(());
             }
             continue;
         };
-        let closing = steward.world.stage.reached(Stage::Closing);
-        if steward.world.given_up.get() {
+        let closing = steward.simulation.stage.reached(Stage::Closing);
+        if steward.simulation.given_up.get() {
             // A halted state machine cannot promote or remove members.
             if closing {
                 return Ok(());
@@ -107,10 +107,10 @@ pub async fn run(world: World) -> turmoil::Result {
             return Ok(());
         }
         let now_ms = now_micros() / 1_000;
-        if !steward.world.stage.reached(Stage::Healed) && now_ms >= steward.next_ms {
-            let most = steward.world.plan.churn_max_ms;
-            steward.next_ms = now_ms.saturating_add(steward.dice.between(500, most));
-            if steward.world.plan.upgrades {
+        if !steward.simulation.stage.reached(Stage::Healed) && now_ms >= steward.next_ms {
+            let most = steward.simulation.plan.churn_max_ms;
+            steward.next_ms = now_ms.saturating_add(steward.rng.between(500, most));
+            if steward.simulation.plan.upgrades {
                 steward.raise().await;
             }
             steward.churn(&cluster).await;
@@ -126,11 +126,11 @@ impl Steward {
     /// Whether this view of the cluster is the newest leader's. A lagging node's view is no basis for
     /// removing a member or considering a change done.
     fn is_told(&self, cluster: &v1::Cluster) -> bool {
-        cluster.leader == cluster.node && cluster.leader != 0 && cluster.term >= self.world.leader.term()
+        cluster.leader == cluster.node && cluster.leader != 0 && cluster.term >= self.simulation.leader.term()
     }
 
     fn machine(&self, number: u64) -> Option<Machine> {
-        self.world.machines.iter().find(|machine| machine.number == number).cloned()
+        self.simulation.machines.iter().find(|machine| machine.number == number).cloned()
     }
 
     fn request_id(&mut self) -> String {
@@ -150,7 +150,7 @@ impl Steward {
     {
         let answer = self.caller.call(what, request, act).await;
         if matches!(answer, Answer::Ok(_)) {
-            self.world.trace.note("steward", what);
+            self.simulation.trace.note("steward", what);
         }
         answer
     }
@@ -173,7 +173,7 @@ impl Steward {
         };
         let mut whole = !matches!(self.work, Work::None) || self.clear(cluster).await;
         let powered: Vec<u64> = self
-            .world
+            .simulation
             .machines
             .iter()
             .filter(|machine| machine.life.is_powered() && machine.number != visitor)
@@ -189,7 +189,7 @@ impl Steward {
                 None => whole = false,
             }
         }
-        if self.world.stage.reached(Stage::Closing) {
+        if self.simulation.stage.reached(Stage::Closing) {
             for node in std::mem::take(&mut self.drained) {
                 self.drain(node, true).await;
             }
@@ -199,17 +199,17 @@ impl Steward {
 
     /// Starts handling a disk loss that a fault caused.
     fn take_up(&mut self) {
-        let lost = self.world.works.get();
+        let lost = self.simulation.works.get();
         if matches!(self.work, Work::None) && lost != 0 {
             self.work = Work::Readmit { machine: lost, removed: false, lost: 0 };
         }
     }
 
     fn done(&mut self, what: &'static str) {
-        self.world.trace.note("steward", what);
-        self.world.history.write(|seen| seen.ended_well.push(what));
+        self.simulation.trace.note("steward", what);
+        self.simulation.history.write(|seen| seen.ended_well.push(what));
         self.work = Work::None;
-        self.world.works.end();
+        self.simulation.works.end();
     }
 
     async fn promote(&mut self, node: u64) {
@@ -264,7 +264,7 @@ impl Steward {
         } else if votes(new) {
             // The change is half done, so just remove the old member.
             self.remove(old).await;
-        } else if looks > PATIENCE {
+        } else if looks > LOOKS_MAX {
             self.send_back(new).await;
         }
     }
@@ -273,7 +273,8 @@ impl Steward {
     /// so it must rejoin with an empty folder.
     async fn send_back(&mut self, new: u64) {
         let Some(machine) = self.machine(new) else { return };
-        let mut caller = Caller::new("steward", "human:steward", &machine.name, self.world.trace.clone());
+        let mut caller =
+            Caller::new("steward", "human:steward", &machine.name, self.simulation.trace.clone());
         let act =
             |channel, request| async move { ClusterServiceClient::new(channel).get_cluster(request).await };
         let told = caller.call("ask the newcomer", v1::GetClusterRequest::default(), act).await.ok();
@@ -289,7 +290,7 @@ impl Steward {
     async fn visit(&mut self, cluster: &v1::Cluster, machine: u64, looks: u64) {
         let knows = role(cluster, machine).is_some();
         self.work = Work::Visit { machine, looks: looks.saturating_add(1) };
-        if looks <= PATIENCE / 2 && !self.world.stage.reached(Stage::Healed) {
+        if looks <= LOOKS_MAX / 2 && !self.simulation.stage.reached(Stage::Healed) {
             return;
         }
         // Retire it first, because it could be admitted at any time while it runs.
@@ -302,7 +303,7 @@ impl Steward {
 
     /// Removes a retired machine that a delayed join request made a member.
     async fn clear(&mut self, cluster: &v1::Cluster) -> bool {
-        let machines = self.world.machines.iter();
+        let machines = self.simulation.machines.iter();
         let gone = machines.filter(|machine| !machine.life.is_powered()).map(|machine| machine.number);
         let Some(left) = gone.into_iter().find(|number| role(cluster, *number).is_some()) else {
             return true;
@@ -313,7 +314,7 @@ impl Steward {
 
     /// Raises the cluster to the newest feature level, once every machine has the release for it.
     async fn raise(&mut self) {
-        if self.raised || self.world.machines.iter().any(|machine| machine.life.level_max().is_some()) {
+        if self.raised || self.simulation.machines.iter().any(|machine| machine.life.level_max().is_some()) {
             return;
         }
         let request = v1::RaiseLevelRequest {
@@ -325,8 +326,8 @@ impl Steward {
             |channel, request| async move { UpgradeServiceClient::new(channel).raise_level(request).await };
         if self.caller.call("raise level", request, act).await.ok().is_some() {
             self.raised = true;
-            self.world.trace.note("steward", RAISED);
-            self.world.history.write(|seen| seen.ended_well.push(RAISED));
+            self.simulation.trace.note("steward", RAISED);
+            self.simulation.history.write(|seen| seen.ended_well.push(RAISED));
         }
     }
 
@@ -341,10 +342,10 @@ impl Steward {
         let is_in = role(cluster, machine).is_some();
         if is_in {
             let fault = format!("node {machine} knows less than the cluster's feature level, and was let in");
-            self.world.history.write(|seen| seen.ended.push(fault));
+            self.simulation.history.write(|seen| seen.ended.push(fault));
         }
-        let has_asked = looks > PATIENCE / 2;
-        if is_in || has_asked || self.world.stage.reached(Stage::Healed) {
+        let has_asked = looks > LOOKS_MAX / 2;
+        if is_in || has_asked || self.simulation.stage.reached(Stage::Healed) {
             if let Some(machine) = self.machine(machine) {
                 machine.life.set_level_max(None);
                 machine.life.retire();
@@ -374,11 +375,11 @@ impl Steward {
             .filter(|member| matches!(member.role(), Role::Voter | Role::Leader))
             .map(|member| member.node)
             .collect();
-        let Some(node) = self.dice.pick(&voters).copied() else { return };
+        let Some(node) = self.rng.pick(&voters).copied() else { return };
         let is_spare =
             |machine: &&Machine| !machine.life.is_powered() && role(cluster, machine.number).is_none();
-        let spare = self.world.machines.iter().find(is_spare).cloned();
-        match self.dice.between(0, 9) {
+        let spare = self.simulation.machines.iter().find(is_spare).cloned();
+        match self.rng.between(0, 9) {
             0..=2 => {
                 let request = v1::TransferLeadershipRequest { node, request_id: self.request_id() };
                 let act = |channel, request| async move {
@@ -391,7 +392,7 @@ impl Steward {
                 None => self.drain(node, false).await,
             },
             5 => {
-                let owner_weight = u32::try_from(self.dice.between(1, 300)).unwrap_or(100);
+                let owner_weight = u32::try_from(self.rng.between(1, 300)).unwrap_or(100);
                 let request = v1::SetOwnerWeightRequest {
                     node,
                     owner_weight,
@@ -404,13 +405,13 @@ impl Steward {
                 let _ = self.ask(&format!("weigh {node}"), request, act).await;
             }
             _ => {
-                let Some(spare) = spare.filter(|_| self.world.works.begin(node)) else { return };
-                let outdated = self.raised && self.dice.percent(60);
+                let Some(spare) = spare.filter(|_| self.simulation.works.begin(node)) else { return };
+                let outdated = self.raised && self.rng.percent(60);
                 spare.life.set_level_max(outdated.then_some(FIRST_FEATURE_LEVEL));
                 spare.life.set_powered(true);
                 self.work = if outdated {
                     Work::Outdated { machine: spare.number, looks: 0 }
-                } else if self.dice.percent(70) {
+                } else if self.rng.percent(70) {
                     Work::Replace { old: node, new: spare.number, looks: 0 }
                 } else {
                     Work::Visit { machine: spare.number, looks: 0 }

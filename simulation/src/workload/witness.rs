@@ -12,19 +12,19 @@ use crate::history::FlagRead;
 use crate::trace::now_micros;
 
 /// Reads until the run closes.
-pub async fn run(world: World) -> turmoil::Result {
-    let mut caller = world.caller("witness", "human:witness");
-    let mut dice = Dice::new(world.plan.seed, "witness");
-    while !world.stage.reached(Stage::Closing) {
-        let pause = dice.between(60, 500);
+pub async fn run(simulation: World) -> turmoil::Result {
+    let mut caller = simulation.caller("witness", "human:witness");
+    let mut rng = Dice::new(simulation.plan.seed, "witness");
+    while !simulation.stage.reached(Stage::Closing) {
+        let pause = rng.between(60, 500);
         tokio::time::sleep(Duration::from_millis(pause)).await;
-        if let Some(machine) = dice.pick(&world.machines)
+        if let Some(machine) = rng.pick(&simulation.machines)
             && machine.life.is_powered()
         {
             caller.move_to(&machine.name);
         }
-        let experiment = dice.pick(EXPERIMENTS).copied().unwrap_or(PLAIN_FLAG);
-        let flag = if dice.percent(30) { PLAIN_FLAG } else { experiment };
+        let experiment = rng.pick(EXPERIMENTS).copied().unwrap_or(PLAIN_FLAG);
+        let flag = if rng.percent(30) { PLAIN_FLAG } else { experiment };
         let (asked, machine) = (now_micros(), caller.machine());
         let request = v1::GetFlagRequest { name: flag_name(flag) };
         let act = |channel, request| async move { FlagServiceClient::new(channel).get_flag(request).await };
@@ -37,7 +37,7 @@ pub async fn run(world: World) -> turmoil::Result {
                 flag: flag.to_owned(),
                 version: answer.flag_version,
             };
-            world.history.write(|seen| seen.reads.push(read));
+            simulation.history.write(|seen| seen.reads.push(read));
         }
     }
     Ok(())

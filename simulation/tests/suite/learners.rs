@@ -1,8 +1,5 @@
 //! Learner faults on three simulated nodes: whatever happens to a run, the previous model keeps serving.
 
-#![recursion_limit = "256"]
-#![allow(clippy::unwrap_used, reason = "a test may fail loudly")]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,5 @@
 //! Every kind of background task panics and hangs on three simulated nodes. Each recovers alone, and guardrails keep acting.
 
-#![recursion_limit = "256"]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "a test may fail loudly")]
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -11,8 +11,6 @@
 //! reduce to the choice of which message arrives next, so the model's state is just the log. A crashed owner
 //! keeps nothing, so each proposal comes from fresh decision logic that has seen one view.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may fail loudly")]
-
 use std::collections::BTreeMap;
 
 use featureops_decision::chance::Chance;
@@ -251,8 +249,8 @@ fn sent(log: &[Command], message: Message, restamps: bool) -> (OwnerStamp, v1::D
     said(&log[..usize::from(message.learned)], message.node, restamps).unwrap()
 }
 
-fn commands(world: &World) -> Vec<Command> {
-    world.iter().map(|(command, _)| *command).collect()
+fn commands(simulation: &World) -> Vec<Command> {
+    simulation.iter().map(|(command, _)| *command).collect()
 }
 
 impl Model for Fencing {
@@ -263,8 +261,8 @@ impl Model for Fencing {
         vec![World::new()]
     }
 
-    fn actions(&self, world: &World, next: &mut Vec<Command>) {
-        let log = commands(world);
+    fn actions(&self, simulation: &World, next: &mut Vec<Command>) {
+        let log = commands(simulation);
         if log.len() == LOG_MAX {
             return;
         }
@@ -280,65 +278,67 @@ impl Model for Fencing {
         }
     }
 
-    fn next_state(&self, world: &World, command: Command) -> Option<World> {
-        let before = commands(world);
+    fn next_state(&self, simulation: &World, command: Command) -> Option<World> {
+        let before = commands(simulation);
         let mut fold = replayed(&self.begin, &before, self.restamps);
         let outcome = append(&mut fold, &before, command, self.restamps);
         fold.state.check().unwrap();
-        Some([world.as_slice(), &[(command, outcome)]].concat())
+        Some([simulation.as_slice(), &[(command, outcome)]].concat())
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(
                 "a decision that is applied was made knowing all that binds it",
-                |_, world: &World| {
-                    accepted(world).all(|(at, message)| {
-                        world[usize::from(message.learned)..at].iter().all(|(command, outcome)| {
+                |_, simulation: &World| {
+                    accepted(simulation).all(|(at, message)| {
+                        simulation[usize::from(message.learned)..at].iter().all(|(command, outcome)| {
                             *outcome != Outcome::Applied || *command == Command::Tick
                         })
                     })
                 },
             ),
-            Property::always("nothing is applied while a person's trip stands", |_, world: &World| {
-                accepted(world).all(|(at, _)| {
-                    let last = world[..at].iter().rev().find(|(command, outcome)| {
+            Property::always("nothing is applied while a person's trip stands", |_, simulation: &World| {
+                accepted(simulation).all(|(at, _)| {
+                    let last = simulation[..at].iter().rev().find(|(command, outcome)| {
                         *outcome == Outcome::Applied && matches!(command, Command::Trip | Command::Resume)
                     });
                     !matches!(last, Some((Command::Trip, _)))
                 })
             }),
-            Property::sometimes("a decision is applied", |_, world: &World| accepted(world).next().is_some()),
-            Property::sometimes("the other node's is, after a move", |_, world: &World| {
-                accepted(world).any(|(_, message)| message.node == 1)
+            Property::sometimes("a decision is applied", |_, simulation: &World| {
+                accepted(simulation).next().is_some()
             }),
-            Property::sometimes("two are", |_, world: &World| accepted(world).count() == 2),
-            Property::sometimes("a late one of the owner before is fenced", |_, world: &World| {
-                refused(world, "FENCED")
+            Property::sometimes("the other node's is, after a move", |_, simulation: &World| {
+                accepted(simulation).any(|(_, message)| message.node == 1)
             }),
-            Property::sometimes("one from before a person's command is stale", |_, world: &World| {
-                refused(world, "STALE_DECISION")
+            Property::sometimes("two are", |_, simulation: &World| accepted(simulation).count() == 2),
+            Property::sometimes("a late one of the owner before is fenced", |_, simulation: &World| {
+                refused(simulation, "FENCED")
             }),
-            Property::sometimes("one that raced a trip is refused", |_, world: &World| {
-                refused(world, "TRIPPED")
+            Property::sometimes("one from before a person's command is stale", |_, simulation: &World| {
+                refused(simulation, "STALE_DECISION")
             }),
-            Property::sometimes("a doubled one is answered as before", |_, world: &World| {
-                world.iter().any(|(_, outcome)| *outcome == Outcome::Repeated)
+            Property::sometimes("one that raced a trip is refused", |_, simulation: &World| {
+                refused(simulation, "TRIPPED")
+            }),
+            Property::sometimes("a doubled one is answered as before", |_, simulation: &World| {
+                simulation.iter().any(|(_, outcome)| *outcome == Outcome::Repeated)
             }),
         ]
     }
 }
 
 /// The decisions that were applied, and where.
-fn accepted(world: &World) -> impl Iterator<Item = (usize, Message)> {
-    world.iter().enumerate().filter_map(|(at, (command, outcome))| match (command, outcome) {
+fn accepted(simulation: &World) -> impl Iterator<Item = (usize, Message)> {
+    simulation.iter().enumerate().filter_map(|(at, (command, outcome))| match (command, outcome) {
         (Command::Decide(message), Outcome::Applied) => Some((at, *message)),
         _ => None,
     })
 }
 
-fn refused(world: &World, code: &str) -> bool {
-    world.iter().any(|(command, outcome)| {
+fn refused(simulation: &World, code: &str) -> bool {
+    simulation.iter().any(|(command, outcome)| {
         matches!(command, Command::Decide(_)) && matches!(outcome, Outcome::Refused(why) if *why == code)
     })
 }

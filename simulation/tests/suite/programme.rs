@@ -1,7 +1,5 @@
 //! A programme is deterministic, violates no invariant, and makes good decisions against the ground truth.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail loudly")]
-
 use featureops_simulation::programme::{Size, run};
 
 #[test]

@@ -1,15 +1,10 @@
 //! Tests the simulator binary, one process per seed. Determinism comes first because everything else depends
 //! on it.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "tests say so by failing"
-)]
-
 use std::process::{Command, Output};
+
+use featureops_simulation::features::{self, FeatureBug};
+use featureops_simulation::plan::Plan;
 
 /// Runs the simulator, or another build of it, and returns what it printed.
 fn simulate(words: &[&str]) -> (Output, String) {
@@ -34,6 +29,36 @@ fn a_seed_determines_the_run_and_seeds_differ() {
     };
     meta("1", "3");
     assert_ne!(digest(&meta("1", "1")), digest(&meta("2", "1")));
+}
+
+#[test]
+fn a_short_run_exercises_changes_rollouts_links_and_results() {
+    let seed = (0..).find(|seed| features::are_active(&Plan::among(*seed, None, Some(1)))).unwrap();
+    let (output, text) = simulate(&["run", "--seed", &seed.to_string(), "--nodes", "1", "--seconds", "25"]);
+    assert!(output.status.success(), "{text}");
+    let count = |start: &str, before: &str| -> u64 {
+        let line = text.lines().find(|line| line.trim_start().starts_with(start));
+        let (_, rest) =
+            line.and_then(|line| line.rsplit_once(before)).unwrap_or_else(|| panic!("{start}: {text}"));
+        rest.split([' ', ',']).next().unwrap().parse().unwrap()
+    };
+    for bug in FeatureBug::ALL {
+        assert!(count(bug.checker, "looked at ") > 0, "{}: {text}", bug.checker);
+    }
+    for situation in [
+        "change applied to several flags",
+        "timed change applied",
+        "change rejected or cancelled",
+        "change reviews raced",
+        "rollout completed",
+        "rollout rolled back",
+        "rollout paused by a person",
+        "sign-ins raced on one device",
+        "result compared with acknowledged events",
+        "experiment shipped automatically",
+    ] {
+        assert!(count(&format!("situation {situation}"), ": ") > 0, "{situation}: {text}");
+    }
 }
 
 #[test]

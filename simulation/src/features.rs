@@ -1,0 +1,109 @@
+//! The workloads for change requests, rollouts, sign-in links and experiment results: which runs have them, what they
+//! record, and their coverage counters.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub use crate::feature_bugs::FeatureBug;
+use crate::plan::Plan;
+use crate::workload::approvals::Approvals;
+use crate::workload::results::Results;
+use crate::workload::rollouts::Rollout;
+
+/// Options of a run that no seed selects.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// A bug to inject into what these workloads recorded.
+    pub bug: Option<&'static FeatureBug>,
+    /// Turns the event history on in multi-node runs, with its events in the replicated buffer and no files. The run may
+    /// then not repeat exactly, because the history's upkeep task uses a real thread.
+    pub event_history: bool,
+}
+
+impl Options {
+    pub(crate) fn has_history(self, plan: &Plan) -> bool {
+        // A single node would keep its history in a real folder.
+        self.event_history && plan.machines > 1 && are_active(plan)
+    }
+}
+
+/// Whether a run has these workloads. They need the newest feature level, default ledger budgets, and writes to the end.
+#[must_use]
+pub fn are_active(plan: &Plan) -> bool {
+    plan.seed.is_multiple_of(2)
+        && plan.brim.is_none()
+        && !plan.upgrades
+        && plan.plant.is_none()
+        && !plan.stops()
+}
+
+/// What the workloads' clients saw.
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    pub approvals: Approvals,
+    pub rollouts: Vec<Rollout>,
+    pub results: Results,
+    pub counters: BTreeMap<&'static str, u64>,
+}
+
+/// The shared record. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Recorder(Arc<Mutex<Observed>>);
+
+impl Recorder {
+    pub fn with<T>(&self, access: impl FnOnce(&mut Observed) -> T) -> T {
+        access(&mut self.0.lock())
+    }
+
+    pub fn count(&self, counter: &'static str) {
+        self.with(|observed| *observed.counters.entry(counter).or_default() += 1);
+    }
+}
+
+/// The names of the coverage counters.
+pub(crate) mod counter {
+    pub const CHANGE_APPLIED: &str = "change applied to several flags";
+    pub const CHANGE_TIMED: &str = "timed change applied";
+    pub const CHANGE_WITHDRAWN: &str = "change rejected or cancelled";
+    pub const CHANGE_RACED: &str = "change reviews raced";
+    pub const CHANGE_RETRIED: &str = "change review retried";
+    pub const ROLLOUT_COMPLETED: &str = "rollout completed";
+    pub const ROLLOUT_ROLLED_BACK: &str = "rollout rolled back";
+    pub const ROLLOUT_PAUSED: &str = "rollout paused by a person";
+    pub const ROLLOUT_CANCELLED: &str = "rollout cancelled by a person";
+    pub const LINK_RACED: &str = "sign-ins raced on one device";
+    pub const LINK_RETRIED: &str = "sign-in link retried";
+    pub const RESULT_COMPARED: &str = "result compared with acknowledged events";
+    pub const SHIPPED: &str = "experiment shipped automatically";
+    pub const HISTORY_COMPARED: &str = "result read from the history";
+    pub const HISTORY_SHIPPED: &str = "experiment shipped on the history's sums";
+
+    pub const ALWAYS: &[&str] = &[
+        CHANGE_APPLIED,
+        CHANGE_TIMED,
+        CHANGE_WITHDRAWN,
+        CHANGE_RACED,
+        CHANGE_RETRIED,
+        ROLLOUT_COMPLETED,
+        ROLLOUT_ROLLED_BACK,
+        ROLLOUT_PAUSED,
+        ROLLOUT_CANCELLED,
+        LINK_RACED,
+        LINK_RETRIED,
+        RESULT_COMPARED,
+        SHIPPED,
+    ];
+    pub const WITH_HISTORY: &[&str] = &[HISTORY_COMPARED, HISTORY_SHIPPED];
+}
+
+impl Observed {
+    /// Every counter that a run with these options can reach, also those at zero.
+    pub fn coverage(&self, options: Options) -> impl Iterator<Item = (&'static str, u64)> {
+        let names =
+            counter::ALWAYS.iter().chain(counter::WITH_HISTORY.iter().filter(move |_| options.event_history));
+        names.map(|name| (*name, self.counters.get(name).copied().unwrap_or(0)))
+    }
+}

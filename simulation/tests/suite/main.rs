@@ -1,0 +1,16 @@
+//! Tests of the simulator binary, and of real nodes and decision logic under simulated faults.
+
+#![recursion_limit = "256"]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "a test may fail loudly"
+)]
+
+mod fencing;
+mod learners;
+mod programme;
+mod runs;
+mod supervision;
