@@ -7,12 +7,12 @@ use featureops_decision::owner::{Action, Config, Event, Owner};
 /// Pure decision logic: takes an event and returns actions.
 pub trait Mind: Send + 'static {
     /// One step; see `featureops_decision::owner`.
-    fn step(&mut self, event: Event, now_ms: i64, chance: &mut Chance) -> Vec<Action>;
+    fn step(&mut self, event: Event, now_ms: i64, rng: &mut Chance) -> Vec<Action>;
 }
 
 impl Mind for Owner {
-    fn step(&mut self, event: Event, now_ms: i64, chance: &mut Chance) -> Vec<Action> {
-        Owner::step(self, event, now_ms, chance)
+    fn step(&mut self, event: Event, now_ms: i64, rng: &mut Chance) -> Vec<Action> {
+        Owner::step(self, event, now_ms, rng)
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn task(experiment: u32, epoch: u64, notices: &Arc<Notices>, ports: &
 }
 
 async fn run(experiment: u32, epoch: u64, notices: Arc<Notices>, ports: Ports) {
-    let mut mind = ports.minds.mind(experiment);
+    let mut logic = ports.minds.mind(experiment);
     // From the last view. The next step's randomness is derived from them.
     let (mut seed, mut last_sequence) = (0, 0_u64);
     let mut pending = JoinSet::new();
@@ -73,8 +73,8 @@ async fn run(experiment: u32, epoch: u64, notices: Arc<Notices>, ports: Ports) {
             }
         };
         let actions;
-        (mind, actions) =
-            step(&ports, mind, event, chance_of(seed, epoch, last_sequence.saturating_add(1))).await;
+        (logic, actions) =
+            step(&ports, logic, event, chance_of(seed, epoch, last_sequence.saturating_add(1))).await;
         for action in actions {
             match action {
                 Action::Submit { stamp, decision } => {
@@ -92,14 +92,14 @@ async fn run(experiment: u32, epoch: u64, notices: Arc<Notices>, ports: Ports) {
 
 async fn step(
     ports: &Ports,
-    mut mind: Box<dyn Mind>,
+    mut logic: Box<dyn Mind>,
     event: Event,
-    mut chance: Chance,
+    mut rng: Chance,
 ) -> (Box<dyn Mind>, Vec<Action>) {
     let (now_ms, (sender, receiver)) = (ports.clock.now_ms(), oneshot::channel());
     let work = move || {
-        let actions = catch_unwind(AssertUnwindSafe(|| mind.step(event, now_ms, &mut chance)));
-        drop(sender.send(actions.map(|actions| (mind, actions))));
+        let actions = catch_unwind(AssertUnwindSafe(|| logic.step(event, now_ms, &mut rng)));
+        drop(sender.send(actions.map(|actions| (logic, actions))));
     };
     ports.compute.run(Box::new(work)).await;
     match receiver.await {

@@ -97,7 +97,7 @@ struct Simple {
 }
 
 impl Mind for Simple {
-    fn step(&mut self, event: Event, _now_ms: i64, _chance: &mut Chance) -> Vec<Action> {
+    fn step(&mut self, event: Event, _now_ms: i64, _rng: &mut Chance) -> Vec<Action> {
         let submit = |stamp| Action::Submit { stamp, decision: Box::new(v1::Decision::default()) };
         match event {
             Event::Frozen(view) => {
@@ -124,21 +124,21 @@ impl Mind for Simple {
 }
 
 #[derive(Clone, Default)]
-struct SimpleMinds(Arc<AtomicU64>);
+struct SimpleFactory(Arc<AtomicU64>);
 
-impl Minds for SimpleMinds {
+impl Minds for SimpleFactory {
     fn mind(&self, _experiment: u32) -> Box<dyn Mind> {
         Box::new(Simple { panics: Arc::clone(&self.0), waiting: None })
     }
 }
 
-fn ports(table: &Arc<Table>, minds: &SimpleMinds) -> Ports {
+fn ports(table: &Arc<Table>, factory: &SimpleFactory) -> Ports {
     Ports {
         proposer: table.clone(),
         views: table.clone(),
         clock: Arc::new(Stopped),
         compute: Arc::new(Inline),
-        minds: Arc::new(minds.clone()),
+        minds: Arc::new(factory.clone()),
     }
 }
 
@@ -156,11 +156,11 @@ async fn until(so: impl Fn() -> bool) {
 #[tokio::test(start_paused = true)]
 async fn decision_logic_that_panics_restarts_from_the_view_and_continues() {
     let table = Table::with(1..=1);
-    let minds = SimpleMinds::default();
-    let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
+    let factory = SimpleFactory::default();
+    let owners = Owners::start(ports(&table, &factory), Restarts::default()).await.unwrap();
     owners.assigned(1, 1).unwrap();
     until(|| table.sequences(1) == [1]).await;
-    minds.0.store(2, Ordering::SeqCst);
+    factory.0.store(2, Ordering::SeqCst);
     owners.frozen(1);
     // Two crashes, two pauses; then the sequence goes on where the log left it: nothing lost, nothing twice.
     until(|| table.sequences(1) == [1, 2]).await;
@@ -172,9 +172,9 @@ async fn decision_logic_that_panics_restarts_from_the_view_and_continues() {
 #[tokio::test(start_paused = true)]
 async fn after_too_many_crashes_an_owner_is_suspended_and_a_new_epoch_starts_it() {
     let table = Table::with(1..=2);
-    let minds = SimpleMinds::default();
-    minds.0.store(5, Ordering::SeqCst);
-    let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
+    let factory = SimpleFactory::default();
+    factory.0.store(5, Ordering::SeqCst);
+    let owners = Owners::start(ports(&table, &factory), Restarts::default()).await.unwrap();
     owners.assigned(1, 1).unwrap();
     until(|| matches!(owners.health()[0].standing, Standing::Held { .. })).await;
     let Standing::Held { reason } = owners.health()[0].standing.clone() else { unreachable!() };
@@ -193,8 +193,8 @@ async fn after_too_many_crashes_an_owner_is_suspended_and_a_new_epoch_starts_it(
 #[tokio::test(start_paused = true)]
 async fn thousands_of_owners_start_and_stop_and_none_proposes_afterwards() {
     let table = Table::with(1..=2_000);
-    let minds = SimpleMinds::default();
-    let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
+    let factory = SimpleFactory::default();
+    let owners = Owners::start(ports(&table, &factory), Restarts::default()).await.unwrap();
     for experiment in 1..=2_000 {
         owners.assigned(experiment, 1).unwrap();
     }
@@ -216,9 +216,9 @@ async fn thousands_of_owners_start_and_stop_and_none_proposes_afterwards() {
 #[tokio::test(start_paused = true)]
 async fn two_nodes_in_one_process_own_the_same_experiments_without_a_collision() {
     let (one, two) = (Table::with(1..=50), Table::with(1..=50));
-    let minds = SimpleMinds::default();
-    let first = Owners::start(ports(&one, &minds), Restarts::default()).await.unwrap();
-    let second = Owners::start(ports(&two, &minds), Restarts::default()).await.unwrap();
+    let factory = SimpleFactory::default();
+    let first = Owners::start(ports(&one, &factory), Restarts::default()).await.unwrap();
+    let second = Owners::start(ports(&two, &factory), Restarts::default()).await.unwrap();
     for experiment in 1..=50 {
         first.assigned(experiment, 1).unwrap();
         second.assigned(experiment, 1).unwrap();
@@ -234,8 +234,8 @@ async fn two_nodes_in_one_process_own_the_same_experiments_without_a_collision()
 #[tokio::test(start_paused = true)]
 async fn notices_are_coalesced_to_one_in_flight_and_the_newest_view_is_read() {
     let table = Table::with(1..=1);
-    let minds = SimpleMinds::default();
-    let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
+    let factory = SimpleFactory::default();
+    let owners = Owners::start(ports(&table, &factory), Restarts::default()).await.unwrap();
     owners.assigned(1, 1).unwrap();
     until(|| table.sequences(1) == [1]).await;
     let casts = owners.casts();
@@ -250,9 +250,9 @@ async fn notices_are_coalesced_to_one_in_flight_and_the_newest_view_is_read() {
 #[tokio::test(start_paused = true)]
 async fn an_unanswered_proposal_is_repeated_under_its_own_sequence() {
     let table = Table::with(1..=1);
-    let minds = SimpleMinds::default();
+    let factory = SimpleFactory::default();
     *table.answers.lock() = vec![Answer::Accepted, Answer::Unknown, Answer::Unknown];
-    let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
+    let owners = Owners::start(ports(&table, &factory), Restarts::default()).await.unwrap();
     owners.assigned(1, 1).unwrap();
     until(|| !table.sequences(1).is_empty()).await;
     assert_eq!(table.sequences(1), [1]);
@@ -263,8 +263,8 @@ async fn an_unanswered_proposal_is_repeated_under_its_own_sequence() {
 async fn a_view_of_another_epoch_is_never_acted_on() {
     let table = Table::with(1..=1);
     table.views.lock().get_mut(&1).unwrap().frozen.epoch = 7;
-    let minds = SimpleMinds::default();
-    let owners = Owners::start(ports(&table, &minds), Restarts::default()).await.unwrap();
+    let factory = SimpleFactory::default();
+    let owners = Owners::start(ports(&table, &factory), Restarts::default()).await.unwrap();
     owners.assigned(1, 6).unwrap();
     until(|| owners.running() == 1).await;
     owners.frozen(1);
@@ -278,7 +278,7 @@ async fn a_view_of_another_epoch_is_never_acted_on() {
 #[tokio::test(start_paused = true)]
 async fn the_directory_has_a_bound_and_says_so() {
     let table = Table::with(1..=1);
-    let owners = Owners::start(ports(&table, &SimpleMinds::default()), Restarts::default()).await.unwrap();
+    let owners = Owners::start(ports(&table, &SimpleFactory::default()), Restarts::default()).await.unwrap();
     let admitted =
         (0..=u32::try_from(OWNERS_MAX).unwrap()).filter(|number| owners.assigned(*number, 1).is_ok());
     assert_eq!(admitted.count(), OWNERS_MAX);

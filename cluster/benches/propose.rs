@@ -1,6 +1,6 @@
 //! Proposals of one node over its real disk: `cargo bench -p featureops-cluster --bench propose`.
 //!
-//! Prints rate and latency for several numbers of writers and lengths of entries. The fold only counts.
+//! Prints rate and latency for several numbers of writers and lengths of entries. The state machine only counts.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 

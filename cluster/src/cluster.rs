@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::environment::Environment;
-use crate::facts::{Facts, coalesce};
+use crate::facts::{EventQueue, coalesce};
 use crate::fold::{EffectSink, Fold, Halted};
 use crate::membership::belonging;
 use crate::membership::entrust::settle;
@@ -158,7 +158,7 @@ struct Running {
 /// A running node; clones are handles to it.
 pub struct Cluster<F: Fold> {
     proposer: Proposer<F>,
-    facts: Facts,
+    events: EventQueue,
     clock: ClockWatch,
     seeds: Arc<watch::Sender<Vec<String>>>,
     joins: watch::Receiver<Joining>,
@@ -171,7 +171,7 @@ impl<F: Fold> Clone for Cluster<F> {
     fn clone(&self) -> Self {
         Self {
             proposer: self.proposer.clone(),
-            facts: self.facts.clone(),
+            events: self.events.clone(),
             clock: self.clock.clone(),
             seeds: Arc::clone(&self.seeds),
             joins: self.joins.clone(),
@@ -239,7 +239,7 @@ impl<F: Fold> Cluster<F> {
             return Err(OpenError::of_faults(proposer.faults()).map_or(error, StartError::from));
         }
         let clock = ClockWatch::start(Arc::clone(&environment.clock), proposer.options().clock_off_ms_max);
-        let (facts, queue) = Facts::new(proposer.options().fact_batches_max.max(1));
+        let (events, queue) = EventQueue::new(proposer.options().fact_batches_max.max(1));
         let (ticked, time) = watch::channel(LogTime::Behind);
         let mut tasks = vec![
             tokio::spawn(coalesce(proposer.clone(), queue, time)),
@@ -254,12 +254,12 @@ impl<F: Fold> Cluster<F> {
         let (awaited, joins) = watch::channel(Joining::default());
         let receiver = Receiver::default();
         if let Some(listener) = proposer.options().listener.clone() {
-            let service = Service::new(proposer.clone(), facts.clone(), receiver.clone());
+            let service = Service::new(proposer.clone(), events.clone(), receiver.clone());
             tasks.push(tokio::spawn(serve(listener, service, proposer.closing())));
             tasks.push(tokio::spawn(join(proposer.clone(), seeds.subscribe(), awaited)));
         }
         let running = Arc::new(Mutex::new(Some(Running { tasks, lanes, hold })));
-        Ok(Self { proposer, facts, clock, seeds: Arc::new(seeds), joins, receiver, syncs, running })
+        Ok(Self { proposer, events, clock, seeds: Arc::new(seeds), joins, receiver, syncs, running })
     }
 
     /// Bootstraps a new cluster with this node as its only voter.
@@ -393,7 +393,7 @@ impl<F: Fold> Cluster<F> {
     /// As [`Cluster::propose`]; also when the batch exceeds [`crate::facts::BATCH_BYTES_MAX`], and `NotReady`
     /// until log time has caught up after startup.
     pub async fn ingest(&self, batch: Batch) -> Result<BatchReply, ProposeError> {
-        self.facts.ingest(batch).await
+        self.events.ingest(batch).await
     }
 
     /// Checks that this node can accept proposals now.

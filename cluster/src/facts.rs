@@ -44,12 +44,12 @@ pub(crate) struct Waiting {
 
 /// The entry point for event batches.
 #[derive(Clone)]
-pub(crate) struct Facts {
+pub(crate) struct EventQueue {
     queue: mpsc::Sender<Waiting>,
     bound: usize,
 }
 
-impl Facts {
+impl EventQueue {
     pub(crate) fn new(bound: usize) -> (Self, mpsc::Receiver<Waiting>) {
         let (queue, receiver) = mpsc::channel(bound);
         (Self { queue, bound }, receiver)

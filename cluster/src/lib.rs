@@ -3,7 +3,7 @@
 //! ```text
 //!   propose(entry), ingest(batch)          read, frozen, applied, linearizable, health
 //!        |                                       ^
-//!   proposer, facts, ticker                      |
+//!   proposer, events, ticker                     |
 //!        |                                       |
 //!      openraft ---- raft/machine ---- Fold (cluster/state) ---- EffectSink        peer: the other nodes
 //!        |                 |

@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 use crate::cluster::{Cluster, Health, StartError, Waits};
 use crate::environment::Environment;
 use crate::fold::{EffectSink, Fold, Halted};
-use crate::membership::belonging::PATIENCE_MS;
+use crate::membership::belonging::TIMEOUT_MS;
 use crate::membership::members::{Change, ChangeError, MemberHealth};
 use crate::membership::survey::Surveyed;
 use crate::options::Options;
@@ -411,13 +411,13 @@ async fn open<F: Fold>(
             return;
         }
         let current = async {
-            cluster.ready(PATIENCE_MS).await?;
+            cluster.ready(TIMEOUT_MS).await?;
             cluster.linearizable().await
         };
         // A sole voter must finish replaying its log. Other nodes start serving flags even if no peer
         // confirms the newest state.
-        let patience_ms = if cluster.is_alone() { u64::MAX } else { PATIENCE_MS };
-        match tokio::time::timeout(Duration::from_millis(patience_ms), current).await {
+        let timeout_ms = if cluster.is_alone() { u64::MAX } else { TIMEOUT_MS };
+        match tokio::time::timeout(Duration::from_millis(timeout_ms), current).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!(error = %error, "no leader yet; serving the last good state"),
             Err(_) => tracing::warn!("timed out confirming the latest state; serving the last good state"),

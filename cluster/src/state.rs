@@ -55,10 +55,10 @@ impl Fold for State {
         if !self.has_tokens() {
             return Ok(String::new());
         }
-        const WAY_OUT: &str = "create one with 'featureops token create NAME --role join --expires +1h', and start the node \
+        const HINT: &str = "create one with 'featureops token create NAME --role join --expires +1h', and start the node \
          with --join-token FILE";
         if token.is_empty() {
-            return Err(format!("this cluster requires a join token: {WAY_OUT}"));
+            return Err(format!("this cluster requires a join token: {HINT}"));
         }
         let key_id =
             token.strip_prefix(TOKEN_PREFIX).and_then(|rest| rest.split_once('_')).map(|(key_id, _)| key_id);
@@ -78,7 +78,7 @@ impl Fold for State {
             Err(JoinRefused::Role(record)) => format!("token '{}' does not have the join role", record.token),
             Err(JoinRefused::Expired(record)) => format!("token '{}' has expired", record.token),
         };
-        Err(format!("{refused}; {WAY_OUT}"))
+        Err(format!("{refused}; {HINT}"))
     }
 
     fn admission(token: &str, index: u64, members: Vec<ClusterMember>) -> Option<Vec<u8>> {

@@ -322,12 +322,12 @@ async fn a_node_survives_arbitrary_messages_from_a_member() {
         "Hello", "Vote", "Append", "Install", "Forward", "Ingest", "Barrier", "Transfer", "Change", "Secret",
         "Entrust",
     ];
-    let mut chance = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut rng = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = move || {
-        chance ^= chance << 13;
-        chance ^= chance >> 7;
-        chance ^= chance << 17;
-        chance
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
+        rng
     };
     for round in 0..30 {
         for method in methods {

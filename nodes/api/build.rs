@@ -1,4 +1,4 @@
-//! Generates the service stubs. Our own messages are `featureops_proto`'s; flagd's are generated here, for only its fronts
+//! Generates the service stubs. Our own messages are `featureops_proto`'s; flagd's are generated here, for only its adapters
 //! speak them.
 
 use std::path::PathBuf;

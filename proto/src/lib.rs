@@ -1,4 +1,4 @@
-//! The nouns every room shares: public API messages, log messages, resource names, error codes. No logic, no services.
+//! The types that every crate shares: public API messages, log messages, resource names, error codes. No logic, no services.
 
 #![forbid(unsafe_code)]
 
@@ -46,7 +46,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// The same without comments and source locations, which take most of the time to decode.
 pub const COMPACT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/compact_descriptors.bin"));
 
-/// Policy of the decisions that alarms of outside monitors make: the fold writes it, replay knows it by it.
+/// Policy of the decisions that alarms of outside monitors make: the state machine writes it, replay knows it by it.
 pub const ALARM_POLICY: &str = "alarm/1";
 
 /// Starts the producer name of a load, whose events the history tells from live ones.

@@ -146,12 +146,12 @@ pub async fn audit_end(client: &Client) -> Result<u64, Status> {
 /// Waits until the node's metrics show that it has applied the log up to `position`.
 ///
 /// # Panics
-/// The timeout `patience` passes.
-pub async fn applied(port: u16, position: u64, patience: std::time::Duration) {
+/// `timeout` passes.
+pub async fn applied(port: u16, position: u64, timeout: std::time::Duration) {
     let begin = std::time::Instant::now();
     let mut reached = 0;
     while reached < position {
-        assert!(begin.elapsed() < patience, "only {reached} of {position} entries after {patience:?}");
+        assert!(begin.elapsed() < timeout, "only {reached} of {position} entries after {timeout:?}");
         if let Ok(metrics) = http::get(port, "/metrics").await {
             let line = metrics.body.lines().find(|line| line.starts_with("featureops_applied_position "));
             let text = line.and_then(|line| line.rsplit(' ').next()).unwrap_or_default();

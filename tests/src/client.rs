@@ -94,8 +94,8 @@ pub fn repeatable(status: &Status) -> bool {
 /// Retries a request until it is answered.
 ///
 /// # Errors
-/// It was rejected, or the timeout `patience` passed.
-pub async fn answered<T, W>(patience: Duration, mut ask: impl FnMut() -> W) -> Result<T, Status>
+/// It was rejected, or `timeout` passed.
+pub async fn answered<T, W>(timeout: Duration, mut ask: impl FnMut() -> W) -> Result<T, Status>
 where
     W: Future<Output = Result<tonic::Response<T>, Status>>,
 {
@@ -103,7 +103,7 @@ where
     loop {
         match ask().await {
             Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) if repeatable(&status) && begin.elapsed() < patience => {
+            Err(status) if repeatable(&status) && begin.elapsed() < timeout => {
                 tokio::time::sleep(PAUSE).await;
             }
             Err(status) => return Err(status),

@@ -21,7 +21,7 @@ pub struct Answer {
 ///
 /// # Errors
 /// No connection, or one that broke before anything came.
-pub async fn exchange(port: u16, bytes: &[u8], patience: Duration) -> std::io::Result<Vec<u8>> {
+pub async fn exchange(port: u16, bytes: &[u8], timeout: Duration) -> std::io::Result<Vec<u8>> {
     let mut answer = Vec::new();
     let work = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
@@ -38,7 +38,7 @@ pub async fn exchange(port: u16, bytes: &[u8], patience: Duration) -> std::io::R
             }
         }
     };
-    match tokio::time::timeout(patience, work).await {
+    match tokio::time::timeout(timeout, work).await {
         Ok(Err(error)) => Err(error),
         Ok(Ok(())) | Err(_) => Ok(answer),
     }

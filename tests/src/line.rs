@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(5);
 /// # Panics
 /// It cannot be run, or does not end in time; then it is killed.
 #[must_use]
-pub fn within(mut command: Command, patience: Duration) -> Output {
+pub fn within(mut command: Command, timeout: Duration) -> Output {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // Read on another thread, because a full pipe would block the process.
     fn read(mut from: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
@@ -35,10 +35,10 @@ pub fn within(mut command: Command, patience: Duration) -> Output {
         if let Some(status) = child.try_wait().unwrap() {
             break status;
         }
-        if begin.elapsed() > patience {
+        if begin.elapsed() > timeout {
             child.kill().unwrap();
             child.wait().unwrap();
-            panic!("{command:?} did not end within {patience:?}");
+            panic!("{command:?} did not end within {timeout:?}");
         }
         std::thread::sleep(POLL);
     };

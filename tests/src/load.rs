@@ -34,7 +34,7 @@ pub const FLAGS: u64 = 4;
 /// Units of one batch of exposures.
 const UNITS: u64 = 16;
 /// Longest time one write goes without an answer: longer than a node needs to start again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sums over events, per arm.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -253,10 +253,10 @@ impl Worker {
         };
         self.note(|known| known.sent.add(&counts));
         let ask = || {
-            let (mut facts, request) = (self.client.facts.clone(), request.clone());
-            async move { facts.report_exposures(request).await }
+            let (mut service, request) = (self.client.facts.clone(), request.clone());
+            async move { service.report_exposures(request).await }
         };
-        self.took(producer, sequence, events, &counts, answered(PATIENCE, ask).await);
+        self.took(producer, sequence, events, &counts, answered(TIMEOUT, ask).await);
     }
 
     async fn report(&self, producer: &str, sequence: u64, units: &[u64], part: u64) {
@@ -289,10 +289,10 @@ impl Worker {
         };
         self.note(|known| known.sent.add(&counts));
         let ask = || {
-            let (mut facts, request) = (self.client.facts.clone(), request.clone());
-            async move { facts.report_outcomes(request).await }
+            let (mut service, request) = (self.client.facts.clone(), request.clone());
+            async move { service.report_outcomes(request).await }
         };
-        self.took(producer, sequence, events, &counts, answered(PATIENCE, ask).await);
+        self.took(producer, sequence, events, &counts, answered(TIMEOUT, ask).await);
     }
 
     fn took(
@@ -339,7 +339,7 @@ impl Worker {
                 let (mut flags, request) = (self.client.flags.clone(), request.clone());
                 async move { flags.set_flag(request).await }
             };
-            match answered(PATIENCE, ask).await {
+            match answered(TIMEOUT, ask).await {
                 Ok(flag) => self.note(|known| {
                     known.flags.entry(key).or_default().insert(flag.flag_version, description);
                 }),

@@ -5,7 +5,7 @@
 //!   namespace fo-net-77-0-1              namespace fo-net-77-0-2
 //!     node 1 on 10.77.0.1 ── fo0 (TAP) ── Switch ── fo0 (TAP) ── node 2 on 10.77.0.2      mutual TLS between them
 //!       127.0.0.1:port                                127.0.0.1:port
-//!          ▲ Door: a forwarding thread                   ▲
+//!          ▲ Forwarder: a thread                         ▲
 //!       127.0.0.1:port of the test ─────────────────────┴── clients and command lines, unchanged
 //! ```
 //!
@@ -154,12 +154,12 @@ pub fn address(host: u8) -> String {
 
 /// Forwards a port of the test to the same port on a host's loopback.
 #[derive(Debug)]
-struct Door {
+struct Forwarder {
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Door {
+impl Forwarder {
     fn open(port: u16, namespace: PathBuf) -> Self {
         let (stop, mut stopped) = watch::channel(false);
         // A socket stays in the namespace where it was created: this listener in the test's, and later
@@ -192,7 +192,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for Forwarder {
     fn drop(&mut self) {
         self.stop.send_replace(true);
         if let Some(thread) = self.thread.take() {
@@ -204,7 +204,7 @@ impl Drop for Door {
 /// Hosts 1, 2, 3 and so on, and the switch between them.
 #[derive(Debug)]
 pub struct Network {
-    doors: Vec<Door>,
+    forwarders: Vec<Forwarder>,
     /// The switch, for injecting faults.
     pub switch: Switch,
     hosts: Vec<Host>,
@@ -242,7 +242,7 @@ impl Network {
         let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
         drop(Authority::new(folder.path(), "ca"));
         let switch = Switch::start(taps, count("FEATUREOPS_SEED", 1));
-        Ok(Self { doors: Vec::new(), switch, hosts, folder })
+        Ok(Self { forwarders: Vec::new(), switch, hosts, folder })
     }
 
     /// Runs a site's future processes on a host, with peer certificates.
@@ -251,7 +251,7 @@ impl Network {
     /// There is no such host.
     pub fn place(&mut self, site: &mut Site, host: u8) {
         let namespace = self.hosts[usize::from(host) - 1].path();
-        self.doors.push(Door::open(site.port, namespace.clone()));
+        self.forwarders.push(Forwarder::open(site.port, namespace.clone()));
         site.place(namespace);
         let authority = Authority::at(self.folder.path(), "ca");
         let (name, days) = (format!("host-{host}"), 300);

@@ -41,7 +41,7 @@ const DELAYED_ONE_IN: u64 = 10;
 /// producers, including those since matched, and loses outcomes whose exposure comes later than that.
 const EXPOSURES_DELAY_MAX: usize = 64;
 /// Longest time one batch goes without an answer: longer than a node needs to start again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before an unanswered batch is sent again.
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -107,10 +107,9 @@ impl Noise {
     /// # Panics
     /// A batch is rejected, or gets no answer within a minute.
     pub async fn tell(&self, producer: &mut Producer, events: &[Event]) {
-        let mut chance =
-            Chance::new(self.seed ^ producer.last.wrapping_mul(0x9e37_79b9) ^ events.len() as u64);
-        let batches = self.cut(&mut chance, producer, events);
-        let order = order(&mut chance, &batches);
+        let mut rng = Chance::new(self.seed ^ producer.last.wrapping_mul(0x9e37_79b9) ^ events.len() as u64);
+        let batches = self.cut(&mut rng, producer, events);
+        let order = order(&mut rng, &batches);
         let answers = Arc::new(Mutex::new(Answers { low: 0, there: vec![false; batches.len()] }));
         let (moved, room) = (Arc::new(Notify::new()), Arc::new(Semaphore::new(IN_FLIGHT)));
         let mut batches: Vec<Option<FactBatch>> = batches.into_iter().map(Some).collect();
@@ -122,18 +121,18 @@ impl Noise {
                 if at < answers.lock().unwrap().low + WINDOW {
                     break;
                 }
-                let moves = tokio::time::timeout(PATIENCE, answered).await;
+                let moves = tokio::time::timeout(TIMEOUT, answered).await;
                 assert!(moves.is_ok(), "{}: the window does not move", producer.name);
             }
             let permit = Arc::clone(&room).acquire_owned().await.unwrap();
             let batch = batches[at].take().unwrap();
-            if chance.below(ONE_IN) == 0 {
+            if rng.below(ONE_IN) == 0 {
                 late.push(batch.clone());
             }
-            let chance = Chance::new(chance.draw());
+            let rng = Chance::new(rng.draw());
             let (noise, answers, moved) = (self.clone(), Arc::clone(&answers), Arc::clone(&moved));
             tasks.spawn(async move {
-                noise.deliver(chance, batch).await;
+                noise.deliver(rng, batch).await;
                 let mut answers = answers.lock().unwrap();
                 answers.there[at] = true;
                 while answers.there.get(answers.low) == Some(&true) {
@@ -172,7 +171,7 @@ impl Noise {
         self.deliver(Chance::new(self.seed), batch).await;
     }
 
-    fn cut(&self, chance: &mut Chance, producer: &mut Producer, events: &[Event]) -> Vec<FactBatch> {
+    fn cut(&self, rng: &mut Chance, producer: &mut Producer, events: &[Event]) -> Vec<FactBatch> {
         let mut batches = Vec::new();
         // Unary calls take one kind of event, so exposures and outcomes are batched separately.
         let mut open: [FactBatch; 2] = Default::default();
@@ -189,7 +188,7 @@ impl Noise {
             self.put(*event, &mut open[kind]);
             if open[kind].exposures.len() + open[kind].outcomes.len() >= sizes[kind] {
                 close(&mut open[kind]);
-                sizes[kind] = 1 + chance.below(producer.events_max) as usize;
+                sizes[kind] = 1 + rng.below(producer.events_max) as usize;
             }
         }
         for batch in &mut open {
@@ -227,11 +226,11 @@ impl Noise {
     }
 
     /// One batch, whatever happens to it, until it has an answer.
-    async fn deliver(&self, mut chance: Chance, mut batch: FactBatch) {
+    async fn deliver(&self, mut rng: Chance, mut batch: FactBatch) {
         let begin = Instant::now();
         loop {
-            assert!(begin.elapsed() < PATIENCE, "{}/{} got no answer", batch.producer, batch.sequence);
-            let trouble = chance.below(ONE_IN * 4);
+            assert!(begin.elapsed() < TIMEOUT, "{}/{} got no answer", batch.producer, batch.sequence);
+            let trouble = rng.below(ONE_IN * 4);
             if trouble < 4 {
                 add(&self.happened.lost_before);
                 continue;
@@ -274,13 +273,13 @@ impl Noise {
 
     async fn call(&self, batch: FactBatch) -> Result<Response<ReportFactsResponse>, Status> {
         let FactBatch { environment, producer, sequence, exposures, outcomes } = batch;
-        let mut facts = self.client.facts.clone();
+        let mut service = self.client.facts.clone();
         if outcomes.is_empty() {
             let request = ReportExposuresRequest { environment, producer, sequence, exposures };
-            facts.report_exposures(request).await
+            service.report_exposures(request).await
         } else {
             let request = ReportOutcomesRequest { environment, producer, sequence, outcomes };
-            facts.report_outcomes(request).await
+            service.report_outcomes(request).await
         }
     }
 
@@ -297,7 +296,7 @@ impl Noise {
     /// Resends a batch from an earlier phase, which must be a duplicate or too old.
     async fn repeat_late(&self, batch: FactBatch) {
         // Another producer may still be sending when the node is killed.
-        let answer = answered(PATIENCE, || self.call(batch.clone())).await;
+        let answer = answered(TIMEOUT, || self.call(batch.clone())).await;
         match answer {
             Ok(answer) => {
                 let told_again = answer.verdicts.iter().any(|one| one.verdict() == Verdict::Duplicate);
@@ -315,11 +314,11 @@ impl Noise {
 
 /// The sending order. Some batches are delayed by less than a window, so the oldest unanswered one stays
 /// within a window of any batch sent.
-fn order(chance: &mut Chance, batches: &[FactBatch]) -> Vec<usize> {
+fn order(rng: &mut Chance, batches: &[FactBatch]) -> Vec<usize> {
     let turn = |(at, batch): (usize, &FactBatch)| {
         let delay_max = if batch.exposures.is_empty() { WINDOW } else { EXPOSURES_DELAY_MAX };
-        let delayed = chance.below(DELAYED_ONE_IN) == 0;
-        (at + if delayed { chance.below(delay_max as u64) as usize } else { 0 }, at)
+        let delayed = rng.below(DELAYED_ONE_IN) == 0;
+        (at + if delayed { rng.below(delay_max as u64) as usize } else { 0 }, at)
     };
     let mut turns: Vec<(usize, usize)> = batches.iter().enumerate().map(turn).collect();
     turns.sort_unstable();

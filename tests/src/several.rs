@@ -93,7 +93,7 @@ impl Several {
     /// The cluster does not let it go.
     pub async fn shrink(&mut self, node: u64) {
         let by = *self.nodes.keys().find(|other| **other != node).unwrap();
-        self.patiently_by(by, &["cluster", "remove", &node.to_string()]).await;
+        self.retry_on(by, &["cluster", "remove", &node.to_string()]).await;
         if let Some(running) = self.nodes.remove(&node) {
             running.kill();
         }
@@ -119,10 +119,10 @@ impl Several {
     /// # Panics
     /// It does not succeed within [`PATIENCE`].
     pub async fn patiently(&self, arguments: &[&str]) -> String {
-        self.patiently_by(*self.nodes.keys().next().unwrap(), arguments).await
+        self.retry_on(*self.nodes.keys().next().unwrap(), arguments).await
     }
 
-    async fn patiently_by(&self, node: u64, arguments: &[&str]) -> String {
+    async fn retry_on(&self, node: u64, arguments: &[&str]) -> String {
         let begin = Instant::now();
         loop {
             match self.site(node).ask(arguments) {

@@ -168,8 +168,8 @@ async fn run(taps: Vec<(u8, File)>, shared: Arc<Shared>, seed: u64, mut stopped:
             ways.insert(*to, queue);
             tasks.spawn(deliver(Arc::clone(other), waiting, Arc::clone(&shared)));
         }
-        let chance = Chance::new(seed ^ u64::from(*from));
-        tasks.spawn(take(*from, Arc::clone(tap), ways, Arc::clone(&shared), chance));
+        let rng = Chance::new(seed ^ u64::from(*from));
+        tasks.spawn(take(*from, Arc::clone(tap), ways, Arc::clone(&shared), rng));
     }
     // Dropping the tasks closes the devices.
     let _ = stopped.wait_for(|stopped| *stopped).await;
@@ -184,7 +184,7 @@ async fn take(
     tap: Arc<AsyncFd<File>>,
     ways: BTreeMap<u8, mpsc::Sender<Frame>>,
     shared: Arc<Shared>,
-    mut chance: Chance,
+    mut rng: Chance,
 ) {
     let mut block = vec![0; FRAME_BYTES_MAX];
     while let Ok(mut ready) = tap.readable().await {
@@ -196,10 +196,10 @@ async fn take(
             let way = shared.ways.lock().unwrap().get(&(from, *to)).copied().unwrap_or_default();
             let counter = match way {
                 Way { cut: true, .. } => &shared.passed.cut,
-                Way { lost_per_mille, .. } if chance.below(1_000) < lost_per_mille => &shared.passed.lost,
+                Way { lost_per_mille, .. } if rng.below(1_000) < lost_per_mille => &shared.passed.lost,
                 Way { garbled_per_mille, delay, .. } => {
                     let mut frame = frame.to_vec();
-                    if chance.below(1_000) < garbled_per_mille && garble(&mut frame, &mut chance) {
+                    if rng.below(1_000) < garbled_per_mille && garble(&mut frame, &mut rng) {
                         shared.passed.garbled.fetch_add(1, Ordering::Relaxed);
                     }
                     if !delay.is_zero() {
@@ -215,7 +215,7 @@ async fn take(
 }
 
 /// Changes bytes of what TCP carries; whether there were any to change.
-fn garble(frame: &mut [u8], chance: &mut Chance) -> bool {
+fn garble(frame: &mut [u8], rng: &mut Chance) -> bool {
     // The headers of Ethernet, IPv4 and TCP with its usual options; shorter frames carry nothing.
     const HEADERS: usize = 14 + 20 + 32;
     let words = frame.len().saturating_sub(HEADERS) / 2;
@@ -223,9 +223,9 @@ fn garble(frame: &mut [u8], chance: &mut Chance) -> bool {
         return false;
     }
     let place = |word: u64| HEADERS + 2 * word as usize;
-    let (one, other) = (place(chance.below(words as u64)), place(chance.below(words as u64)));
-    if chance.below(2) == 0 {
-        frame[one] ^= 1 << chance.below(8);
+    let (one, other) = (place(rng.below(words as u64)), place(rng.below(words as u64)));
+    if rng.below(2) == 0 {
+        frame[one] ^= 1 << rng.below(8);
         return true;
     }
     // The checksum does not depend on the order of the words.

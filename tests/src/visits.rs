@@ -136,29 +136,29 @@ impl Visits {
     /// Visits of `units` units.
     #[must_use]
     pub fn new(seed: u64, units: u32) -> Self {
-        let mut chance = Chance::new(seed);
+        let mut rng = Chance::new(seed);
         let mut visits = Self::default();
         let mut told: [Vec<(u64, Event)>; PRODUCERS] = Default::default();
         for unit in 0..units {
             let producer = unit as usize % PRODUCERS;
-            let arm = chance.below(2) as u8;
-            let crosses = chance.below(50) == 0;
+            let arm = rng.below(2) as u8;
+            let crosses = rng.below(50) == 0;
             let place = told[producer].len() as u64;
             let mut first = vec![Event { unit, stray: false, what: What::Exposure(arm), second: 0 }];
             visits.totals.exposed += 1;
             visits.totals.counted += 1;
-            visits.stay(&mut chance, unit, arm, 60, &mut first);
+            visits.stay(&mut rng, unit, arm, 60, &mut first);
             if crosses {
                 // One outcome arrives after the switch and must count for the first arm.
                 visits.acts[2][producer].extend(first.pop().map(|event| Event { second: 180, ..event }));
             }
-            visits.astray(&mut chance, unit, &mut first);
+            visits.astray(&mut rng, unit, &mut first);
             for event in first {
-                let lag = if matches!(event.what, What::Exposure(_)) { 0 } else { chance.below(LAG) };
+                let lag = if matches!(event.what, What::Exposure(_)) { 0 } else { rng.below(LAG) };
                 told[producer].push((place + lag, event));
             }
             if crosses {
-                visits.cross(&mut chance, unit, arm);
+                visits.cross(&mut rng, unit, arm);
             } else if arm == 1 && visits.close.len() < HARMED {
                 visits.close.push(Event { unit, stray: false, what: What::Error, second: 240 });
             }
@@ -174,23 +174,23 @@ impl Visits {
     }
 
     /// The unit's outcomes in an arm, and what they come to.
-    fn stay(&mut self, chance: &mut Chance, unit: u32, arm: u8, second: i32, events: &mut Vec<Event>) {
+    fn stay(&mut self, rng: &mut Chance, unit: u32, arm: u8, second: i32, events: &mut Vec<Event>) {
         let mut stay = Stay::default();
         let before = events.len();
         let mut tell = |what| events.push(Event { unit, stray: false, what, second });
-        for _ in 0..=chance.below(2) {
-            let views = 1 + chance.below(9) as i32;
+        for _ in 0..=rng.below(2) {
+            let views = 1 + rng.below(9) as i32;
             stay.views += i64::from(views);
             tell(What::Views(views));
         }
-        for _ in 0..chance.below(3) {
+        for _ in 0..rng.below(3) {
             stay.clicks += 1;
             tell(What::Click);
         }
-        if chance.below(3) == 0 {
+        if rng.below(3) == 0 {
             // Include refunds, so that a sum can return to zero.
-            let cents = chance.below(100_000) as i32;
-            let back = if chance.below(10) == 0 { cents } else { 0 };
+            let cents = rng.below(100_000) as i32;
+            let back = if rng.below(10) == 0 { cents } else { 0 };
             stay.revenue += i64::from(cents - back);
             tell(What::Revenue(cents));
             if back > 0 {
@@ -198,7 +198,7 @@ impl Visits {
             }
         }
         // Some convert twice, which counts once.
-        for _ in 0..chance.below(8).saturating_sub(5) {
+        for _ in 0..rng.below(8).saturating_sub(5) {
             stay.converted = true;
             tell(What::Converted);
         }
@@ -213,8 +213,8 @@ impl Visits {
     }
 
     /// Adds events that must not count.
-    fn astray(&mut self, chance: &mut Chance, unit: u32, events: &mut Vec<Event>) {
-        match chance.below(200) {
+    fn astray(&mut self, rng: &mut Chance, unit: u32, events: &mut Vec<Event>) {
+        match rng.below(200) {
             0 | 1 => {
                 self.totals.late += 1;
                 events.push(Event { unit, stray: false, what: What::Revenue(777), second: LATE_SECONDS });
@@ -228,7 +228,7 @@ impl Visits {
         }
     }
 
-    fn cross(&mut self, chance: &mut Chance, unit: u32, from: u8) {
+    fn cross(&mut self, rng: &mut Chance, unit: u32, from: u8) {
         let producer = unit as usize % PRODUCERS;
         let to = 1 - from;
         self.acts[1][producer].push(Event { unit, stray: false, what: What::Exposure(to), second: 120 });
@@ -236,12 +236,12 @@ impl Visits {
         self.totals.crossed += 1;
         self.totals.repeated += 1;
         let mut events = Vec::new();
-        if chance.below(4) == 0 {
+        if rng.below(4) == 0 {
             self.totals.before_exposure += 1;
             events.push(Event { unit, stray: false, what: What::Revenue(333), second: -120 });
         }
-        if chance.below(4) == 0 {
-            let arm = if chance.below(2) == 0 { from } else { to };
+        if rng.below(4) == 0 {
+            let arm = if rng.below(2) == 0 { from } else { to };
             self.totals.repeated += 1;
             events.push(Event { unit, stray: false, what: What::Exposure(arm), second: 0 });
         }

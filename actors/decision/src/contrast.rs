@@ -265,9 +265,9 @@ fn references(table: &Table) -> Vec<Reference> {
                 .iter()
                 .map(|cell| cell.squares + cell.units * (cell.mean - mean) * (cell.mean - mean))
                 .sum();
-            let folded = cells.iter().any(|cell| cell.clusters > 0.0);
+            let compacted = cells.iter().any(|cell| cell.clusters > 0.0);
             let freedom = || cells.iter().map(|cell| (cell.clusters - 1.0).max(0.0)).sum();
-            Reference { units, mean, squares, cluster_freedom: folded.then(freedom) }
+            Reference { units, mean, squares, cluster_freedom: compacted.then(freedom) }
         })
         .collect()
 }

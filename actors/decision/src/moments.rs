@@ -9,7 +9,7 @@
 //! mean = R_s + (num - R_s den) / (D_s k_a), deviations as num - (R_s + d_a) den over the same divisor.
 //! With one stratum the mean is the arm's own ratio and the squares are the delta method's (Deng et al. 2018, eq. 4).
 //!
-//! Moments of clusters. Once an experiment's sums are folded, the ledger knows only sums S_c over hash clusters of n_c units.
+//! Moments of clusters. Once an experiment's sums are compacted, the ledger knows only sums S_c over hash clusters of n_c units.
 //! With the mean m = S / n, the residuals S_c - m n_c sum to squares of which the expectation is
 //! variance x (n - sum n_c^2 / n); so a unit's variance is n sum (S_c - m n_c)^2 / (n^2 - sum n_c^2), without bias
 //! for any sizes of clusters. (With G equal clusters that is the textbook's factor G / (G - 1); with n_c = 1 it is the units'

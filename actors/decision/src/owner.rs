@@ -183,9 +183,9 @@ impl Owner {
     }
 
     /// One step. At most one `Submit`. `now_ms` is the node's clock and stamps notes only: rules read the view's log time.
-    pub fn step(&mut self, event: Event, now_ms: i64, chance: &mut Chance) -> Vec<Action> {
+    pub fn step(&mut self, event: Event, now_ms: i64, rng: &mut Chance) -> Vec<Action> {
         match event {
-            Event::Frozen(view) => self.look(&view, now_ms, chance),
+            Event::Frozen(view) => self.look(&view, now_ms, rng),
             Event::Replied { sequence, accepted } => self.settle(sequence, accepted),
             Event::Unanswered { sequence } => match &self.in_flight {
                 Some(waiting) if waiting.stamp.sequence == sequence => {
@@ -225,7 +225,7 @@ impl Owner {
         }
     }
 
-    fn look(&mut self, view: &FrozenView, now_ms: i64, chance: &mut Chance) -> Vec<Action> {
+    fn look(&mut self, view: &FrozenView, now_ms: i64, rng: &mut Chance) -> Vec<Action> {
         if let Some(waiting) = &self.in_flight {
             let overtaken = view.epoch != waiting.stamp.epoch || view.last_sequence >= waiting.stamp.sequence;
             if !overtaken {
@@ -244,7 +244,7 @@ impl Owner {
         match self.decide(view) {
             Ok(decision) => {
                 self.last_note.clear();
-                self.submit(view, decision, chance)
+                self.submit(view, decision, rng)
             }
             Err(Wait::Quiet) => Vec::new(),
             Err(Wait::Because(text)) => self.note(text, now_ms),
@@ -260,13 +260,13 @@ impl Owner {
         vec![Action::Note(format!("at {now_ms}: {text}"))]
     }
 
-    fn submit(&mut self, view: &FrozenView, decision: v1::Decision, chance: &mut Chance) -> Vec<Action> {
+    fn submit(&mut self, view: &FrozenView, decision: v1::Decision, rng: &mut Chance) -> Vec<Action> {
         let stamp = log::OwnerStamp {
             epoch: view.epoch,
             sequence: view.last_sequence.saturating_add(1),
             expected_flag_version: view.inputs.flag_version,
         };
-        let decision = Box::new(complete(view, decision, chance.bits()));
+        let decision = Box::new(complete(view, decision, rng.bits()));
         self.in_flight = Some(InFlight { stamp, decision: decision.clone() });
         vec![Action::Submit { stamp, decision }]
     }

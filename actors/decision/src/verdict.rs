@@ -159,10 +159,11 @@ pub fn assess_as_first_engine(inputs: &v1::DecisionInputs) -> Result<Assessment,
         } else if worse >= found.ln_threshold {
             (Verdict::KeepRunning, format!("{means}, but {name} leads among recent users."))
         } else {
-            let bar = reading.as_ref().map(|reading| higher_bar(inputs, reading)).unwrap_or_default();
+            let threshold =
+                reading.as_ref().map(|reading| higher_threshold(inputs, reading)).unwrap_or_default();
             (
                 Verdict::KeepRunning,
-                format!("There is not enough evidence yet that {name} changes {metric}{bar}."),
+                format!("There is not enough evidence yet that {name} changes {metric}{threshold}."),
             )
         };
         found.arms.push(ArmVerdict { arm, verdict, reason, contrast, ln_evidence: better });
@@ -178,7 +179,7 @@ fn early_reason(reading: &Reading<'_>, name: &str) -> String {
 }
 
 /// Why an interval that excludes zero may still not be a verdict.
-fn higher_bar(inputs: &v1::DecisionInputs, reading: &Reading<'_>) -> String {
+fn higher_threshold(inputs: &v1::DecisionInputs, reading: &Reading<'_>) -> String {
     let margin = if reading.has_margin() { " by more than 2%" } else { "" };
     match inputs.arms.len().saturating_sub(1) {
         0 | 1 => margin.to_owned(),

@@ -136,14 +136,14 @@ fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
 /// Bets that each period is grossly worse. Without harm, at most half of the periods are worse at all.
 fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
     let is_sparse = series.periods.first()?.events_since < SPARSE_EVENTS * series.periods.len() as f64;
-    let bar = if series.margin > 0.0 {
+    let threshold = if series.margin > 0.0 {
         (GROSS_MARGIN / series.margin.max(0.01)).max(1.0)
     } else {
         1.0 + GROSS_MARGIN
     };
     let mut log_e = 0.0;
     exact::over_starts(series.periods.iter().enumerate().rev().filter(|_| is_sparse).map(|(at, period)| {
-        log_e += libm::log(if period.harm > bar { 1.8 } else { 0.2 });
+        log_e += libm::log(if period.harm > threshold { 1.8 } else { 0.2 });
         (at, log_e)
     }))
 }
@@ -256,8 +256,8 @@ fn harm_since(
     let is_outcome = rule.source() == featureops_proto::v1::guard_rule::Source::Outcomes;
     let has_lasted = is_total || has_lasted(&harm, failed, gross, is_outcome);
     // Harm that has passed holds nothing.
-    let bar = (harm.iter().sum::<f64>() / (3 * harm.len()) as f64).max(1.0);
-    if !has_lasted && (harm.len() < BLIP_PERIODS || harm.iter().rev().take(2).any(|own| *own <= bar)) {
+    let threshold = (harm.iter().sum::<f64>() / (3 * harm.len()) as f64).max(1.0);
+    if !has_lasted && (harm.len() < BLIP_PERIODS || harm.iter().rev().take(2).any(|own| *own <= threshold)) {
         return None;
     }
     let caveat =

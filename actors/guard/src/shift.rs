@@ -101,8 +101,8 @@ fn test(rule: &GuardRule, is_rate: bool, past: Points<'_>, since: Points<'_>) ->
     {
         return None;
     }
-    let bar = (3.0 + 10.0 / past.len() as f64) * spread;
-    let stands_out = since.iter().filter(|[_, own]| sign(rule) * (own - level) > bar).count();
+    let threshold = (3.0 + 10.0 / past.len() as f64) * spread;
+    let stands_out = since.iter().filter(|[_, own]| sign(rule) * (own - level) > threshold).count();
     let by_level = (stands_out >= 4 && 5 * stands_out >= 4 * since.len())
         .then_some(MIN_LOG_EVIDENCE + stands_out as f64 / since.len() as f64);
     let by_count = failed.map(|failed| {

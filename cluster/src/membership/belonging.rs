@@ -37,7 +37,7 @@ use crate::storage::{Life, LogPosition};
 /// How often to check for a leader, in milliseconds.
 const LOOK_MS: u64 = 250;
 /// This long without a leader is an outage, in milliseconds. An election within one site takes less.
-pub(crate) const PATIENCE_MS: u64 = 2_500;
+pub(crate) const TIMEOUT_MS: u64 = 2_500;
 
 /// Whether `known`, another start of the same folder, supersedes `life`.
 #[must_use]
@@ -181,7 +181,7 @@ impl<F: Fold> Proposer<F> {
 
     /// Whether it is too early to conclude that the last leader is gone.
     pub(crate) fn is_led_lately(&self) -> bool {
-        self.unled_ms() < PATIENCE_MS || self.is_led()
+        self.unled_ms() < TIMEOUT_MS || self.is_led()
     }
 
     /// Fails if there is no quorum to elect a leader, once either the call or this node has waited long
@@ -193,7 +193,7 @@ impl<F: Fold> Proposer<F> {
             return Err(ProposeError::NoQuorum { why: why.to_owned() });
         }
         let waited = since.elapsed().max(Duration::from_millis(self.unled_ms()));
-        if waited < Duration::from_millis(PATIENCE_MS) || self.is_led() {
+        if waited < Duration::from_millis(TIMEOUT_MS) || self.is_led() {
             return Ok(());
         }
         self.belonging().missing().map_or(Ok(()), |why| Err(ProposeError::NoQuorum { why }))

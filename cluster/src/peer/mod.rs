@@ -1,9 +1,9 @@
 //! Communication between nodes: the client and server sides of the peer protocol.
 //!
 //! ```text
-//!   raft ──> network ── append, install ──┐                      ┌── caller checked ── service ──> raft, proposer, facts
+//!   raft ──> network ── append, install ──┐                      ┌── caller checked ── service ──> raft, proposer, events
 //!   proposer ── forward, barrier ─────────┼──> link ~~ HTTP/2 ~~ serve
-//!   facts ── ingest                       │      (environment's transport)
+//!   events ── ingest                      │      (environment's transport)
 //!   members, join ── change, hello ───────┘
 //! ```
 //!
@@ -185,7 +185,7 @@ struct Inner {
     heard: Mutex<BTreeMap<u64, Heard>>,
     acknowledged: Mutex<BTreeMap<u64, Acknowledged>>,
     /// The members as the newest membership has them.
-    places: Mutex<BTreeMap<u64, Target>>,
+    targets: Mutex<BTreeMap<u64, Target>>,
     /// Each failing peer's last error and its time. Cleared when the peer answers.
     faults: Mutex<BTreeMap<u64, (String, u64)>>,
     /// When each peer error was last logged, in monotonic milliseconds.
@@ -234,7 +234,7 @@ impl Peers {
             relay: Mutex::default(),
             heard: Mutex::default(),
             acknowledged: Mutex::default(),
-            places: Mutex::default(),
+            targets: Mutex::default(),
             faults: Mutex::default(),
             said: Mutex::default(),
             strangers: Mutex::default(),
@@ -450,8 +450,8 @@ impl Peers {
     /// Records a value for a node, evicting non-members if the map is full.
     fn keep<T>(&self, all: &mut BTreeMap<u64, T>, node: u64, noted: T) {
         if all.len() >= NOTED_MAX && !all.contains_key(&node) {
-            let places = self.0.places.lock();
-            all.retain(|node, _| places.contains_key(node));
+            let targets = self.0.targets.lock();
+            all.retain(|node, _| targets.contains_key(node));
         }
         if all.len() < NOTED_MAX || all.contains_key(&node) {
             all.insert(node, noted);
@@ -487,13 +487,13 @@ impl Peers {
 
     /// Notes where the members are.
     pub(crate) fn place(&self, members: Vec<Target>) {
-        *self.0.places.lock() = members.into_iter().map(|target| (target.node, target)).collect();
+        *self.0.targets.lock() = members.into_iter().map(|target| (target.node, target)).collect();
     }
 
     /// The target with its current address, which may have changed since `target` was made.
     pub(crate) fn current(&self, target: &Target) -> Target {
-        let places = self.0.places.lock();
-        let now = places.get(&target.node).filter(|now| now.incarnation == target.incarnation);
+        let targets = self.0.targets.lock();
+        let now = targets.get(&target.node).filter(|now| now.incarnation == target.incarnation);
         now.unwrap_or(target).clone()
     }
 

@@ -38,7 +38,7 @@ pub(crate) async fn serve<F: Fold>(
     mut closing: watch::Receiver<bool>,
 ) {
     let secured = service.is_secured();
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -47,14 +47,14 @@ pub(crate) async fn serve<F: Fold>(
             accepted = listener.0.accept() => accepted,
         };
         match accepted {
-            Ok((stream, from)) => match Arc::clone(&places).try_acquire_owned() {
+            Ok((stream, from)) => match Arc::clone(&slots).try_acquire_owned() {
                 Ok(place) => {
                     let service = service.over(from.ip().is_loopback() || secured);
                     let inner = PeerServiceServer::new(service.clone())
                         .max_decoding_message_size(MESSAGE_BYTES_MAX)
                         .max_encoding_message_size(MESSAGE_BYTES_MAX);
                     let open = inner.clone().max_decoding_message_size(UNPROVEN_BYTES_MAX);
-                    let service = Door { service, inner, open };
+                    let service = Authenticator { service, inner, open };
                     connections.spawn(async move {
                         connection(stream, service).await;
                         drop(place);
@@ -75,14 +75,14 @@ pub(crate) async fn serve<F: Fold>(
 /// Middleware that authenticates a call before decoding it, so that an unauthenticated caller cannot make the
 /// node allocate much memory.
 #[derive(Clone)]
-struct Door<F: Fold> {
+struct Authenticator<F: Fold> {
     service: Service<F>,
     inner: PeerServiceServer<Service<F>>,
     /// The service for unauthenticated calls.
     open: PeerServiceServer<Service<F>>,
 }
 
-impl<F: Fold> tower::Service<Request<Incoming>> for Door<F> {
+impl<F: Fold> tower::Service<Request<Incoming>> for Authenticator<F> {
     type Response = Response<tonic::body::Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -104,7 +104,7 @@ impl<F: Fold> tower::Service<Request<Incoming>> for Door<F> {
     }
 }
 
-async fn connection<F: Fold>(stream: BoxStream, service: Door<F>) {
+async fn connection<F: Fold>(stream: BoxStream, service: Authenticator<F>) {
     let served = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(Duration::from_millis(PING_MS))

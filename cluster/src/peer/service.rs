@@ -27,7 +27,7 @@ use super::install::Receiver;
 use super::proof::{PEER_KEY_BYTES, PeerKey};
 use super::rpc::peer_service_server::PeerService;
 use super::{LEVEL, LEVEL_OF_LIVES, append, failure, wire};
-use crate::facts::Facts;
+use crate::facts::EventQueue;
 use crate::fold::Fold;
 use crate::membership::belonging::{Refusal, is_outlived, way_back};
 use crate::membership::members::{Change, ChangeError, Newcomer};
@@ -38,7 +38,7 @@ use crate::raft::Identity;
 const ANSWERS_MAX: usize = 64;
 /// The polling interval and timeout while waiting for a change to be committed.
 const COMMIT_LOOK: Duration = Duration::from_millis(5);
-const COMMIT_PATIENCE: Duration = Duration::from_secs(1);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Batches of one call.
 const BATCHES_MAX: usize = 4_096;
 
@@ -46,7 +46,7 @@ const BATCHES_MAX: usize = 4_096;
 #[derive(Clone)]
 pub struct Service<F: Fold> {
     proposer: Proposer<F>,
-    facts: Facts,
+    events: EventQueue,
     receiver: Receiver,
     /// Whether the connection is loopback or otherwise secure.
     near: bool,
@@ -62,8 +62,8 @@ pub(super) enum Passed {
 }
 
 impl<F: Fold> Service<F> {
-    pub(crate) fn new(proposer: Proposer<F>, facts: Facts, receiver: Receiver) -> Self {
-        Self { proposer, facts, receiver, near: false }
+    pub(crate) fn new(proposer: Proposer<F>, events: EventQueue, receiver: Receiver) -> Self {
+        Self { proposer, events, receiver, near: false }
     }
 
     pub(super) fn peers(&self) -> &super::Peers {
@@ -227,7 +227,7 @@ impl<F: Fold> Service<F> {
                 }
             }
         };
-        let Ok((index, members)) = tokio::time::timeout(COMMIT_PATIENCE, committed).await else { return };
+        let Ok((index, members)) = tokio::time::timeout(COMMIT_TIMEOUT, committed).await else { return };
         let Some(entry) = F::admission(token, index, members) else { return };
         if let Err(error) = self.proposer.take(entry.into()).await {
             tracing::warn!(error = %error, token, "could not record which token admitted a node");
@@ -397,7 +397,7 @@ impl<F: Fold> PeerService for Service<F> {
             batches.into_iter().map(Batch::decode).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
         batches.iter().try_for_each(State::check_batch).map_err(invalid)?;
         // Order is preserved, because each batch is queued at its first poll.
-        let answers = join_all(batches.into_iter().map(|batch| self.facts.ingest_here(batch))).await;
+        let answers = join_all(batches.into_iter().map(|batch| self.events.ingest_here(batch))).await;
         let answer = |answer: Result<featureops_proto::log::BatchReply, _>| {
             let outcome = match answer {
                 Ok(reply) => ingest_answer::Outcome::Reply(reply.encode_to_vec()),

@@ -27,7 +27,7 @@ use crate::membership::standing::names;
 use crate::storage::{LogLane, LogPosition, Marks};
 
 /// How long the local log may make no progress before committed entries are applied without it.
-const OWN_LOG_PATIENCE: Duration = Duration::from_millis(100);
+const OWN_LOG_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The state and its metadata, shared between the apply path and readers.
 pub struct Shared<F> {
@@ -116,7 +116,7 @@ pub struct Machine<F: Fold> {
     /// The last entry received from openraft, applied or not.
     seen: Option<LogId>,
     /// The last applied entry.
-    folded: Option<LogId>,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
     /// The local log's position when waiting for it last timed out.
     stood_at: Option<Option<LogPosition>>,
@@ -141,7 +141,7 @@ impl<F: Fold> Machine<F> {
             lane,
             environment,
             seen: None,
-            folded: None,
+            last_applied: None,
             membership: StoredMembership::default(),
             stood_at: None,
         }
@@ -153,11 +153,11 @@ impl<F: Fold> Machine<F> {
         if self.stood_at == Some(self.lane.durable()) {
             return;
         }
-        let held = self.lane.holds(position(id), OWN_LOG_PATIENCE).await;
+        let held = self.lane.holds(position(id), OWN_LOG_TIMEOUT).await;
         self.stood_at = (!held).then(|| self.lane.durable());
     }
 
-    fn fold(&self, position: u64, entry: &[u8]) -> Answer {
+    fn apply_entry(&self, position: u64, entry: &[u8]) -> Answer {
         let mut effects = Vec::new();
         let mut state = self.shared.state.write();
         // This clones the state only if a snapshot or reader still holds it.
@@ -194,12 +194,12 @@ impl<F: Fold> Machine<F> {
         };
         let answer = match (self.shared.halted(), entry.payload) {
             (Some(halted), _) => Answer::Halted(halted),
-            (None, EntryPayload::Normal(proposal)) => self.fold(index, &proposal.0),
+            (None, EntryPayload::Normal(proposal)) => self.apply_entry(index, &proposal.0),
             (None, EntryPayload::Blank | EntryPayload::Membership(_)) => Answer::Nothing,
         };
         if !matches!(answer, Answer::Halted(_)) {
-            self.folded = self.seen;
-            if self.membership.log_id() == &self.folded {
+            self.last_applied = self.seen;
+            if self.membership.log_id() == &self.last_applied {
                 self.shared.note_members(&self.membership);
             }
             self.shared.applied.send_replace(index);
@@ -273,7 +273,7 @@ impl<F: Fold> RaftStateMachine<Types> for Machine<F> {
             state: self.shared.frozen(),
             shared: Arc::clone(&self.shared),
             bytes: self.shared.growth.bytes(),
-            meta: SnapshotMeta { last_log_id: self.folded, last_membership: self.shared.members() },
+            meta: SnapshotMeta { last_log_id: self.last_applied, last_membership: self.shared.members() },
             snapshots: self.snapshots.clone(),
             environment: self.environment.clone(),
         }
@@ -293,7 +293,7 @@ impl<F: Fold> RaftStateMachine<Types> for Machine<F> {
         }
         self.snapshots.save(meta, snapshot).await?;
         self.seen = meta.last_log_id;
-        self.folded = meta.last_log_id;
+        self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         *self.shared.halted.lock() = None;
         let position = meta.last_log_id.map_or(0, |id| id.index());

@@ -363,11 +363,11 @@ impl LogLane {
     }
 
     /// Waits until all entries up to `position` are durable. Returns false if the log makes no progress for
-    /// `patience`.
-    pub async fn holds(&self, position: LogPosition, patience: Duration) -> bool {
+    /// `max_wait`.
+    pub async fn holds(&self, position: LogPosition, max_wait: Duration) -> bool {
         let mut durable = self.durable.clone();
         while *durable.borrow_and_update() < Some(position) {
-            if !matches!(timeout(patience, durable.changed()).await, Ok(Ok(()))) {
+            if !matches!(timeout(max_wait, durable.changed()).await, Ok(Ok(()))) {
                 return false;
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a build knows levels up to FEATURE_LEVEL      the cluster has one, in the log: RaiseLevel, once every member knows it
-//!   command above the cluster's level -> refused   level above the build's -> this node's fold stops, and says why
+//!   command above the cluster's level -> refused   level above the build's -> this node halts, and says why
 //! ```
 //!
 //! A change of what a command does is chosen by the level, too. The first level is that of release 0.1 and nothing before it: builds
@@ -237,7 +237,7 @@ impl State {
         check_known(self.feature_level(), self.feature_level_max())
     }
 
-    /// Why the fold stopped, if it met a level that this build does not know.
+    /// Why the state machine stopped, if it met a level that this build does not know.
     #[must_use]
     pub fn stopped_at_level(&self) -> Option<&str> {
         self.stopped_at_level.as_deref()
@@ -273,7 +273,7 @@ impl State {
 /// Refuses a level that the build does not know.
 ///
 /// # Errors
-/// It is beyond `level_max`; the text names both, and the way out.
+/// It is beyond `level_max`; the text names both, and the fix.
 pub fn check_known(level: u32, level_max: u32) -> Result<(), String> {
     if level <= level_max {
         return Ok(());

@@ -77,7 +77,7 @@ impl State {
             record.definition_version = record.flag_version;
         }
         let version = record.flag_version;
-        // An owner whose decision was overtaken looks again, also when no fact comes.
+        // An owner whose decision was overtaken looks again, also when no event comes.
         let held = record.experiment;
         let definition = if defines { record.definition.clone() } else { None };
         // Reallocations are many and have their own record, the decision.
@@ -211,7 +211,7 @@ impl History {
     /// Newest first, decoded as they are asked for.
     pub fn newest_first(&self) -> impl Iterator<Item = FlagVersionRecord> {
         let versions = self.0.iter().flat_map(|history| history.versions.iter().rev());
-        // The fold wrote them, and a snapshot's are decoded once when it is read.
+        // The state machine wrote them, and a snapshot's are decoded once when it is read.
         versions.filter_map(|bytes| FlagVersionRecord::decode(bytes.as_ref()).ok())
     }
 }

@@ -1,5 +1,5 @@
-//! What a peer hands over for the log, looked at before it is in it: an entry that cannot be read would stop the fold of every
-//! node, and one that no door of this release makes is nobody's to make.
+//! What a peer hands over for the log, looked at before it is in it: an entry that cannot be read would stop the state machine of every
+//! node, and one that no node of this release proposes is nobody's to make.
 
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::principal::Kind;
@@ -12,7 +12,7 @@ use crate::feature_levels::FEATURE_LEVEL;
 const ID_BYTES_MAX: usize = 128;
 
 impl State {
-    /// Refuses an entry that no door would have made: unreadable bytes, the leader's own kinds, a caller without a name, and the
+    /// Refuses an entry that no node would have proposed: unreadable bytes, the leader's own kinds, a caller without a name, and the
     /// system in the place of a person.
     ///
     /// # Errors
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_door_makes_is_refused_with_the_reason() {
+    fn an_entry_that_no_node_would_propose_is_refused_with_the_reason() {
         let set = || Some(C::SetFlag(log::SetFlag::default()));
         let raise = |feature_level| {
             Some(C::RaiseLevel(log::RaiseLevel { feature_level, ..log::RaiseLevel::default() }))

@@ -98,13 +98,13 @@ impl State {
         if self.feature_level() < crate::results::LEVEL {
             return;
         }
-        for fact in batch.holdout_slots.iter().filter(|fact| fact.slot < BUCKETS) {
-            if self.holdouts.contains_key(&key(&batch.environment, &fact.holdout)) {
+        for event in batch.holdout_slots.iter().filter(|event| event.slot < BUCKETS) {
+            if self.holdouts.contains_key(&key(&batch.environment, &event.holdout)) {
                 self.holdout_slots.remember(
                     &batch.environment,
-                    &fact.holdout,
-                    fact.user_hash,
-                    fact.slot as u16,
+                    &event.holdout,
+                    event.user_hash,
+                    event.slot as u16,
                 );
             }
         }

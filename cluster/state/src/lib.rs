@@ -1,9 +1,9 @@
-//! The replicated fold: what the log means.
+//! The replicated state machine: what the log means.
 //!
 //! Every node applies the same entries in the same order and holds the same [`State`]. `apply` is a function of the
 //! state and the entry alone: it reads no clock and no RNG, iterates no hash map, uses checked integers, and calls no
 //! transcendental. What it refuses it refuses as data ([`Reply`]), on every replica alike. What must never happen is a
-//! [`Violation`]: it stops the fold, and the process goes on serving what was good.
+//! [`Violation`]: it stops the state machine, and the process goes on serving what was good.
 //!
 //! ```text
 //!   entry bytes ── Command::decode ──> apply/<family>.rs ──> Reply   to whoever proposed it

@@ -120,10 +120,10 @@ impl Producers {
             if sequence >= MAX_FIRST_SEQUENCE {
                 return refuse(ErrorCode::SequenceTooFar, format!("begin below {MAX_FIRST_SEQUENCE}"));
             }
-            let places = MAX_PRODUCERS + if is_node_producer(producer) { NODE_PRODUCERS } else { 0 };
-            if self.by_id.len() >= places {
+            let capacity = MAX_PRODUCERS + if is_node_producer(producer) { NODE_PRODUCERS } else { 0 };
+            if self.by_id.len() >= capacity {
                 let message =
-                    format!("{places} producers are known; use fewer, or wait until idle ones leave");
+                    format!("{capacity} producers are known; use fewer, or wait until idle ones leave");
                 return Admission::Refused(Refusal::new(
                     ErrorCode::TooManyProducers,
                     "producer",

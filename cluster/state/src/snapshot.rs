@@ -133,7 +133,7 @@ impl State {
         }
         for (number, ledger) in &self.ledgers {
             sections.push(section(&format!("ledger/{number:010}"), [&self.ledger_record(*number, ledger)]));
-            if ledger.clusters.folded() && !ledger.released {
+            if ledger.clusters.compacted() && !ledger.released {
                 let name = format!("clusters/{number:010}");
                 sections.push(section(&name, [&clusters_record(*number, ledger)]));
             }

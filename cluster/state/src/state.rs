@@ -118,7 +118,7 @@ pub struct State {
     pub(crate) rows: u64,
     /// Sums of single units over all ledgers.
     pub(crate) entries: u64,
-    /// Ledgers that hold more sums than an experiment may: they fold, one an entry.
+    /// Ledgers that hold more sums than an experiment may: they are compacted, one per entry.
     pub(crate) heavy: BTreeSet<u32>,
     /// Absent: none were ever set.
     pub(crate) budgets: Option<Budgets>,
@@ -153,7 +153,7 @@ pub struct State {
     pub(crate) feature_level: u32,
     /// Below that of the build, where it stands for an older one. In no snapshot.
     pub(crate) level_max: Option<u32>,
-    /// Why the fold stopped, if it met a level that it does not know. In no snapshot.
+    /// Why the state machine stopped, if it met a level that it does not know. In no snapshot.
     pub(crate) stopped_at_level: Option<String>,
     /// Whence the cluster came, if it was restored.
     pub(crate) restored: Option<featureops_proto::log::RestoredRecord>,

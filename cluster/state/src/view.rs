@@ -230,7 +230,7 @@ impl State {
             rows: ledger.rows,
             kept: ledger.kept as f64 / crate::ledger::SHARDS as f64,
             thinned: ledger.thinned,
-            folded: ledger.clusters.folded(),
+            folded: ledger.clusters.compacted(),
             entries: ledger.entries,
             capped: ledger.capped,
             covariates: crate::covariates::status(record, ledger),

@@ -26,7 +26,7 @@ fn mark_file(bytes: &[u8]) {
     let _ = marks::read(bytes);
 }
 
-fn folded(bytes: &[u8]) {
+fn decode_state(bytes: &[u8]) {
     if let Ok(state) = <State as Fold>::decode(bytes) {
         assert_eq!(<State as Fold>::decode(&state.encode()).unwrap().digest(), state.digest());
     }
@@ -35,8 +35,8 @@ fn folded(bytes: &[u8]) {
 fn all(bytes: &[u8]) {
     raft_record(bytes);
     mark_file(bytes);
-    folded(bytes);
-    folded(&[b"fostate1", bytes].concat());
+    decode_state(bytes);
+    decode_state(&[b"fostate1", bytes].concat());
 }
 
 /// Valid encodings to mutate, because a decoder rejects random bytes before reaching its deeper paths.

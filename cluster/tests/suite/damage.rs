@@ -34,9 +34,9 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// A small generator: the positions differ, the test does not.
-struct Chance(u64);
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % bound.max(1)
@@ -98,7 +98,7 @@ fn complete(folder: &Path) -> Result<bool, OpenError> {
         && vote == Some(Vote { term: 3, node: 1, committed: true }))
 }
 
-fn refused_or_complete(damage: impl Fn(&mut Chance, &mut Vec<u8>), rounds: usize, only: Option<&str>) {
+fn refused_or_complete(damage: impl Fn(&mut Rng, &mut Vec<u8>), rounds: usize, only: Option<&str>) {
     let home = tempfile::tempdir().unwrap();
     let base = home.path().join("base");
     make_log(&base);
@@ -106,14 +106,14 @@ fn refused_or_complete(damage: impl Fn(&mut Chance, &mut Vec<u8>), rounds: usize
     let mut all = Vec::new();
     files(&base, &mut all);
     all.retain(|file| only.is_none_or(|only| file.to_string_lossy().contains(only)));
-    let mut chance = Chance(42);
+    let mut rng = Rng(42);
     let mut refused = 0;
     for round in 0..rounds {
         let file = all[round % all.len()].strip_prefix(&base).unwrap();
         let work = home.path().join(format!("work-{round}"));
         copy(&base, &work);
         let mut bytes = std::fs::read(work.join(file)).unwrap();
-        damage(&mut chance, &mut bytes);
+        damage(&mut rng, &mut bytes);
         std::fs::write(work.join(file), bytes).unwrap();
         match complete(&work) {
             Ok(whole) => assert!(whole, "round {round}: {} opened, and is not whole", file.display()),
@@ -130,10 +130,10 @@ fn refused_or_complete(damage: impl Fn(&mut Chance, &mut Vec<u8>), rounds: usize
 
 #[test]
 fn a_flipped_bit_in_any_file() {
-    let flip = |chance: &mut Chance, bytes: &mut Vec<u8>| {
+    let flip = |rng: &mut Rng, bytes: &mut Vec<u8>| {
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
-        let position = chance.below(used);
-        bytes[position] ^= 1 << chance.below(8);
+        let position = rng.below(used);
+        bytes[position] ^= 1 << rng.below(8);
     };
     refused_or_complete(flip, 240, None);
     refused_or_complete(flip, 120, Some("/log/"));
@@ -141,16 +141,16 @@ fn a_flipped_bit_in_any_file() {
 
 #[test]
 fn any_file_cut_anywhere() {
-    let cut = |chance: &mut Chance, bytes: &mut Vec<u8>| bytes.truncate(chance.below(bytes.len()));
+    let cut = |rng: &mut Rng, bytes: &mut Vec<u8>| bytes.truncate(rng.below(bytes.len()));
     refused_or_complete(cut, 120, None);
 }
 
 #[test]
 fn a_run_of_zeros_in_any_file() {
-    let zero = |chance: &mut Chance, bytes: &mut Vec<u8>| {
+    let zero = |rng: &mut Rng, bytes: &mut Vec<u8>| {
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
-        let start = chance.below(used);
-        let end = (start + 1 + chance.below(4096)).min(bytes.len());
+        let start = rng.below(used);
+        let end = (start + 1 + rng.below(4096)).min(bytes.len());
         bytes[start..end].fill(0);
     };
     refused_or_complete(zero, 120, None);
@@ -304,7 +304,7 @@ fn a_whole_node_with_snapshots_is_refused_or_complete() {
     assert_eq!(start(&base).unwrap(), entries);
     let mut all = Vec::new();
     files(&base, &mut all);
-    let mut chance = Chance(7);
+    let mut rng = Rng(7);
     let mut refused = 0;
     for round in 0..60 {
         let file = all[round % all.len()].strip_prefix(&base).unwrap();
@@ -312,8 +312,8 @@ fn a_whole_node_with_snapshots_is_refused_or_complete() {
         copy(&base, &work);
         let mut bytes = std::fs::read(work.join(file)).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
-        let position = chance.below(used);
-        bytes[position] ^= 1 << chance.below(8);
+        let position = rng.below(used);
+        bytes[position] ^= 1 << rng.below(8);
         std::fs::write(work.join(file), bytes).unwrap();
         match start(&work) {
             Err(_) => refused += 1,

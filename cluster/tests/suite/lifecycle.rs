@@ -39,7 +39,7 @@ impl Entropy for Counter {
     }
 }
 
-fn world(disk: &MemoryDisk) -> (Environment, Arc<Hands>) {
+fn test_environment(disk: &MemoryDisk) -> (Environment, Arc<Hands>) {
     let hands = Arc::new(Hands::default());
     hands.unix_ms.store(1_000_000, Ordering::SeqCst);
     let environment = Environment {
@@ -107,7 +107,7 @@ async fn a_restart_brings_back_the_snapshot_and_the_log_behind_it() {
 
 #[tokio::test]
 async fn every_call_works_from_a_bare_spawn() {
-    let (environment, _) = world(&MemoryDisk::default());
+    let (environment, _) = test_environment(&MemoryDisk::default());
     let cluster = start(&environment, options()).await;
     let calls: Vec<_> = (0..200)
         .map(|number| {
@@ -137,7 +137,7 @@ async fn every_call_works_from_a_bare_spawn() {
 async fn a_violation_halts_the_state_machine_but_not_the_node_even_after_a_restart() {
     for poison in ["violate", "panic"] {
         let disk = MemoryDisk::default();
-        let (environment, _) = world(&disk);
+        let (environment, _) = test_environment(&disk);
         let cluster = start(&environment, options()).await;
         eventually("the first tick", || cluster.read(|toy| !toy.ticks.is_empty())).await;
         let (position, _) = cluster.propose(entry("good")).await.unwrap();
@@ -171,7 +171,7 @@ async fn a_violation_halts_the_state_machine_but_not_the_node_even_after_a_resta
 
 #[tokio::test]
 async fn bounds_are_kept() {
-    let (environment, _) = world(&MemoryDisk::new(Arc::new(|| Duration::from_millis(20))));
+    let (environment, _) = test_environment(&MemoryDisk::new(Arc::new(|| Duration::from_millis(20))));
     let mut options = options();
     options.proposals_max = 4;
     let cluster = start(&environment, options).await;
@@ -195,7 +195,7 @@ async fn bounds_are_kept() {
 
 #[tokio::test]
 async fn what_is_in_raft_stays_in_flight_when_its_caller_is_gone() {
-    let (environment, _) = world(&MemoryDisk::new(Arc::new(|| Duration::from_millis(150))));
+    let (environment, _) = test_environment(&MemoryDisk::new(Arc::new(|| Duration::from_millis(150))));
     let mut options = options();
     options.proposals_max = 1;
     options.propose_timeout_ms = 1_000;
@@ -213,7 +213,7 @@ async fn what_is_in_raft_stays_in_flight_when_its_caller_is_gone() {
 
 #[tokio::test]
 async fn a_call_that_is_out_of_time_keeps_its_place_until_raft_answers() {
-    let (environment, _) = world(&MemoryDisk::new(Arc::new(|| Duration::from_millis(200))));
+    let (environment, _) = test_environment(&MemoryDisk::new(Arc::new(|| Duration::from_millis(200))));
     let mut options = options();
     options.proposals_max = 1;
     let first = start(&environment, options.clone()).await;
@@ -231,7 +231,7 @@ async fn a_call_that_is_out_of_time_keeps_its_place_until_raft_answers() {
     cluster.shutdown().await;
 }
 
-fn facts(sequence: u64) -> Batch {
+fn event_batch(sequence: u64) -> Batch {
     let exposures = vec![ExposureFact::default(); 2];
     Batch { producer: "p".to_owned(), sequence, exposures, ..Batch::default() }
 }
@@ -240,41 +240,41 @@ fn facts(sequence: u64) -> Batch {
 async fn events_wait_for_the_first_tick_after_a_start() {
     let disk = MemoryDisk::new(Arc::new(|| Duration::from_millis(5)));
     for _ in 0..3 {
-        let (environment, _) = world(&disk);
+        let (environment, _) = test_environment(&disk);
         let sink = Arc::new(NoSink);
         let cluster = Cluster::start(environment, options(), Toy::default(), sink).await.unwrap();
-        cluster.ingest(facts(1)).await.unwrap();
-        assert!(cluster.read(|toy| toy.ticks_before_facts >= Some(1)), "{:?}", cluster.read(Toy::clone));
+        cluster.ingest(event_batch(1)).await.unwrap();
+        assert!(cluster.read(|toy| toy.ticks_before_events >= Some(1)), "{:?}", cluster.read(Toy::clone));
         cluster.shutdown().await;
     }
 }
 
 #[tokio::test]
 async fn events_that_would_wait_too_long_are_rejected_with_the_reason() {
-    let (environment, _) = world(&MemoryDisk::default());
+    let (environment, _) = test_environment(&MemoryDisk::default());
     let mut options = options();
     // There is never a leader.
     options.initialize = false;
     options.fact_hold_ms_max = 100;
     let cluster = Cluster::start(environment, options, Toy::default(), Arc::new(NoSink)).await.unwrap();
-    let held = cluster.ingest(facts(1)).await;
+    let held = cluster.ingest(event_batch(1)).await;
     assert!(
         matches!(&held, Err(ProposeError::NotReady { why }) if why.contains("sets the cluster time")),
         "{held:?}"
     );
     cluster.shutdown().await;
-    assert_eq!(cluster.ingest(facts(3)).await, Err(ProposeError::ShuttingDown));
+    assert_eq!(cluster.ingest(event_batch(3)).await, Err(ProposeError::ShuttingDown));
 }
 
 #[tokio::test]
 async fn event_batches_are_coalesced_and_each_gets_its_own_reply() {
-    let (environment, _) = world(&MemoryDisk::new(Arc::new(|| Duration::from_millis(2))));
+    let (environment, _) = test_environment(&MemoryDisk::new(Arc::new(|| Duration::from_millis(2))));
     let cluster = start(&environment, options()).await;
     let first = *cluster.applied().borrow();
     let calls: Vec<_> = (0..300u64)
         .map(|sequence| {
             let cluster = cluster.clone();
-            tokio::spawn(async move { cluster.ingest(facts(sequence)).await })
+            tokio::spawn(async move { cluster.ingest(event_batch(sequence)).await })
         })
         .collect();
     for (sequence, call) in calls.into_iter().enumerate() {
@@ -291,7 +291,7 @@ async fn event_batches_are_coalesced_and_each_gets_its_own_reply() {
 #[tokio::test]
 async fn the_leader_ticks_by_the_time_that_passed_while_its_wall_clock_is_off() {
     for off_ms in [-1_800_000, -5_001, 5_001, 3_600_000] {
-        let (environment, hands) = world(&MemoryDisk::default());
+        let (environment, hands) = test_environment(&MemoryDisk::default());
         let mut options = options();
         options.tick_ms = 10;
         let cluster = start(&environment, options).await;
@@ -327,7 +327,7 @@ async fn the_leader_ticks_by_the_time_that_passed_while_its_wall_clock_is_off() 
 #[tokio::test]
 async fn a_full_disk_is_reported_and_nothing_acknowledged_is_lost() {
     let disk = MemoryDisk::default();
-    let (environment, _) = world(&disk);
+    let (environment, _) = test_environment(&disk);
     let mut options = options();
     options.propose_timeout_ms = 500;
     let cluster = start(&environment, options.clone()).await;
@@ -356,7 +356,7 @@ async fn a_full_disk_is_reported_and_nothing_acknowledged_is_lost() {
 #[tokio::test]
 async fn a_node_with_a_snapshot_starts_on_a_full_disk_and_reads() {
     let disk = MemoryDisk::default();
-    let (environment, _) = world(&disk);
+    let (environment, _) = test_environment(&disk);
     let cluster = start(&environment, options()).await;
     for number in 0..20 {
         cluster.propose(entry(&format!("{number}"))).await.unwrap();
@@ -376,7 +376,7 @@ async fn a_node_with_a_snapshot_starts_on_a_full_disk_and_reads() {
 #[tokio::test]
 async fn a_crash_keeps_what_was_acknowledged_and_a_lying_disk_is_refused() {
     let disk = MemoryDisk::new(Arc::new(|| Duration::from_millis(1)));
-    let (environment, _) = world(&disk);
+    let (environment, _) = test_environment(&disk);
     let cluster = start(&environment, options()).await;
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     // Each writes until the first refusal, so that the crash finds some acknowledged and some in flight.
@@ -450,7 +450,7 @@ impl EffectSink<Toy> for Told {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sink_has_seen_every_entry_that_a_reader_sees() {
-    let (environment, _) = world(&MemoryDisk::default());
+    let (environment, _) = test_environment(&MemoryDisk::default());
     let told = Arc::new(Told::default());
     let cluster = Cluster::start(environment, options(), Toy::default(), told.clone()).await.unwrap();
     cluster.ready(5_000).await.unwrap();
@@ -482,7 +482,7 @@ async fn the_sink_has_seen_every_entry_that_a_reader_sees() {
 #[tokio::test]
 async fn effects_reach_the_sink_before_the_reply_and_a_snapshot_is_announced() {
     let disk = MemoryDisk::default();
-    let (environment, _) = world(&disk);
+    let (environment, _) = test_environment(&disk);
     let ears = Arc::new(Ears::default());
     let cluster = Cluster::start(environment.clone(), options(), Toy::default(), ears.clone()).await.unwrap();
     cluster.ready(5_000).await.unwrap();

@@ -25,7 +25,7 @@ impl Entropy for Counter {
     }
 }
 
-fn world(storage: Arc<dyn Storage>) -> Environment {
+fn test_environment(storage: Arc<dyn Storage>) -> Environment {
     Environment {
         clock: Arc::new(SystemClock::start()) as Arc<dyn Clock>,
         entropy: Arc::new(Counter::default()),
@@ -40,7 +40,7 @@ fn options() -> Options {
 }
 
 async fn start(disk: &MemoryDisk, sink: Arc<dyn EffectSink<Toy>>) -> Result<Member<Toy>, StartError> {
-    Member::start(world(Arc::new(disk.clone())), options(), Toy::default(), sink).await
+    Member::start(test_environment(Arc::new(disk.clone())), options(), Toy::default(), sink).await
 }
 
 fn entry(text: &str) -> Bytes {
@@ -203,7 +203,7 @@ fn inspecting_an_empty_memory_disk_does_not_claim_it() {
 async fn a_folder_is_inspected_read_only_and_opened_twice_in_one_process() {
     let data = tempfile::tempdir().unwrap();
     let folder = Folder::new(data.path());
-    let environment = world(Arc::new(folder.clone()));
+    let environment = test_environment(Arc::new(folder.clone()));
     let member = Member::start(environment, options(), Toy::default(), Arc::new(NoSink)).await.unwrap();
     for number in 0..50 {
         member.propose(entry(&number.to_string())).await.unwrap();
@@ -245,7 +245,7 @@ async fn a_folder_is_inspected_read_only_and_opened_twice_in_one_process() {
     drop((glimpse.values, glimpse.hold));
     assert_eq!(files(), before, "a look changed the folder");
 
-    let environment = world(Arc::new(folder));
+    let environment = test_environment(Arc::new(folder));
     let member = Member::start(environment, options(), Toy::default(), Arc::new(NoSink)).await.unwrap();
     assert_eq!(held(&member).len(), 50);
     member.propose(entry("again")).await.unwrap();

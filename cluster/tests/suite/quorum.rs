@@ -32,7 +32,7 @@ async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_mis
         let own = cluster.health().node;
         let begin = Instant::now();
         let batch = Batch { producer: "p".into(), sequence: 1, ..Batch::default() };
-        let (write, read, facts) =
+        let (write, read, events) =
             tokio::join!(cluster.propose(entry("no")), cluster.linearizable(), cluster.ingest(batch));
         let took = begin.elapsed();
         // An election may be in progress for two and a half seconds after the last leader. Later requests
@@ -48,7 +48,7 @@ async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_mis
                 "{why}"
             );
         }
-        assert!(facts.is_err());
+        assert!(events.is_err());
         assert!(cluster.health().missing.is_some() && cluster.health().leader.is_none());
     }
     net.heal();

@@ -1,4 +1,4 @@
-//! From sums to everything that is shown: the sample ratio, the comparisons, what differs between segments, hygiene, decisions.
+//! From sums to everything that is shown: the sample ratio, the comparisons, what differs between segments, data quality, decisions.
 
 use featureops_decision::analysis::effect::{Effect, Heterogeneity, heterogeneity};
 use featureops_decision::analysis::multiplicity::{Correction, correct};

@@ -52,8 +52,8 @@ fn claim_settings(config: &NodeConfig) -> ClaimSettings {
 
 pub fn mount(node: &Node, console: Option<Console>) {
     if let Some(console) = console.map(Arc::new) {
-        let handler = move |request: Request<Body>, front: Front| {
-            Arc::clone(&console).serve(request, Arc::new(Local(front)))
+        let handler = move |request: Request<Body>, middleware: Front| {
+            Arc::clone(&console).serve(request, Arc::new(Local(middleware)))
         };
         node.host().console.get_or_init(|| Box::new(handler));
     }

@@ -1,4 +1,4 @@
-//! `doctor`: asks the node how it is, and prints the way out of what is wrong.
+//! `doctor`: asks the node how it is, and prints the fix for what is wrong.
 
 pub use featureops_terminal::calls::health as fetch;
 

@@ -183,9 +183,9 @@ async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
     let counts = usage::by_key(session).await;
     // A node of an earlier release has no statuses.
     let statuses = crate::status::statuses(session).await.unwrap_or_default();
-    let mut places: Vec<&String> = statuses.values().flat_map(|own| own.keys()).collect();
-    places.sort_by_key(|id| (**id != session.settings.environment, *id));
-    places.dedup();
+    let mut environments: Vec<&String> = statuses.values().flat_map(|own| own.keys()).collect();
+    environments.sort_by_key(|id| (**id != session.settings.environment, *id));
+    environments.dedup();
     session.show(&all, |page| {
         let rows = all
             .flags
@@ -208,10 +208,10 @@ async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
                     evaluations,
                     last_use,
                 ];
-                [Cell::new(key)].into_iter().chain(places.iter().map(status)).chain(rest).collect()
+                [Cell::new(key)].into_iter().chain(environments.iter().map(status)).chain(rest).collect()
             })
             .collect();
-        let titles: Vec<String> = places.iter().map(|id| id.to_uppercase()).collect();
+        let titles: Vec<String> = environments.iter().map(|id| id.to_uppercase()).collect();
         let rest = ["TYPE", "STATE", "VERSION", "CHANGED", "OWNER", "USES (30D)", "LAST USED"];
         let headings: Vec<&str> =
             ["FLAG"].into_iter().chain(titles.iter().map(String::as_str)).chain(rest).collect();

@@ -282,9 +282,8 @@ impl Facts {
     /// # Errors
     /// A setting is out of range, or the operating system provides no randomness for the producer's name.
     pub fn start(settings: Settings, hear: Hear) -> Result<Self, BadSettings> {
-        let bad = |what: &str, value: String, way_out: &str| {
-            Err(BadSettings(format!("{what}: '{value}' {way_out}")))
-        };
+        let bad =
+            |what: &str, value: String, hint: &str| Err(BadSettings(format!("{what}: '{value}' {hint}")));
         if !(1..=BATCH_EVENTS_MAX).contains(&settings.batch_events) {
             return bad("batch_events", settings.batch_events.to_string(), "must be 1 to 4,096");
         }
@@ -296,14 +295,14 @@ impl Facts {
             return bad("producer", settings.producer.clone(), "must have 1 to 100 bytes");
         }
         let (channel, bearer) = connection::connect(&settings)?;
-        let chance = chance().map_err(BadSettings)?;
+        let random = random().map_err(BadSettings)?;
         let (queue, items) = mpsc::channel(settings.queue_events);
         let counters = Arc::new(Counters::default());
         let ending = Arc::new(watch::Sender::new(false));
         let sender = Sender::new(
             settings,
             (channel, bearer),
-            chance,
+            random,
             hear,
             Arc::clone(&counters),
             Arc::clone(&ending),
@@ -350,12 +349,12 @@ impl Facts {
     }
 
     /// Waits until every event accepted so far has a result. Returns false on timeout.
-    pub async fn flush(&self, patience: Duration) -> bool {
+    pub async fn flush(&self, timeout: Duration) -> bool {
         let flushed = async {
             let (done, answer) = oneshot::channel();
             self.queue.send(Item::Flush(done)).await.is_ok() && answer.await.is_ok()
         };
-        tokio::time::timeout(patience, flushed).await.unwrap_or(false)
+        tokio::time::timeout(timeout, flushed).await.unwrap_or(false)
     }
 
     /// What was counted so far.
@@ -366,10 +365,10 @@ impl Facts {
 
     /// Stops accepting events and waits for the pending results. Events without one at the timeout are
     /// [`Fate::Unanswered`].
-    pub async fn close(self, patience: Duration) -> Counts {
+    pub async fn close(self, timeout: Duration) -> Counts {
         let Self { queue, counters, ending, sending } = self;
         let (done, answer) = oneshot::channel();
-        let closing = tokio::time::timeout(patience, async {
+        let closing = tokio::time::timeout(timeout, async {
             // Queued behind all accepted events.
             if queue.send(Item::Flush(done)).await.is_ok() {
                 let _ = answer.await;
@@ -385,7 +384,7 @@ impl Facts {
 }
 
 /// A random number from the operating system.
-fn chance() -> Result<u64, String> {
+fn random() -> Result<u64, String> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes)
         .map_err(|error| format!("no entropy to generate the producer's name: {error}"))?;

@@ -54,12 +54,12 @@ impl Sender {
     pub(crate) fn new(
         settings: Settings,
         (channel, bearer): (Channel, Option<MetadataValue<Ascii>>),
-        chance: u64,
+        random: u64,
         hear: Hear,
         counters: Arc<Counters>,
         ending: Arc<watch::Sender<bool>>,
     ) -> Self {
-        let producer = format!("{}-{chance:016x}", settings.producer);
+        let producer = format!("{}-{random:016x}", settings.producer);
         let shared = Shared { settings, channel, bearer, producer, hear, counters, ending };
         Self { shared: Arc::new(shared), sequence: 0, in_flight: JoinSet::new() }
     }
@@ -157,11 +157,11 @@ impl Shared {
                 Err(_) => Counters::add(&self.counters.repeats, 1),
             }
             // Without randomness, use three quarters of the pause.
-            let chance = crate::chance().unwrap_or(512);
+            let random = crate::random().unwrap_or(512);
             tokio::select! {
                 biased;
                 _ = ending.wait_for(|ending| *ending) => break,
-                () = tokio::time::sleep(jittered(pause, chance)) => {}
+                () = tokio::time::sleep(jittered(pause, random)) => {}
             }
             pause = pause.saturating_mul(2).min(longest);
         }
@@ -254,9 +254,9 @@ async fn until(due: Option<Instant>) {
 }
 
 /// Between half and all of the pause, so that clients do not all reconnect at once.
-fn jittered(pause: Duration, chance: u64) -> Duration {
+fn jittered(pause: Duration, random: u64) -> Duration {
     let half = pause / 2;
-    let part = u32::try_from(chance % 1_024).unwrap_or(0);
+    let part = u32::try_from(random % 1_024).unwrap_or(0);
     half.saturating_add(half.saturating_mul(part) / 1_024)
 }
 
@@ -292,8 +292,8 @@ mod tests {
     fn pauses_stay_between_half_and_whole_and_differ() {
         let pause = Duration::from_millis(100);
         let mut seen = std::collections::BTreeSet::new();
-        for chance in 0..2_048 {
-            let jittered = jittered(pause, chance);
+        for random in 0..2_048 {
+            let jittered = jittered(pause, random);
             assert!((pause / 2..=pause).contains(&jittered));
             seen.insert(jittered);
         }

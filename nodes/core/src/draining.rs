@@ -37,10 +37,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_current_connections_are_signaled() {
-        let parting = Parting::default();
-        let before = parting.asked();
-        parting.begin();
-        let after = parting.asked();
+        let draining = Parting::default();
+        let before = draining.asked();
+        draining.begin();
+        let after = draining.asked();
         before.await;
         let waited = tokio::time::timeout(std::time::Duration::from_millis(20), after).await;
         assert!(waited.is_err());

@@ -34,7 +34,7 @@ use crate::usage::Usage;
 
 /// How long a write waits to become visible to evaluations. After that, the response reports that it is
 /// applied but not yet visible.
-const PUBLISH_PATIENCE: Duration = Duration::from_secs(5);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This node does not have its cluster's state yet.
 pub const AWAY: u64 = u64::MAX;
@@ -170,7 +170,7 @@ impl Core {
             return self.rehearse(entry, read).await;
         }
         let (position, done) = self.propose(&entry).await?;
-        if !self.publisher.reach(position, PUBLISH_PATIENCE).await {
+        if !self.publisher.reach(position, PUBLISH_TIMEOUT).await {
             return Err(Failure::Unseen(request::position(position)).into());
         }
         self.replica.read(|state| read(state, &done)).ok_or_else(|| vanished(&done))
@@ -180,7 +180,7 @@ impl Core {
     /// not a few milliseconds stale.
     pub async fn compiled(&self) {
         let position = self.replica.read(State::position);
-        self.publisher.reach(position, PUBLISH_PATIENCE).await;
+        self.publisher.reach(position, PUBLISH_TIMEOUT).await;
     }
 
     /// A command's principal: the verified token's or, while no token exists, the one that the caller claims.

@@ -37,7 +37,7 @@ impl Proposed {
 #[derive(Default)]
 pub struct Observation {
     evaluations: PerThread<[AtomicU64; REASONS]>,
-    facts: [AtomicU64; VERDICTS],
+    events: [AtomicU64; VERDICTS],
     proposals: [AtomicU64; 4],
     /// New exposures implied by evaluations.
     pub exposures_implied: AtomicU64,
@@ -68,7 +68,7 @@ impl Observation {
 
     /// Events with a verdict.
     pub fn judged(&self, verdict: i32, events: u64) {
-        add(&self.facts, usize::try_from(verdict).unwrap_or(0), events);
+        add(&self.events, usize::try_from(verdict).unwrap_or(0), events);
     }
 
     /// One proposal.
@@ -89,7 +89,7 @@ impl Observation {
     /// Events by verdict.
     pub fn facts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let name = |index| i32::try_from(index).ok().and_then(|n| Verdict::try_from(n).ok());
-        read(&self.facts, move |index| name(index).map(|verdict| verdict.as_str_name()))
+        read(&self.events, move |index| name(index).map(|verdict| verdict.as_str_name()))
     }
 
     /// Proposals by outcome.

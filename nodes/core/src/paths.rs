@@ -60,7 +60,7 @@ const STREAMING: &[&str] = &[
 /// The client-streaming ones.
 pub const CALLER_STREAMS: &[&str] = &[
     "/featureops.v1.EvaluationService/EvaluateStream",
-    STREAM_FACTS,
+    EVENT_STREAM,
     STREAM_QUERY,
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -74,7 +74,7 @@ pub const BULK: &[&str] = &[
     "/featureops.v1.SegmentService/UpdateSegmentUnits",
     "/featureops.v1.TrackingService/ReportActivity",
     "/v1/batch",
-    STREAM_FACTS,
+    EVENT_STREAM,
 ];
 
 /// A long stream that is useless unless it completes.
@@ -83,13 +83,13 @@ pub const STREAM_BACKUP: &str = "/featureops.v1.BackupService/StreamBackup";
 /// Methods that use more memory than their request: batches waiting for the log, and responses about all
 /// flags.
 pub const HOLDING: &[&str] = &[
-    STREAM_FACTS,
+    EVENT_STREAM,
     "/featureops.v1.EvaluationService/EvaluateAll",
     "/flagd.evaluation.v1.Service/ResolveAll",
     "/ofrep/v1/evaluate/flags",
     "/ofrep/v1/evaluate/flags/",
 ];
-const STREAM_FACTS: &str = "/featureops.v1.FactService/StreamFacts";
+const EVENT_STREAM: &str = "/featureops.v1.FactService/StreamFacts";
 
 /// A gRPC method's path: its service has a package.
 pub fn is_method(path: &str) -> bool {
@@ -108,14 +108,14 @@ pub fn rests_on_state(path: &str) -> bool {
         Some(method) => !ABOUT_NODE.contains(&method),
         None => {
             is_telemetry(path)
-                || ["/flagd.", "/ofrep/", "/v1/", "/beacon/"].iter().any(|front| path.starts_with(front))
+                || ["/flagd.", "/ofrep/", "/v1/", "/beacon/"].iter().any(|prefix| path.starts_with(prefix))
         }
     }
 }
 
 /// Whether it fetches or evaluates flags, in any protocol.
 pub fn evaluates(path: &str) -> bool {
-    ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|front| path.starts_with(front))
+    ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// Whether a path is one of the telemetry receivers.

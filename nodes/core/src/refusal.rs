@@ -127,13 +127,13 @@ pub fn not_now(why: impl Into<String>) -> Status {
     with_reason(Code::FailedPrecondition, "REFUSED_NOW", shortened(&why.into(), MESSAGE_CHARACTERS), &[])
 }
 
-/// A field with an invalid value. `way_out` describes what is accepted.
-pub fn invalid(field: &str, value: impl ToString, way_out: impl ToString) -> Status {
+/// A field with an invalid value. `hint` describes what is accepted.
+pub fn invalid(field: &str, value: impl ToString, hint: impl ToString) -> Status {
     let (field, value) = (&shortened(field, FIELD_CHARACTERS), clip(&value.to_string()));
-    let way_out = shortened(&way_out.to_string(), MESSAGE_CHARACTERS);
+    let hint = shortened(&hint.to_string(), MESSAGE_CHARACTERS);
     // Most hints continue the sentence that the value starts, but "no such variant" does not.
-    let colon = if way_out.starts_with("no such ") { ":" } else { "" };
-    let description = if value.is_empty() { way_out } else { format!("'{value}'{colon} {way_out}") };
+    let colon = if hint.starts_with("no such ") { ":" } else { "" };
+    let description = if value.is_empty() { hint } else { format!("'{value}'{colon} {hint}") };
     let mut details = ErrorDetails::with_bad_request_violation(field, description.clone());
     details.set_error_info(
         ErrorCode::InvalidArgument.as_str(),
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn every_error_fits_into_headers() {
         for text in ["x".repeat(20_000), "é".repeat(20_000)] {
-            let fold = Refusal {
+            let rejection = Refusal {
                 code: "INVALID_ARGUMENT".into(),
                 message: text.clone(),
                 field: text.clone(),
@@ -344,8 +344,8 @@ mod tests {
             for status in [
                 invalid(&format!("flag.variants[{text}]"), &text, "numbers are finite"),
                 invalid("flag", "", &text),
-                refused(&fold),
-                refused(&Refusal { code: "WRONG_STATE".into(), ..fold.clone() }),
+                refused(&rejection),
+                refused(&Refusal { code: "WRONG_STATE".into(), ..rejection.clone() }),
                 invalid_fields(faults),
             ] {
                 let mut headers = tonic::codegen::http::HeaderMap::new();

@@ -85,16 +85,16 @@ mod tests {
     #[tokio::test]
     async fn an_operator_drain_ends_watches_but_not_backups_and_shutdown_ends_both() {
         let (drain, drains) = watch::channel(false);
-        let parting = Parting::default();
+        let draining = Parting::default();
         let (sender, watching) = mpsc::channel(4);
         let (to_backup, backing_up) = mpsc::channel(4);
-        let drained = Box::pin(handle::drained(drains.clone(), &parting));
+        let drained = Box::pin(handle::drained(drains.clone(), &draining));
         let mut watch = until(drained, ReceiverStream::new(watching), None);
         let mut backup = until(Box::pin(handle::ended(drains)), ReceiverStream::new(backing_up), None);
         sender.send(Ok(1)).await.unwrap();
         to_backup.send(Ok(1)).await.unwrap();
         assert_eq!(watch.next().await.unwrap().unwrap(), 1);
-        parting.begin();
+        draining.begin();
         sender.send(Ok(2)).await.unwrap();
         assert_eq!(watch.next().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
         assert!(watch.next().await.is_none());

@@ -24,12 +24,12 @@ pub fn shown(path: &Path) -> String {
 /// All of a source, if it is within the bound. What is read is counted, not what the file system says: a device has no length.
 ///
 /// # Errors
-/// It cannot be read, or is larger; then `way_out` says what to do instead.
-pub fn read_within(source: impl Read, bytes_max: u64, way_out: &str) -> Result<Vec<u8>, String> {
+/// It cannot be read, or is larger; then `hint` says what to do instead.
+pub fn read_within(source: impl Read, bytes_max: u64, hint: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     source.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() as u64 > bytes_max {
-        return Err(format!("is larger than {bytes_max} bytes{way_out}"));
+        return Err(format!("is larger than {bytes_max} bytes{hint}"));
     }
     Ok(bytes)
 }
@@ -38,8 +38,8 @@ pub fn read_within(source: impl Read, bytes_max: u64, way_out: &str) -> Result<V
 ///
 /// # Errors
 /// As [`read_within`], or it is no UTF-8.
-pub fn text_within(source: impl Read, bytes_max: u64, way_out: &str) -> Result<String, String> {
-    let bytes = read_within(source, bytes_max, way_out)?;
+pub fn text_within(source: impl Read, bytes_max: u64, hint: &str) -> Result<String, String> {
+    let bytes = read_within(source, bytes_max, hint)?;
     String::from_utf8(bytes).map_err(|_| "is not UTF-8".to_owned())
 }
 

@@ -1,7 +1,7 @@
 //! Compiling: a flag's definition is either resolved completely or refused with the path to what is wrong.
 //!
-//! [`check`] is the write door's question and [`compile`] the publisher's; they agree because one is the other. Every
-//! refusal names the path, the value and the way out, for it is read by a person who typed the definition.
+//! [`check`] is write validation's question and [`compile`] the publisher's; they agree because one is the other. Every
+//! refusal names the path, the value and the fix, for it is read by a person who typed the definition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,8 +72,8 @@ pub fn compile(flag: &v1::Flag, environment: &v1::Environment) -> Result<Compile
         seed: generation.seed(name.id),
         flag_version: flag.flag_version,
         update_ms: flag.update_time.as_ref().map_or(0, unix_ms),
-        face: 0,
-        face_position: 0,
+        fingerprint: 0,
+        fingerprint_position: 0,
         value_type,
         forced,
         prerequisites,

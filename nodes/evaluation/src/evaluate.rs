@@ -534,7 +534,7 @@ pub(crate) fn find_hash(flag: &CompiledFlag, context: &Context<'_>, trace: &mut 
     hash
 }
 
-/// Whether a fact could name the unit. One that none can is in no experiment: an arm without a denominator would be shown.
+/// Whether an event could name the unit. One that none can is in no experiment: an arm without a denominator would be shown.
 fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     let counts = context.unit().is_none_or(|unit| unit.len() <= MAX_UNIT_BYTES);
     if !counts {

@@ -26,9 +26,9 @@ pub struct CompiledFlag {
     pub(crate) seed: Murmur3,
     pub(crate) flag_version: u64,
     pub(crate) update_ms: i64,
-    pub(crate) face: u64,
-    /// Position of the publication that gave it this face.
-    pub(crate) face_position: u64,
+    pub(crate) fingerprint: u64,
+    /// Position of the publication that gave it this fingerprint.
+    pub(crate) fingerprint_position: u64,
     pub(crate) value_type: v1::ValueType,
     /// Sorted by name.
     pub(crate) variants: Box<[Variant]>,
@@ -158,7 +158,7 @@ impl CompiledFlag {
 
     /// A flag whose committed definition does not compile: it answers GENERAL, and its version still counts.
     ///
-    /// The write door refuses such a definition, so this is for one that another release let in.
+    /// Write validation refuses such a definition, so this is for one that another release let in.
     #[must_use]
     pub fn unusable(environment: &str, key: &str, flag_version: u64) -> Self {
         Self {
@@ -169,8 +169,8 @@ impl CompiledFlag {
             seed: Murmur3::new(),
             flag_version,
             update_ms: 0,
-            face: 0,
-            face_position: 0,
+            fingerprint: 0,
+            fingerprint_position: 0,
             value_type: v1::ValueType::Unspecified,
             variants: Box::default(),
             default: None,
@@ -220,18 +220,18 @@ impl CompiledFlag {
     /// A digest of what clients see of it, as its publisher gave it; 0: none was given.
     #[must_use]
     pub const fn face(&self) -> u64 {
-        self.face
+        self.fingerprint
     }
 
-    /// Position of the publication that gave it its face: a face that came back after another has a later one.
+    /// Position of the publication that gave it its fingerprint: a fingerprint that came back after another has a later one.
     #[must_use]
     pub const fn face_position(&self) -> u64 {
-        self.face_position
+        self.fingerprint_position
     }
 
-    /// Gives it a digest of what clients see of it: two flags of equal faces answer the same.
-    pub fn set_face(&mut self, face: u64) {
-        self.face = face;
+    /// Gives it a digest of what clients see of it: two flags of equal fingerprints answer the same.
+    pub fn set_face(&mut self, fingerprint: u64) {
+        self.fingerprint = fingerprint;
     }
 
     /// Says when it, or what its answers rest on, last changed.
@@ -239,9 +239,9 @@ impl CompiledFlag {
         self.update_ms = update_ms;
     }
 
-    /// Says since which publication it has its face.
+    /// Says since which publication it has its fingerprint.
     pub fn set_face_position(&mut self, position: u64) {
-        self.face_position = position;
+        self.fingerprint_position = position;
     }
 
     /// What clients are told with every answer: the environment's metadata under the flag's own. `None`: nothing.

@@ -2,7 +2,7 @@
 //!
 //! A prerequisite asks what another flag of the environment serves for the same context, which may rest on others in turn.
 //! Every flag is asked at most once an evaluation, and at most [`limits::MAX_PREREQUISITE_FLAGS`] are: whatever a snapshot
-//! holds, circles among it, an evaluation ends. The fold lets no circle in and no more levels than are followed here. What
+//! holds, circles among it, an evaluation ends. The state machine lets no circle in and no more levels than are followed here. What
 //! was not come to counts as not holding: a flag is rather served its default than what rests on a guess.
 //!
 //! An arm of the other flag's experiment is looked at, not shown: it is no exposure.

@@ -60,7 +60,7 @@ impl UnitList {
 #[derive(Debug)]
 pub struct CompiledSegment {
     id: Box<str>,
-    face: u64,
+    fingerprint: u64,
     update_ms: i64,
     /// The number of conditions in each clause.
     clauses: Box<[usize]>,
@@ -79,13 +79,13 @@ impl CompiledSegment {
     /// The fingerprint of its membership, set by the publisher. Referenced segments have their own.
     #[must_use]
     pub const fn face(&self) -> u64 {
-        self.face
+        self.fingerprint
     }
 
     /// Sets the fingerprint.
     #[must_use]
-    pub fn with_face(self, face: u64) -> Self {
-        Self { face, ..self }
+    pub fn with_face(self, fingerprint: u64) -> Self {
+        Self { fingerprint, ..self }
     }
 
     /// Log time of the last change to it or its list, in Unix milliseconds; 0 if unknown.
@@ -109,7 +109,7 @@ impl CompiledSegment {
     #[must_use]
     pub fn unusable(id: &str, list: Option<UnitList>) -> Self {
         let (clauses, conditions, attributes) = (Box::default(), Box::default(), Box::default());
-        Self { id: id.into(), face: 0, update_ms: 0, clauses, conditions, attributes, list }
+        Self { id: id.into(), fingerprint: 0, update_ms: 0, clauses, conditions, attributes, list }
     }
 }
 
@@ -150,7 +150,7 @@ pub fn compile_segment(
     }
     Ok(CompiledSegment {
         id: name.id.into(),
-        face: 0,
+        fingerprint: 0,
         update_ms: 0,
         clauses: clauses.into(),
         conditions: conditions.all.into(),
@@ -167,10 +167,10 @@ fn check_size(segment: &v1::Segment) -> Outcome<()> {
     }
     if bytes > limits::MAX_SEGMENT_BYTES {
         let max = limits::MAX_SEGMENT_BYTES;
-        let way_out =
+        let hint =
             format_args!("a definition has at most {max} bytes; put units on the list, or split the segment")
                 .to_string();
-        return refused("segment", bytes, way_out);
+        return refused("segment", bytes, hint);
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ use crate::transport::tls::peers::{PeerTls, Secured};
 use crate::usage::{self};
 
 /// How long a drain waits for implied exposures.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often gRPC health is brought up to date.
 const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The startup error for a node that could not authenticate any caller.
@@ -58,10 +58,10 @@ const TOKENS_NEEDED: &str = "listen: a non-loopback address requires a token, an
  --listen 127.0.0.1:7400, then run 'featureops token create NAME --role admin'), or start once with \
  --recover-admin to write one to the data folder. To join an existing cluster, use --join";
 /// How long startup waits to join a cluster. After that the node serves and keeps trying.
-const JOIN_PATIENCE: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long startup waits for a missing unit key. After that the node serves its flags and keeps asking for
 /// the key.
-const KEY_PATIENCE: Duration = Duration::from_millis(300);
+const KEY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A running node.
 pub struct Node {
@@ -239,7 +239,7 @@ impl Node {
             if replica.health().arrived {
                 // A returning member has flags to serve, so it waits only briefly for the key. Without it,
                 // exposures are lost.
-                let _ = tokio::time::timeout(KEY_PATIENCE, fetch_key(&replica, keys.as_ref())).await;
+                let _ = tokio::time::timeout(KEY_TIMEOUT, fetch_key(&replica, keys.as_ref())).await;
             } else {
                 joined(&replica).await;
                 fetch_key(&replica, keys.as_ref()).await;
@@ -309,13 +309,20 @@ impl Node {
         tasks.extend(own_tasks(&host, &health));
         let tasks = tasks.into_iter().map(|task| owners.supervisor().spawn(task)).collect();
         let listeners = flagd.into_iter().map(|(listener, _)| listener).zip(ways.flagd);
-        let serving = std::iter::once((listener, ways.main)).chain(listeners).map(|(listener, front)| {
-            let leaving = Leaving { drain: drain.subscribe(), parting: Arc::clone(&host.parting) };
-            let observation = Arc::clone(&host.observation);
-            let served =
-                serve(listener, front, config.limits.clone(), observation, leaving, config.drain_timeout);
-            tokio::spawn(host.vital.watched("listener", served))
-        });
+        let serving =
+            std::iter::once((listener, ways.main)).chain(listeners).map(|(listener, middleware)| {
+                let leaving = Leaving { drain: drain.subscribe(), parting: Arc::clone(&host.parting) };
+                let observation = Arc::clone(&host.observation);
+                let served = serve(
+                    listener,
+                    middleware,
+                    config.limits.clone(),
+                    observation,
+                    leaving,
+                    config.drain_timeout,
+                );
+                tokio::spawn(host.vital.watched("listener", served))
+            });
         let serving = serving.collect();
         tracing::info!(address = %address, "serving");
         Ok(Self { host, address, peer_address, flagd_addresses, health, drain, serving, tasks })
@@ -405,7 +412,7 @@ impl Node {
         // Hand over its owners while in-flight requests finish.
         tokio::join!(served, placement::leave(&host.replica));
         let (flushed, (), ()) = tokio::join!(
-            host.exposures.flush(FLUSH_PATIENCE),
+            host.exposures.flush(FLUSH_TIMEOUT),
             usage::flush(&host),
             crate::telemetry::flush(&host)
         );
@@ -585,7 +592,7 @@ async fn joined(replica: &Replica) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    if tokio::time::timeout(JOIN_PATIENCE, entered).await.is_err() {
+    if tokio::time::timeout(JOIN_TIMEOUT, entered).await.is_err() {
         let waits = replica.health().joins.unwrap_or_default();
         tracing::warn!(waits, "not in a cluster yet; still trying to join");
     }

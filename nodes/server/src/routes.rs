@@ -187,7 +187,7 @@ pub fn ways(host: &Arc<Host>, health: &HealthReporter) -> Result<Ways, String> {
         .route("/metrics", get(metrics))
         .with_state(Arc::clone(host));
     let flagd = flagd_ports(host, &Routes::new(alive(host, health)), management);
-    Ok(Ways { main: front(host, health)?, flagd })
+    Ok(Ways { main: main_middleware(host, health)?, flagd })
 }
 
 /// gRPC reflection. Built once per process, because it is the same for every node and takes longer than the
@@ -210,7 +210,7 @@ fn alive(host: &Arc<Host>, health: &HealthReporter) -> HealthServer<Healths> {
     HealthServer::new(Healths { host: Arc::clone(host), statuses })
 }
 
-fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
+fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
     let bytes = host.limits.request_bytes;
     // Only events, flags, flag sets and unit lists need large messages.
     let small = bytes.min(SMALL_BYTES_MAX);

@@ -25,7 +25,7 @@ pub struct Host {
     pub observe_process: bool,
     /// Traces are exported: a request's spans go into the trace that it names.
     pub exports_traces: bool,
-    /// What flagd's and OFREP's fronts share.
+    /// What flagd's and OFREP's adapters share.
     pub fronts: Fronts,
     /// Kafka, Redis and the warehouse.
     pub connectors: crate::connectors::Connectors,

@@ -27,7 +27,7 @@ const MAX_ATTEMPTS: u32 = 5;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 /// A refusal that took so long is not asked for again.
 const WAITED: Duration = Duration::from_secs(2);
-/// Our own patience beyond the deadline the server was given: its answer at the last moment still arrives.
+/// How long to wait beyond the deadline the server was given: its answer at the last moment still arrives.
 const GRACE: Duration = Duration::from_millis(500);
 
 type Answer = Box<dyn Any + Send>;
@@ -409,8 +409,8 @@ fn cause(status: &Status) -> String {
 
 /// Half to all of the wait, so that many callers do not return together.
 fn jittered(backoff: Duration) -> Duration {
-    let chance = entropy().map_or(0.5, |bytes| f64::from(bytes.first().copied().unwrap_or(128)) / 255.0);
-    backoff.mul_f64(0.5 + chance / 2.0)
+    let random = entropy().map_or(0.5, |bytes| f64::from(bytes.first().copied().unwrap_or(128)) / 255.0);
+    backoff.mul_f64(0.5 + random / 2.0)
 }
 
 /// Sixteen bytes from the operating system.

@@ -2,7 +2,7 @@
 //!
 //! A script branches on the code, a person reads the text. Code 7 exists because an unanswered write is *unknown*, not
 //! absent: it may have taken effect, and repeating it with the same request id is safe. Everything the server tells
-//! about an error (the field, its value, the way out) is printed; a debug dump never is.
+//! about an error (the field, its value, the fix) is printed; a debug dump never is.
 
 use std::fmt::Write as _;
 
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_field_value_and_way_out() {
+    fn a_refusal_names_field_value_and_fix() {
         let mut details = ErrorDetails::new();
         details.set_error_info(
             "INVALID_ARGUMENT",

@@ -281,11 +281,11 @@ fn parse_file(text: &str) -> Result<toml::Table, String> {
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
     for key in table.keys() {
         if !KEYS.contains(&key.as_str()) {
-            let way_out = match NODE_KEYS.iter().any(|setting| setting.name.split('.').next() == Some(key)) {
+            let hint = match NODE_KEYS.iter().any(|setting| setting.name.split('.').next() == Some(key)) {
                 true => "it is a server setting; pass this file only to featureops serve".to_owned(),
                 false => suggestion(key, &KEYS),
             };
-            return Err(format!("unknown key '{key}'; {way_out}"));
+            return Err(format!("unknown key '{key}'; {hint}"));
         }
     }
     Ok(table)

@@ -1,4 +1,4 @@
-//! The known word nearest to a mistyped one, for errors that name the way out.
+//! The known word nearest to a mistyped one, for errors that name the fix.
 
 /// The known word within a third of its length in edits, if any; ties go to the first.
 #[must_use]

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_case_and_the_way_out() {
+    fn faults_name_the_case_and_the_fix() {
         for (text, part) in [
             ("7", "a list of cases"),
             (r#"[{"flag": "f"}]"#, "case 1: has no expectation"),

@@ -150,8 +150,8 @@ impl Sending<'_> {
             request_id: format!("{}.{}", self.id, self.chunks),
             validate_only: self.dry_run,
         };
-        let way_out = format!("repeat the command with --request-id {}: it takes effect once", self.id);
-        let call = self.session.client.change_with_hint(&way_out, request, unary);
+        let hint = format!("repeat the command with --request-id {}: it takes effect once", self.id);
+        let call = self.session.client.change_with_hint(&hint, request, unary);
         let told = call.await.map_err(|failure| self.so_far(failure))?;
         self.told.added += told.added;
         self.told.removed += told.removed;

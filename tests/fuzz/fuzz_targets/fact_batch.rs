@@ -1,4 +1,4 @@
-//! The door of facts: a batch as a client sends it becomes what the log holds, or is refused.
+//! Ingest validation: a batch as a client sends it becomes what the log holds, or is refused.
 
 #![no_main]
 
@@ -30,9 +30,9 @@ fuzz_target!(|input: &[u8]| {
     });
     published.receipt_keys = Key::new(1, [7; 16]).into_iter().collect();
     let unit_key = UnitKey::new([1; 16]);
-    let door = Door { published: &published, unit_key: &unit_key, now_ms: 1_800_000_000_000 };
-    if let Ok(admitted) = door.admit(&batch) {
-        // Each event is admitted or turned off, none twice.
+    let validator = Door { published: &published, unit_key: &unit_key, now_ms: 1_800_000_000_000 };
+    if let Ok(admitted) = validator.admit(&batch) {
+        // Each event is admitted or rejected, none twice.
         let events = batch.exposures.len() + batch.outcomes.len();
         assert_eq!(admitted.exposures.len() + admitted.outcomes.len() + admitted.door.len(), events);
     }

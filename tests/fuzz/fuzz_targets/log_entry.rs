@@ -1,4 +1,4 @@
-//! Log entries: a command or a reason, and the fold takes it. The input is entries, each with one byte of length before it.
+//! Log entries: a command or a reason, and the state machine takes it. The input is entries, each with one byte of length before it.
 
 #![no_main]
 

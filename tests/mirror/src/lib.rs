@@ -20,7 +20,7 @@
 //! What a node starts with is durable. Real syncs are not done: the page cache survives a kill, and only the mirror
 //! matters. Not modelled: writes that reach the disk unasked (a real loss may keep any of them), `msync`, `O_DSYNC`.
 //!
-//! `MIRROR_IGNORE=log/:marks` answers the syncs of files that begin so with success and does nothing: the planted fault.
+//! `MIRROR_IGNORE=log/:marks` answers the syncs of files that begin so with success and does nothing: the injected fault.
 //! `MIRROR_PAGE` is a file of two words that the test writes while the node runs: what is added to the wall clock in
 //! milliseconds, and whether the disk is full (writes below `MIRROR_DATA` then get ENOSPC).
 

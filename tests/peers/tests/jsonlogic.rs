@@ -12,10 +12,10 @@ use open_feature::EvaluationContext;
 use prost_types::{ListValue, Struct, Value, value::Kind};
 use serde_json::{Value as Json, json};
 
-/// Chance with a seed: the same rules in every run.
-struct Chance(u64);
+/// A seeded RNG: the same rules in every run.
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
@@ -26,86 +26,86 @@ impl Chance {
     }
 }
 
-fn numbers(chance: &mut Chance, depth: u32) -> Json {
-    match if depth == 0 { chance.below(3) } else { chance.below(12) } {
-        0 => json!(chance.below(100) as i64 - 50),
-        1 => json!((chance.below(400) as f64 - 200.0) / 4.0),
-        2 => json!({"var": chance.pick(&["n", "o.five", "list.1", "o.deep.seven"])}),
-        3 => json!({"var": ["none", numbers(chance, depth - 1)]}),
+fn numbers(rng: &mut Rng, depth: u32) -> Json {
+    match if depth == 0 { rng.below(3) } else { rng.below(12) } {
+        0 => json!(rng.below(100) as i64 - 50),
+        1 => json!((rng.below(400) as f64 - 200.0) / 4.0),
+        2 => json!({"var": rng.pick(&["n", "o.five", "list.1", "o.deep.seven"])}),
+        3 => json!({"var": ["none", numbers(rng, depth - 1)]}),
         4 => {
-            json!({chance.pick(&["+", "*", "max", "min"]): [numbers(chance, depth - 1), numbers(chance, depth - 1), numbers(chance, 0)]})
+            json!({rng.pick(&["+", "*", "max", "min"]): [numbers(rng, depth - 1), numbers(rng, depth - 1), numbers(rng, 0)]})
         }
-        5 => json!({"-": [numbers(chance, depth - 1), numbers(chance, depth - 1)]}),
-        6 => json!({"-": [numbers(chance, depth - 1)]}),
-        7 => json!({"%": [numbers(chance, depth - 1), chance.below(9) + 1]}),
-        8 => json!({"/": [numbers(chance, depth - 1), 1 << (1 + chance.below(3))]}),
+        5 => json!({"-": [numbers(rng, depth - 1), numbers(rng, depth - 1)]}),
+        6 => json!({"-": [numbers(rng, depth - 1)]}),
+        7 => json!({"%": [numbers(rng, depth - 1), rng.below(9) + 1]}),
+        8 => json!({"/": [numbers(rng, depth - 1), 1 << (1 + rng.below(3))]}),
         9 => {
-            json!({"if": [booleans(chance, depth - 1), numbers(chance, depth - 1), numbers(chance, depth - 1)]})
+            json!({"if": [booleans(rng, depth - 1), numbers(rng, depth - 1), numbers(rng, depth - 1)]})
         }
         10 => {
-            json!({"reduce": [lists(chance, depth - 1), {"+": [{"var": "current"}, {"var": "accumulator"}]}, numbers(chance, 0)]})
+            json!({"reduce": [lists(rng, depth - 1), {"+": [{"var": "current"}, {"var": "accumulator"}]}, numbers(rng, 0)]})
         }
-        _ => json!({"+": [chance.pick(&["1", "2.5", "-3"]), numbers(chance, depth - 1)]}),
+        _ => json!({"+": [rng.pick(&["1", "2.5", "-3"]), numbers(rng, depth - 1)]}),
     }
 }
 
-fn texts(chance: &mut Chance, depth: u32) -> Json {
-    match if depth == 0 { chance.below(2) } else { chance.below(6) } {
-        0 => json!(chance.pick(&["", "a", "abc", "ünï", "10", "9", "Springfield"])),
-        1 => json!({"var": chance.pick(&["t", "o.text", "texts.0", "empty"])}),
-        2 => json!({"cat": [texts(chance, depth - 1), texts(chance, depth - 1), chance.below(50)]}),
-        3 => json!({"substr": [texts(chance, depth - 1), chance.below(9) as i64 - 4]}),
+fn texts(rng: &mut Rng, depth: u32) -> Json {
+    match if depth == 0 { rng.below(2) } else { rng.below(6) } {
+        0 => json!(rng.pick(&["", "a", "abc", "ünï", "10", "9", "Springfield"])),
+        1 => json!({"var": rng.pick(&["t", "o.text", "texts.0", "empty"])}),
+        2 => json!({"cat": [texts(rng, depth - 1), texts(rng, depth - 1), rng.below(50)]}),
+        3 => json!({"substr": [texts(rng, depth - 1), rng.below(9) as i64 - 4]}),
         4 => {
-            json!({"substr": [texts(chance, depth - 1), chance.below(9) as i64 - 4, chance.below(9) as i64 - 4]})
+            json!({"substr": [texts(rng, depth - 1), rng.below(9) as i64 - 4, rng.below(9) as i64 - 4]})
         }
         _ => {
-            json!({"if": [booleans(chance, depth - 1), texts(chance, depth - 1), booleans(chance, 0), texts(chance, 0), texts(chance, depth - 1)]})
+            json!({"if": [booleans(rng, depth - 1), texts(rng, depth - 1), booleans(rng, 0), texts(rng, 0), texts(rng, depth - 1)]})
         }
     }
 }
 
-fn lists(chance: &mut Chance, depth: u32) -> Json {
-    match if depth == 0 { chance.below(2) } else { chance.below(5) } {
+fn lists(rng: &mut Rng, depth: u32) -> Json {
+    match if depth == 0 { rng.below(2) } else { rng.below(5) } {
         0 => json!({"var": "list"}),
-        1 => json!([numbers(chance, 0), numbers(chance, 0), numbers(chance, 0)]),
-        2 => json!({"map": [lists(chance, depth - 1), {"+": [{"var": ""}, chance.below(5)]}]}),
+        1 => json!([numbers(rng, 0), numbers(rng, 0), numbers(rng, 0)]),
+        2 => json!({"map": [lists(rng, depth - 1), {"+": [{"var": ""}, rng.below(5)]}]}),
         3 => {
-            json!({"filter": [lists(chance, depth - 1), {chance.pick(&["<", ">", "!=", "==="]): [{"var": ""}, chance.below(20)]}]})
+            json!({"filter": [lists(rng, depth - 1), {rng.pick(&["<", ">", "!=", "==="]): [{"var": ""}, rng.below(20)]}]})
         }
-        _ => json!({"merge": [lists(chance, depth - 1), numbers(chance, 0), lists(chance, depth - 1)]}),
+        _ => json!({"merge": [lists(rng, depth - 1), numbers(rng, 0), lists(rng, depth - 1)]}),
     }
 }
 
-fn booleans(chance: &mut Chance, depth: u32) -> Json {
+fn booleans(rng: &mut Rng, depth: u32) -> Json {
     let below = depth.saturating_sub(1);
-    match if depth == 0 { chance.below(2) } else { chance.below(14) } {
-        0 => json!(chance.below(2) == 0),
-        1 => json!({"var": chance.pick(&["yes", "no"])}),
+    match if depth == 0 { rng.below(2) } else { rng.below(14) } {
+        0 => json!(rng.below(2) == 0),
+        1 => json!({"var": rng.pick(&["yes", "no"])}),
         2 => {
-            json!({chance.pick(&["==", "!=", "===", "!==", "<", "<=", ">", ">="]): [numbers(chance, below), numbers(chance, below)]})
+            json!({rng.pick(&["==", "!=", "===", "!==", "<", "<=", ">", ">="]): [numbers(rng, below), numbers(rng, below)]})
         }
         3 => {
-            json!({chance.pick(&["==", "!=", "===", "!==", "<", "<=", ">", ">="]): [texts(chance, below), texts(chance, below)]})
+            json!({rng.pick(&["==", "!=", "===", "!==", "<", "<=", ">", ">="]): [texts(rng, below), texts(rng, below)]})
         }
         4 => {
-            json!({chance.pick(&["<", "<="]): [numbers(chance, below), numbers(chance, below), numbers(chance, below)]})
+            json!({rng.pick(&["<", "<="]): [numbers(rng, below), numbers(rng, below), numbers(rng, below)]})
         }
-        5 => json!({chance.pick(&["==", "<"]): [chance.pick(&["1", "2.5", "10"]), numbers(chance, below)]}),
+        5 => json!({rng.pick(&["==", "<"]): [rng.pick(&["1", "2.5", "10"]), numbers(rng, below)]}),
         6 => {
-            json!({chance.pick(&["and", "or"]): [booleans(chance, below), booleans(chance, below), booleans(chance, below)]})
+            json!({rng.pick(&["and", "or"]): [booleans(rng, below), booleans(rng, below), booleans(rng, below)]})
         }
-        7 => json!({chance.pick(&["!", "!!"]): [booleans(chance, below)]}),
+        7 => json!({rng.pick(&["!", "!!"]): [booleans(rng, below)]}),
         8 => {
-            let values = [numbers(chance, below), texts(chance, below), lists(chance, below)];
-            json!({chance.pick(&["!", "!!"]): [values[chance.below(3) as usize]]})
+            let values = [numbers(rng, below), texts(rng, below), lists(rng, below)];
+            json!({rng.pick(&["!", "!!"]): [values[rng.below(3) as usize]]})
         }
-        9 => json!({"in": [texts(chance, below), texts(chance, below)]}),
-        10 => json!({"in": [texts(chance, below), ["a", "10", 10, true]]}),
-        11 => json!({"in": [numbers(chance, below), lists(chance, below)]}),
+        9 => json!({"in": [texts(rng, below), texts(rng, below)]}),
+        10 => json!({"in": [texts(rng, below), ["a", "10", 10, true]]}),
+        11 => json!({"in": [numbers(rng, below), lists(rng, below)]}),
         12 => {
-            json!({chance.pick(&["all", "some", "none"]): [lists(chance, below), {chance.pick(&["<", ">"]): [{"var": ""}, chance.below(20)]}]})
+            json!({rng.pick(&["all", "some", "none"]): [lists(rng, below), {rng.pick(&["<", ">"]): [{"var": ""}, rng.below(20)]}]})
         }
-        _ => json!({"!!": [{"missing": ["n", chance.pick(&["t", "none", "o.none", "o.five"])]}]}),
+        _ => json!({"!!": [{"missing": ["n", rng.pick(&["t", "none", "o.none", "o.five"])]}]}),
     }
 }
 
@@ -152,12 +152,12 @@ fn random_rules_mean_what_they_mean_to_an_independent_engine() {
     let cases: u64 = std::env::var("FEATUREOPS_CASES").map_or(20_000, |cases| cases.parse().unwrap());
     let (mut compared, mut failures) = (0, Vec::new());
     for seed in 0..cases {
-        let mut chance = Chance(seed);
+        let mut rng = Rng(seed);
         let rule = match seed % 4 {
-            0 => numbers(&mut chance, 4),
-            1 => texts(&mut chance, 4),
-            2 => lists(&mut chance, 4),
-            _ => booleans(&mut chance, 4),
+            0 => numbers(&mut rng, 4),
+            1 => texts(&mut rng, 4),
+            2 => lists(&mut rng, 4),
+            _ => booleans(&mut rng, 4),
         };
         let Ok(theirs) = engine.eval_str(&rule.to_string(), &data.to_string()) else { continue };
         let theirs: Json = serde_json::from_str(&theirs).unwrap();
@@ -178,28 +178,28 @@ fn fractional_and_versions_mean_what_they_mean_to_flagds_engine() {
     let environment =
         Environment { fractional: FractionalVersion::FractionalVersion3.into(), ..Environment::default() };
     for seed in 0..20_000 {
-        let mut chance = Chance(seed);
-        let unit = format!("{}{}", chance.pick(&["user-", "ünï-", "あ", ""]), chance.below(1_000_000));
-        let version = format!("{}.{}.{}", chance.below(3), chance.below(3), chance.below(3));
+        let mut rng = Rng(seed);
+        let unit = format!("{}{}", rng.pick(&["user-", "ünï-", "あ", ""]), rng.below(1_000_000));
+        let version = format!("{}.{}.{}", rng.below(3), rng.below(3), rng.below(3));
         let target =
-            format!("{}.{}.{}", chance.below(3), chance.below(3), chance.pick(&["0", "1", "1-rc.1"]));
-        let relation = chance.pick(&["=", "!=", "<", "<=", ">", ">=", "^", "~"]);
-        let weight = |chance: &mut Chance| {
-            let bits = 1 + chance.below(28);
-            json!(chance.below(1 << bits))
+            format!("{}.{}.{}", rng.below(3), rng.below(3), rng.pick(&["0", "1", "1-rc.1"]));
+        let relation = rng.pick(&["=", "!=", "<", "<=", ">", ">=", "^", "~"]);
+        let weight = |rng: &mut Rng| {
+            let bits = 1 + rng.below(28);
+            json!(rng.below(1 << bits))
         };
-        let entries = [json!(["a", weight(&mut chance)]), json!(["b", weight(&mut chance)]), json!(["c"])];
+        let entries = [json!(["a", weight(&mut rng)]), json!(["b", weight(&mut rng)]), json!(["c"])];
         let rule = match seed % 4 {
             0 => json!({ "fractional": entries }),
             1 => {
-                json!({"fractional": [{"var": chance.pick(&["unit", "n", "yes", "none"])}, entries[0], entries[1], entries[2]]})
+                json!({"fractional": [{"var": rng.pick(&["unit", "n", "yes", "none"])}, entries[0], entries[1], entries[2]]})
             }
             2 => json!({"if": [{"sem_ver": [version, relation, target]}, "a", "b"]}),
             _ => {
-                json!({"if": [{chance.pick(&["starts_with", "ends_with"]): [{"var": "unit"}, chance.pick(&["user", "1", "ü", "7"])]}, "a", "b"]})
+                json!({"if": [{rng.pick(&["starts_with", "ends_with"]): [{"var": "unit"}, rng.pick(&["user", "1", "ü", "7"])]}, "a", "b"]})
             }
         };
-        let (number, yes) = (chance.below(1 << 40) as f64 / 64.0, chance.below(2) == 0);
+        let (number, yes) = (rng.below(1 << 40) as f64 / 64.0, rng.below(2) == 0);
         let theirs_context = EvaluationContext::default()
             .with_targeting_key(unit.clone())
             .with_custom_field("unit", unit.clone())

@@ -279,8 +279,8 @@ fn units_in_two_arms_are_left_out_and_block() {
     let report = desk.json(&shop_with(&file, &["--metric", "paid=paid:proportion", "--unit", "user"]));
     assert_eq!(report["arms"][0]["units"], 180);
     assert_eq!(report["decisions"][0]["decision"], "blocked");
-    let hygiene = report["hygiene"].to_string();
-    assert!(hygiene.contains("20 units (5.00%) were seen in two arms"), "{hygiene}");
+    let findings = report["hygiene"].to_string();
+    assert!(findings.contains("20 units (5.00%) were seen in two arms"), "{findings}");
 }
 
 #[test]

@@ -24,7 +24,7 @@ use featureops_tests::{binary, check as checks, count, runtime};
 use prost::Message as _;
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -86,7 +86,7 @@ async fn units(client: &Client, prefix: &str, count: usize) -> Vec<(String, Stri
 fn restored(site: &Site, file: &Path, more: &[&str]) -> Result<Value, String> {
     let mut command = site.command();
     command.arg("restore").arg(file).arg("--data").arg(&site.data).args(more).args(["-o", "json"]);
-    let ended = within(command, PATIENCE);
+    let ended = within(command, TIMEOUT);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if ended.status.success() { Ok(json(&text(&ended.stdout))) } else { Err(text(&ended.stderr)) }
 }
@@ -105,7 +105,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         let (_, receipt_before) = served(&client, "early-0").await;
         assert!(!receipt_before.is_empty());
 
-        // While facts and flags are written.
+        // While events and flags are written.
         let folder = old.beside("backups");
         fs::create_dir(&folder).unwrap();
         let made = old
@@ -119,7 +119,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         );
         let known_then = load.known();
         let position: u64 = manifest["head"]["position"].as_str().unwrap().parse().unwrap();
-        // Behind the backup: another receipt, other facts.
+        // Behind the backup: another receipt, other events.
         let late = units(&client, "late", 8).await;
         assert_eq!(exposed(&client, 2, &late).await.counted, 8);
         let (_, receipt_after) = served(&client, "late-0").await;
@@ -180,7 +180,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         assert!(audit.contains("cluster.restore") && audit.contains(done["fromCluster"].as_str().unwrap()));
         assert!(new.ask(&["audit", "verify"]).unwrap().contains("intact"));
 
-        // Facts go on; what was counted before the backup is a repeat, what came after it is new here.
+        // Events go on; what was counted before the backup is a repeat, what came after it is new here.
         let repeated = exposed(&fresh, 1, &early).await;
         assert!(repeated.duplicate, "{repeated:?}");
         let first = exposed(&fresh, 2, &late).await;
@@ -208,7 +208,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         assert_eq!(served(&second.client(), "early-0").await.0, served(&fresh, "early-0").await.0);
         let begin = Instant::now();
         while let Err(why) = new.ask(&["cluster", "promote", "2"]) {
-            assert!(begin.elapsed() < PATIENCE, "{why}");
+            assert!(begin.elapsed() < TIMEOUT, "{why}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         // The starts of its folder are counted: an old copy of it would be found out.
@@ -217,7 +217,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
             if status["members"][0]["starts"].as_str().and_then(|starts| starts.parse().ok()) >= Some(2_u64) {
                 break;
             }
-            assert!(begin.elapsed() < PATIENCE, "{status}");
+            assert!(begin.elapsed() < TIMEOUT, "{status}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(begun.runs());
@@ -261,9 +261,9 @@ fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
         let mut longer = bytes.clone();
         longer.extend_from_slice(b"more");
         refuse(&longer, "truncated");
-        let mut chance = Chance::new(seed);
+        let mut rng = Chance::new(seed);
         for _ in 0..flips {
-            let (at, bit) = (chance.below(bytes.len() as u64) as usize, chance.below(8));
+            let (at, bit) = (rng.below(bytes.len() as u64) as usize, rng.below(8));
             let mut flipped = bytes.clone();
             flipped[at] ^= 1 << bit;
             refuse(&flipped, "");
@@ -344,7 +344,7 @@ fn a_disk_without_room_leaves_no_half_file_and_no_folder_that_looks_whole() {
         let limited = |line: String| {
             let mut shell = Command::new("sh");
             shell.arg("-c").arg(format!("ulimit -f 4 && exec {} {line}", binary::featureops().display()));
-            within(site.own(shell), PATIENCE)
+            within(site.own(shell), TIMEOUT)
         };
         // Files of 2 KiB at most: not even the head's neighbours fit.
         let server = format!("http://127.0.0.1:{}", site.port);
@@ -376,13 +376,13 @@ fn a_restore_that_is_killed_is_begun_again_or_says_that_it_did_not_end() {
         restored(&to, &with, &[]).unwrap();
         let whole_us = begin.elapsed().as_micros() as u64;
         fs::remove_dir_all(&to.data).unwrap();
-        let mut chance = Chance::new(seed);
+        let mut rng = Chance::new(seed);
         let mut half = 0;
         for round in 0..kills {
             let mut command = to.command();
             command.arg("restore").arg(&with).arg("--data").arg(&to.data);
             let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-            std::thread::sleep(Duration::from_micros(chance.below(whole_us)));
+            std::thread::sleep(Duration::from_micros(rng.below(whole_us)));
             child.kill().unwrap();
             child.wait().unwrap();
             match to.data.join("restoring").exists() {

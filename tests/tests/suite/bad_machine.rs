@@ -304,7 +304,7 @@ fn clocks_an_hour_off() {
 }
 
 #[test]
-fn facts_count_while_the_clock_is_off() {
+fn events_count_while_the_clock_is_off() {
     runtime().block_on(async {
         for hours in [1, -1] {
             let mut site = Site::new();
@@ -314,7 +314,7 @@ fn facts_count_while_the_clock_is_off() {
             prepare(&client).await.unwrap();
             mirror.move_clock(hours * HOUR_MS);
             let known = load(&client, 1_200).await;
-            whole(&client, &known, &format!("facts with the clock {hours} hours off")).await;
+            whole(&client, &known, &format!("events with the clock {hours} hours off")).await;
             assert!(known.acknowledged.units[0] > 0);
             node.kill();
             let node = site.start().await.unwrap_or_else(|ended| panic!("restart: {ended}"));

@@ -38,7 +38,7 @@ enum Outcome {
     Wrong(String),
 }
 
-/// A folder with flags, facts and a snapshot, and what its callers know.
+/// A folder with flags, events and a snapshot, and what its callers know.
 async fn make() -> (Site, Known) {
     let site = Site::new().with("FEATUREOPS_SNAPSHOT_EVERY_ENTRIES", SNAPSHOT_EVERY);
     let node = site.start().await.unwrap_or_else(|ended| panic!("first start: {ended}"));
@@ -55,7 +55,7 @@ async fn make() -> (Site, Known) {
 }
 
 fn flips(data: &Path, number: u64, seed: u64) -> Vec<Flip> {
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     let files: Vec<(PathBuf, u64)> = folder::files(data)
         .into_iter()
         .map(|path| (path.strip_prefix(data).unwrap().to_path_buf(), fs::metadata(&path).unwrap().len()))
@@ -68,7 +68,7 @@ fn flips(data: &Path, number: u64, seed: u64) -> Vec<Flip> {
     (0..number)
         .map(|turn| {
             if turn % 5 < 3 {
-                let mut at = chance.below(all);
+                let mut at = rng.below(all);
                 let held = files.iter().find(|(_, bytes)| {
                     let inside = at < *bytes;
                     if !inside {
@@ -76,17 +76,17 @@ fn flips(data: &Path, number: u64, seed: u64) -> Vec<Flip> {
                     }
                     inside
                 });
-                Flip { file: held.unwrap().0.clone(), bit: at * 8 + chance.below(8) }
+                Flip { file: held.unwrap().0.clone(), bit: at * 8 + rng.below(8) }
             } else {
-                let (file, bytes) = &files[(chance.below(files.len() as u64)) as usize];
-                Flip { file: file.clone(), bit: chance.below(bytes * 8) }
+                let (file, bytes) = &files[(rng.below(files.len() as u64)) as usize];
+                Flip { file: file.clone(), bit: rng.below(bytes * 8) }
             }
         })
         .collect()
 }
 
-/// Under another key every unit is a new one, so facts must be refused, by the file's name.
-async fn refuses_facts(site: &Site) -> bool {
+/// Under another key every unit is a new one, so events must be refused, by the file's name.
+async fn refuses_events(site: &Site) -> bool {
     let unit = Exposure {
         experiment: EXPERIMENT.into(),
         unit: "shop-0-0".into(),
@@ -111,8 +111,8 @@ async fn try_one(site: &Site, original: &Path, flip: &Flip, known: &Known) -> Ou
             let faults = check::settled(&site.client(), known).await;
             let foreign = flip.file.ends_with("unit.key");
             let outcome = match faults.is_empty() {
-                true if foreign && !refuses_facts(site).await => {
-                    Outcome::Wrong("takes facts under another key: every unit would count twice".to_owned())
+                true if foreign && !refuses_events(site).await => {
+                    Outcome::Wrong("takes events under another key: every unit would count twice".to_owned())
                 }
                 true => Outcome::Whole,
                 false => Outcome::Wrong(format!("served with {faults:#?}\n{}", node.output())),

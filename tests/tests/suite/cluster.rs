@@ -1,4 +1,4 @@
-//! Processes that are one cluster: facts and flags go in anywhere while its leader is killed, held still, and ended; while
+//! Processes that are one cluster: events and flags go in anywhere while its leader is killed, held still, and ended; while
 //! it grows from three nodes to five and shrinks to three, a disk fills and a node is replaced. What was acknowledged is
 //! there once, on every node, and evaluation never fails on a node that runs.
 //!
@@ -47,7 +47,7 @@ async fn all_settle(several: &Several, load: Load, watch: Watch) -> (Known, BTre
 fn a_leader_is_killed_held_and_ended_and_nothing_acknowledged_is_lost_or_doubled() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(3, 6)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     runtime().block_on(async {
         let mut trio = Several::start(3).await;
         let any = Client::of_any(&trio.ports());
@@ -59,7 +59,7 @@ fn a_leader_is_killed_held_and_ended_and_nothing_acknowledged_is_lost_or_doubled
         let load = Load::start(&any, 3);
         let (mut slowest, mut audit) = (Duration::ZERO, 0);
         for round in 1..=rounds {
-            tokio::time::sleep(Duration::from_millis(500 + chance.below(1_000))).await;
+            tokio::time::sleep(Duration::from_millis(500 + rng.below(1_000))).await;
             let old = trio.leader(None).await;
             watch.excuse(old, true);
             let begin = Instant::now();
@@ -100,7 +100,7 @@ fn a_leader_is_killed_held_and_ended_and_nothing_acknowledged_is_lost_or_doubled
 fn a_leader_that_is_killed_and_back_at_once_leaves_one_log() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(2, 12)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     runtime().block_on(async {
         let mut trio = Several::start(3).await;
         prepare(&trio.site(3).client()).await.unwrap();
@@ -110,7 +110,7 @@ fn a_leader_that_is_killed_and_back_at_once_leaves_one_log() {
         let watch = Watch::start(&trio);
         let load = Load::start(&Client::of_any(&trio.ports()), 6);
         for _ in 0..rounds {
-            tokio::time::sleep(Duration::from_millis(200 + chance.below(600))).await;
+            tokio::time::sleep(Duration::from_millis(200 + rng.below(600))).await;
             let leader = trio.leader(None).await;
             watch.excuse(leader, true);
             trio.nodes.remove(&leader).unwrap().kill();

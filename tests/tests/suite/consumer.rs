@@ -122,29 +122,29 @@ fn the_client_reports_events_of_an_experiment() {
         let served = flags.details("checkout", ValueType::Boolean, &Context::new("user-1")).await.unwrap();
         assert_eq!(served.reason(), Reason::Split);
 
-        let (sender, verdicts) = mpsc::channel();
+        let (results, verdicts) = mpsc::channel();
         let on_result = Box::new(move |_: &Event, fate: &Fate| {
             let verdict = match fate {
                 Fate::Told { verdict, .. } => Some(*verdict),
                 _ => None,
             };
-            sender.send(verdict).unwrap();
+            results.send(verdict).unwrap();
         });
-        let facts = Facts::start(Settings { batch_events: 2, ..settings(&site) }, on_result).unwrap();
+        let sender = Facts::start(Settings { batch_events: 2, ..settings(&site) }, on_result).unwrap();
         let exposure = v1::Exposure {
             experiment: "test".into(),
             unit: "user-2".into(),
             variant: "on".into(),
             ..Default::default()
         };
-        facts.send(Event::Exposure(exposure)).unwrap();
-        facts.send_when_room(Event::outcome_of("purchase", "user-1", &served.receipt, 1.0)).await.unwrap();
-        assert!(facts.flush(TIMEOUT).await);
-        assert_eq!(facts.counts().counted, 2);
+        sender.send(Event::Exposure(exposure)).unwrap();
+        sender.send_when_room(Event::outcome_of("purchase", "user-1", &served.receipt, 1.0)).await.unwrap();
+        assert!(sender.flush(TIMEOUT).await);
+        assert_eq!(sender.counts().counted, 2);
 
         let unknown = v1::Outcome { metric: "missing".into(), unit: "user-1".into(), ..Default::default() };
-        facts.send(Event::Outcome(unknown)).unwrap();
-        let counts = facts.close(TIMEOUT).await;
+        sender.send(Event::Outcome(unknown)).unwrap();
+        let counts = sender.close(TIMEOUT).await;
         assert_eq!((counts.taken, counts.counted, counts.not_counted), (3, 2, 1));
         assert_eq!(verdicts.try_iter().last(), Some(Some(Verdict::UnknownMetric)));
 

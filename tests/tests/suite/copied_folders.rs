@@ -1,5 +1,5 @@
 //! Data folders that were copied or put back from a backup, and a member that was removed: none of them takes part any more, each says so
-//! where an operator looks, with the way out, and evaluates on.
+//! where an operator looks, with the fix, and evaluates on.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use featureops_tests::site::Site;
 use featureops_tests::{http, runtime};
 
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the node says a word where operators look, and sees that it evaluates.
 async fn says(site: &Site, word: &str) {
@@ -23,7 +23,7 @@ async fn says(site: &Site, word: &str) {
             assert!(ready.body.contains("[-] membership") && ready.body.contains("--join"), "{}", ready.body);
             break;
         }
-        assert!(begin.elapsed() < PATIENCE, "{word}: {}", ready.body);
+        assert!(begin.elapsed() < TIMEOUT, "{word}: {}", ready.body);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let log = std::fs::read_to_string(site.beside("node.log")).unwrap();
@@ -56,7 +56,7 @@ async fn started_so_often(trio: &Several, node: u64, starts: u64) {
         if members.any(|member| member["node"] == node && member["starts"] == starts) {
             return;
         }
-        assert!(begin.elapsed() < PATIENCE, "{status:#}");
+        assert!(begin.elapsed() < TIMEOUT, "{status:#}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -203,12 +203,12 @@ impl Replay<'_> {
 }
 
 fn generated(units: u64) -> String {
-    let mut chance = Chance::new(7);
+    let mut rng = Chance::new(7);
     let mut text = String::from("userid;version;revenue;kept\n");
     for unit in 0..units {
-        let arm = ["a", "b", "c"][chance.below(3) as usize];
-        let cents = if chance.below(4) == 0 { chance.below(20_000) } else { 0 };
-        let kept = if chance.below(10) < 3 { "TRUE" } else { "FALSE" };
+        let arm = ["a", "b", "c"][rng.below(3) as usize];
+        let cents = if rng.below(4) == 0 { rng.below(20_000) } else { 0 };
+        let kept = if rng.below(10) < 3 { "TRUE" } else { "FALSE" };
         writeln!(text, "u{unit};{arm};{}.{:02};{kept}", cents / 100, cents % 100).unwrap();
     }
     text

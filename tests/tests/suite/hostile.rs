@@ -1,6 +1,6 @@
 //! Bad input against a running node, through sockets and gRPC: a clear answer, nothing lost, still serving.
 //!
-//! Every test has a node of its own with facts and flags in it, and ends by asking that node for all of them. An answer is
+//! Every test has a node of its own with events and flags in it, and ends by asking that node for all of them. An answer is
 //! clear when it is one: an HTTP status or a gRPC code within its time, with words, and never words of the code's insides.
 
 use std::time::Duration;
@@ -150,7 +150,7 @@ fn broken_connections() {
             ("a body that never comes", format!("POST {SET_FLAG} HTTP/1.1\r\nhost: x\r\ncontent-length: 1000\r\n\r\nabc").into_bytes()),
             ("a negative length", format!("POST {SET_FLAG} HTTP/1.1\r\nhost: x\r\ncontent-length: -1\r\n\r\n").into_bytes()),
             ("an HTTP/2 frame of 16 MiB", [preface.as_slice(), &[0xff, 0xff, 0xff, 4, 0, 0, 0, 0, 0]].concat()),
-            ("HTTP/2 frames of chance", [preface.as_slice(), &[0xa5; 4_096]].concat()),
+            ("HTTP/2 frames of random bytes", [preface.as_slice(), &[0xa5; 4_096]].concat()),
             ("a gRPC-web frame longer than its body", web(&[0, 0xff, 0xff, 0xff, 0xff, 1, 2, 3])),
             ("a gRPC-web frame that says it is compressed", web(&[1, 0, 0, 0, 2, 1, 2])),
             ("half a gRPC-web frame's head", web(&[0, 0])),
@@ -370,7 +370,7 @@ fn long_keys() {
 fn sequences() {
     runtime().block_on(async {
         let mut victim = Victim::new().await;
-        let facts = victim.client.facts.clone();
+        let service = victim.client.facts.clone();
         let report = |producer: &str, sequence: u64, unit: &str| {
             let request = ReportOutcomesRequest {
                 environment: ENVIRONMENT.into(),
@@ -384,8 +384,8 @@ fn sequences() {
                     ..Outcome::default()
                 }],
             };
-            let mut facts = facts.clone();
-            async move { facts.report_outcomes(request).await.map(tonic::Response::into_inner) }
+            let mut service = service.clone();
+            async move { service.report_outcomes(request).await.map(tonic::Response::into_inner) }
         };
         let range = &[Code::OutOfRange];
         clear(report("p", 0, "u").await, &[Code::InvalidArgument], "sequence 0");

@@ -16,7 +16,7 @@ use featureops_tests::{check, count, runtime};
 fn acknowledged_once_means_there_once() {
     let (kills, seed) = (count("FEATUREOPS_KILLS", tier(5, 50)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_KILLS={kills} FEATUREOPS_SEED={seed}");
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     runtime().block_on(async {
         // Snapshots and purges among the kills, every few lives.
         let site = Site::new().with("FEATUREOPS_SNAPSHOT_EVERY_ENTRIES", "500");
@@ -27,7 +27,7 @@ fn acknowledged_once_means_there_once() {
         let begin = Instant::now();
         let (mut audit, mut starting) = (0, Duration::ZERO);
         for kill in 1..=kills {
-            tokio::time::sleep(Duration::from_millis(50 + chance.below(250))).await;
+            tokio::time::sleep(Duration::from_millis(50 + rng.below(250))).await;
             node.kill();
             let restart = Instant::now();
             node = site.start().await.unwrap_or_else(|ended| panic!("start after kill {kill}: {ended}"));

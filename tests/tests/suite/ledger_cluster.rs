@@ -1,4 +1,4 @@
-//! The ledger's promises over several processes: a batch whose answer was lost is told to another node and counts once; sums fold
+//! The ledger's promises over several processes: a batch whose answer was lost is told to another node and counts once; sums are compacted
 //! in the middle of a failover and every node holds the same; and owners that move while they decide decide once.
 //!
 //! `FEATUREOPS_ROUNDS` and `FEATUREOPS_SEED` make it longer or other.
@@ -22,7 +22,7 @@ use featureops_tests::{check, count, runtime};
 use tokio::task::JoinSet;
 
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Sends a batch of exposures once.
@@ -35,9 +35,9 @@ async fn expose(
 
 /// The same until there is an answer.
 async fn exposed(client: &Client, batch: &ReportExposuresRequest) -> ReportFactsResponse {
-    answered(PATIENCE, || {
-        let (mut facts, batch) = (client.facts.clone(), batch.clone());
-        async move { facts.report_exposures(batch).await }
+    answered(TIMEOUT, || {
+        let (mut service, batch) = (client.facts.clone(), batch.clone());
+        async move { service.report_exposures(batch).await }
     })
     .await
     .unwrap()
@@ -53,7 +53,7 @@ const BATCHES: u64 = 12;
 fn a_batch_whose_answer_was_lost_is_told_to_another_node_and_counts_once() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(2, 6)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     runtime().block_on(async {
         let mut trio = Several::start(3).await;
         prepare(&trio.site(1).client()).await.unwrap();
@@ -86,14 +86,14 @@ fn a_batch_whose_answer_was_lost_is_told_to_another_node_and_counts_once() {
                 .collect();
             let mut tasks = JoinSet::new();
             for (at, batch) in batches.iter().cloned().enumerate() {
-                let (one, wait_ms) = (one.clone(), chance.below(60));
+                let (one, wait_ms) = (one.clone(), rng.below(60));
                 tasks.spawn(async move {
                     tokio::time::sleep(Duration::from_millis(wait_ms)).await;
                     let sent = tokio::time::timeout(Duration::from_secs(1), expose(&one, &batch)).await;
                     (at, sent.ok())
                 });
             }
-            tokio::time::sleep(Duration::from_millis(5 + chance.below(60))).await;
+            tokio::time::sleep(Duration::from_millis(5 + rng.below(60))).await;
             // Held still it may have written what it never answered, and goes on with it later.
             let held = round % 2 == 0;
             if held {
@@ -148,25 +148,25 @@ fn a_batch_whose_answer_was_lost_is_told_to_another_node_and_counts_once() {
     });
 }
 
-async fn folded(several: &Several, node: u64) -> (bool, u64) {
+async fn compacted(several: &Several, node: u64) -> (bool, u64) {
     let client = several.site(node).client();
     let name = format!("{ENVIRONMENT}/experiments/{EXPERIMENT}");
     let ask = || {
         let (mut experiments, name) = (client.experiments.clone(), name.clone());
         async move { experiments.get_experiment_status(GetExperimentStatusRequest { name }).await }
     };
-    let status = answered(PATIENCE, ask).await.unwrap();
+    let status = answered(TIMEOUT, ask).await.unwrap();
     (status.folded, status.entries)
 }
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn sums_fold_while_nodes_fail_and_every_node_holds_the_same() {
+fn sums_are_compacted_while_nodes_fail_and_every_node_holds_the_same() {
     const SUMS: u64 = 3_000;
     runtime().block_on(async {
         let mut trio = Several::default();
         for _ in 0..3 {
-            // So that each life begins with another snapshot: before the fold, and after it.
+            // So that each life begins with another snapshot: before compaction, and after it.
             trio.grow(|site| site.set("FEATUREOPS_SNAPSHOT_EVERY_ENTRIES", "200")).await;
         }
         prepare(&trio.site(1).client()).await.unwrap();
@@ -176,23 +176,23 @@ fn sums_fold_while_nodes_fail_and_every_node_holds_the_same() {
         let wait = async |several: &Several, node: u64, come: &dyn Fn((bool, u64)) -> bool| {
             let begin = Instant::now();
             loop {
-                let now = folded(several, node).await;
+                let now = compacted(several, node).await;
                 if come(now) {
                     return now;
                 }
-                assert!(begin.elapsed() < PATIENCE, "{now:?}");
+                assert!(begin.elapsed() < TIMEOUT, "{now:?}");
                 tokio::time::sleep(POLL).await;
             }
         };
         let leader = trio.leader(None).await;
         let follower = (1..=3).find(|node| *node != leader).unwrap();
         let third = 6 - leader - follower;
-        // A follower misses the fold, and the leader is killed before it.
-        let before = wait(&trio, third, &|(folded, sums)| folded || sums > SUMS / 2).await;
-        assert!(!before.0, "folded before anybody failed");
+        // A follower misses compaction, and the leader is killed before it.
+        let before = wait(&trio, third, &|(compacted, sums)| compacted || sums > SUMS / 2).await;
+        assert!(!before.0, "compacted before anybody failed");
         watch.excuse(follower, true);
         trio.nodes.remove(&follower).unwrap().kill();
-        wait(&trio, third, &|(folded, _)| folded).await;
+        wait(&trio, third, &|(compacted, _)| compacted).await;
         watch.excuse(leader, true);
         trio.nodes.remove(&leader).unwrap().kill();
         trio.power(follower).await;
@@ -200,14 +200,14 @@ fn sums_fold_while_nodes_fail_and_every_node_holds_the_same() {
         trio.leader(Some(leader)).await;
         trio.power(leader).await;
         watch.excuse(leader, false);
-        // One that was never there: it gets what is folded.
+        // One that was never there: it gets what is compacted.
         let fourth = trio.grow(|_| {}).await;
-        assert!(wait(&trio, fourth, &|(folded, _)| folded).await.0);
+        assert!(wait(&trio, fourth, &|(compacted, _)| compacted).await.0);
         let known = load.end().await;
         for node in trio.nodes.keys() {
             let faults = check::settled(&trio.site(*node).client(), &known).await;
             assert!(faults.is_empty(), "node {node}: {faults:#?}");
-            assert!(folded(&trio, *node).await.0);
+            assert!(compacted(&trio, *node).await.0);
         }
         trio.same_digest().await;
         let (faults, _) = watch.end().await;
@@ -227,7 +227,7 @@ fn sums_fold_while_nodes_fail_and_every_node_holds_the_same() {
         }
         trio.leader(None).await;
         for node in 1..=4 {
-            wait(&trio, node, &|(folded, _)| folded).await;
+            wait(&trio, node, &|(compacted, _)| compacted).await;
         }
         trio.same_digest().await;
         let faults = check::settled(&trio.site(fourth).client(), &known).await;
@@ -296,9 +296,9 @@ async fn harm(client: &Client, key: &str) {
         sequence: 2,
         outcomes: outcomes.collect(),
     };
-    let told = answered(PATIENCE, || {
-        let (mut facts, batch) = (client.facts.clone(), batch.clone());
-        async move { facts.report_outcomes(batch).await }
+    let told = answered(TIMEOUT, || {
+        let (mut service, batch) = (client.facts.clone(), batch.clone());
+        async move { service.report_outcomes(batch).await }
     });
     assert_eq!(u64::from(told.await.unwrap().counted), ERRORS);
 }
@@ -314,7 +314,7 @@ async fn decisions(client: &Client, flag: &str) -> Vec<Decision> {
         let (mut decisions, request) = (client.decisions.clone(), request.clone());
         async move { decisions.list_decisions(request).await }
     };
-    answered(PATIENCE, ask).await.unwrap().decisions
+    answered(TIMEOUT, ask).await.unwrap().decisions
 }
 
 /// Waits until so many owners run on the nodes that do; who has tripped needs none.
@@ -331,7 +331,7 @@ async fn owners_run(several: &Several, experiments: u64) -> BTreeMap<u64, u32> {
         if running.values().map(|owners| u64::from(*owners)).sum::<u64>() == experiments {
             return running;
         }
-        assert!(begin.elapsed() < PATIENCE, "{running:?} owners run of {experiments}");
+        assert!(begin.elapsed() < TIMEOUT, "{running:?} owners run of {experiments}");
         tokio::time::sleep(POLL).await;
     }
 }
@@ -340,7 +340,7 @@ async fn owners_run(several: &Several, experiments: u64) -> BTreeMap<u64, u32> {
 #[ignore = "run by .ci/long"]
 fn owners_that_move_while_they_decide_decide_once_and_on_all_that_was_told() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(1, 3)), count("FEATUREOPS_SEED", 1));
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     runtime().block_on(async {
         let mut trio = Several::start(3).await;
         for (key, direction) in
@@ -370,8 +370,8 @@ fn owners_that_move_while_they_decide_decide_once_and_on_all_that_was_told() {
                 let client = client.clone();
                 tasks.spawn(async move { harm(&client, &key).await });
             }
-            // A tick freezes what a decision rests on twice a second: somewhere between the facts and the trips.
-            tokio::time::sleep(Duration::from_millis(chance.below(700))).await;
+            // A tick freezes what a decision rests on twice a second: somewhere between the events and the trips.
+            tokio::time::sleep(Duration::from_millis(rng.below(700))).await;
             let held = round % 3 == 0;
             if held {
                 trio.nodes[&victim].hold(true);
@@ -384,7 +384,7 @@ fn owners_that_move_while_they_decide_decide_once_and_on_all_that_was_told() {
             let begin = Instant::now();
             for key in &keys {
                 while decisions(&client, key).await.is_empty() {
-                    assert!(begin.elapsed() < PATIENCE, "{key}: no trip");
+                    assert!(begin.elapsed() < TIMEOUT, "{key}: no trip");
                     tokio::time::sleep(POLL).await;
                 }
             }

@@ -1,5 +1,5 @@
 //! Three processes on three hosts, and the network between them failing in every way a network fails: cut around the leader, cut
-//! around a follower, cut in one direction only, losing frames, garbling them, slow, standing still. Facts and flags go in through every node all the
+//! around a follower, cut in one direction only, losing frames, garbling them, slow, standing still. Events and flags go in through every node all the
 //! time. Evaluation never fails anywhere; what was acknowledged is there once, on every node; and who reads what is current never
 //! reads what is older than an acknowledged write.
 //!
@@ -21,7 +21,7 @@ use featureops_tests::{check, runtime};
 use tokio::task::JoinSet;
 
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// What a phase lasts at least: much longer than any lease.
 const PHASE: Duration = Duration::from_secs(4);
 /// Units and flag versions that must be acknowledged in a phase, besides. Few: a call that meets a node without a majority has to give
@@ -92,7 +92,7 @@ impl Readers {
 }
 
 /// Three nodes under load, all watched.
-struct World {
+struct Fixture {
     trio: Several,
     network: Network,
     load: Load,
@@ -101,7 +101,7 @@ struct World {
     audit: u64,
 }
 
-impl World {
+impl Fixture {
     async fn start(mut network: Network) -> Self {
         let mut trio = Several::default();
         for host in 1..=3 {
@@ -117,13 +117,13 @@ impl World {
         Self { trio, network, load, watch, readers, audit: 0 }
     }
 
-    /// Lets time go by, and writing go on: facts and flags are acknowledged in it.
+    /// Lets time go by, and writing go on: events and flags are acknowledged in it.
     async fn phase(&self, what: &str) {
         let (begin, before) = (Instant::now(), written(&self.load.known()));
         let mut now = before;
         while begin.elapsed() < PHASE || now.0 < before.0 + PROGRESS.0 || now.1 < before.1 + PROGRESS.1 {
             assert!(
-                begin.elapsed() < PATIENCE,
+                begin.elapsed() < TIMEOUT,
                 "{what}: from {before:?} to {now:?} units and flag versions only"
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -153,7 +153,7 @@ impl World {
                 }
                 // A node that was cut off may not have heard yet that it is not any more.
                 let told = faults.iter().any(|fault| fault.starts_with("too many"));
-                assert!(!told && begin.elapsed() < PATIENCE, "{what}, node {node}: {faults:#?}");
+                assert!(!told && begin.elapsed() < TIMEOUT, "{what}, node {node}: {faults:#?}");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
@@ -204,66 +204,66 @@ fn number(host: u64) -> u8 {
 fn a_network_is_cut_around_the_leader_around_a_follower_and_in_one_direction_only() {
     let Some(network) = Network::of(3) else { return };
     runtime().block_on(async {
-        let mut world = World::start(network).await;
-        world.phase("whole").await;
+        let mut fixture = Fixture::start(network).await;
+        fixture.phase("whole").await;
 
         // Around the leader: the two others go on.
-        let leader = world.trio.leader(None).await;
-        world.network.switch.around(number(leader), CUT);
-        world.trio.leader(Some(leader)).await;
-        world.phase("the leader cut off").await;
-        world.healed("the leader was cut off").await;
+        let leader = fixture.trio.leader(None).await;
+        fixture.network.switch.around(number(leader), CUT);
+        fixture.trio.leader(Some(leader)).await;
+        fixture.phase("the leader cut off").await;
+        fixture.healed("the leader was cut off").await;
         if !featureops_testkit::long() {
-            return world.settle().await;
+            return fixture.settle().await;
         }
 
         // Around a follower: nobody notices but who asks it.
-        let leader = world.trio.leader(None).await;
+        let leader = fixture.trio.leader(None).await;
         let follower = (1..=3).find(|node| *node != leader).unwrap();
-        world.network.switch.around(number(follower), CUT);
-        world.phase("a follower cut off").await;
-        world.healed("a follower was cut off").await;
+        fixture.network.switch.around(number(follower), CUT);
+        fixture.phase("a follower cut off").await;
+        fixture.healed("a follower was cut off").await;
 
         // The leader is heard by nobody, and hears them.
-        let leader = world.trio.leader(None).await;
-        world.network.switch.from(number(leader), CUT);
-        world.trio.leader(Some(leader)).await;
-        world.phase("the leader heard by nobody").await;
-        world.healed("the leader was heard by nobody").await;
+        let leader = fixture.trio.leader(None).await;
+        fixture.network.switch.from(number(leader), CUT);
+        fixture.trio.leader(Some(leader)).await;
+        fixture.phase("the leader heard by nobody").await;
+        fixture.healed("the leader was heard by nobody").await;
 
         // The leader hears nobody, and they hear it.
-        let leader = world.trio.leader(None).await;
-        world.network.switch.to(number(leader), CUT);
-        world.trio.leader(Some(leader)).await;
-        world.phase("the leader hears nobody").await;
-        world.healed("the leader heard nobody").await;
+        let leader = fixture.trio.leader(None).await;
+        fixture.network.switch.to(number(leader), CUT);
+        fixture.trio.leader(Some(leader)).await;
+        fixture.phase("the leader hears nobody").await;
+        fixture.healed("the leader heard nobody").await;
 
         // One follower in one direction: heard and not hearing, then hearing and not heard.
-        let leader = world.trio.leader(None).await;
+        let leader = fixture.trio.leader(None).await;
         let follower = (1..=3).find(|node| *node != leader).unwrap();
-        world.network.switch.one_way(number(leader), number(follower), CUT);
-        world.phase("a follower that does not hear the leader").await;
-        world.healed("a follower did not hear the leader").await;
-        let leader = world.trio.leader(None).await;
+        fixture.network.switch.one_way(number(leader), number(follower), CUT);
+        fixture.phase("a follower that does not hear the leader").await;
+        fixture.healed("a follower did not hear the leader").await;
+        let leader = fixture.trio.leader(None).await;
         let follower = (1..=3).find(|node| *node != leader).unwrap();
-        world.network.switch.one_way(number(follower), number(leader), CUT);
-        world.phase("a follower that the leader does not hear").await;
-        world.healed("a follower was not heard by the leader").await;
+        fixture.network.switch.one_way(number(follower), number(leader), CUT);
+        fixture.phase("a follower that the leader does not hear").await;
+        fixture.healed("a follower was not heard by the leader").await;
 
         // A chain: the two followers do not reach each other, and both reach the leader.
-        let leader = world.trio.leader(None).await;
+        let leader = fixture.trio.leader(None).await;
         let others: Vec<u8> = (1..=3).filter(|node| *node != leader).map(number).collect();
-        world.network.switch.one_way(others[0], others[1], CUT);
-        world.network.switch.one_way(others[1], others[0], CUT);
-        world.phase("the followers apart").await;
-        world.healed("the followers were apart").await;
+        fixture.network.switch.one_way(others[0], others[1], CUT);
+        fixture.network.switch.one_way(others[1], others[0], CUT);
+        fixture.phase("the followers apart").await;
+        fixture.healed("the followers were apart").await;
 
         // Nobody reaches anybody: evaluation only. Then all is there again.
-        world.network.switch.all(CUT);
+        fixture.network.switch.all(CUT);
         tokio::time::sleep(PHASE).await;
-        world.healed("nobody reached anybody").await;
-        world.phase("whole again").await;
-        world.settle().await;
+        fixture.healed("nobody reached anybody").await;
+        fixture.phase("whole again").await;
+        fixture.settle().await;
     });
 }
 
@@ -272,51 +272,51 @@ fn a_network_is_cut_around_the_leader_around_a_follower_and_in_one_direction_onl
 fn a_network_loses_a_twentieth_is_slow_garbles_and_stands_still() {
     let Some(network) = Network::of(4) else { return };
     runtime().block_on(async {
-        let mut world = World::start(network).await;
+        let mut fixture = Fixture::start(network).await;
         let lossy = Way { lost_per_mille: 50, ..OPEN };
-        world.network.switch.all(lossy);
-        world.phase("5 % lost").await;
-        world.healed("5 % were lost").await;
+        fixture.network.switch.all(lossy);
+        fixture.phase("5 % lost").await;
+        fixture.healed("5 % were lost").await;
 
         // A way and back are 200 ms.
         let slow = Way { delay: Duration::from_millis(100), ..OPEN };
-        world.network.switch.all(slow);
-        world.phase("200 ms").await;
-        world.healed("200 ms").await;
+        fixture.network.switch.all(slow);
+        fixture.phase("200 ms").await;
+        fixture.healed("200 ms").await;
 
-        world.network.switch.all(Way { lost_per_mille: 50, ..slow });
-        world.phase("5 % lost and 200 ms").await;
-        world.healed("5 % were lost and 200 ms").await;
+        fixture.network.switch.all(Way { lost_per_mille: 50, ..slow });
+        fixture.phase("5 % lost and 200 ms").await;
+        fixture.healed("5 % were lost and 200 ms").await;
 
         // One node far from the others: they go on at their speed.
-        let leader = world.trio.leader(None).await;
-        world.network.switch.around(number(leader), Way { delay: Duration::from_millis(200), ..OPEN });
-        world.phase("the leader 400 ms away").await;
-        world.healed("the leader was 400 ms away").await;
+        let leader = fixture.trio.leader(None).await;
+        fixture.network.switch.around(number(leader), Way { delay: Duration::from_millis(200), ..OPEN });
+        fixture.phase("the leader 400 ms away").await;
+        fixture.healed("the leader was 400 ms away").await;
 
         // Bytes are changed on the way, also so that TCP's checksum is right: that is what the records of TLS are for. A node that
         // joins meanwhile gets its snapshot through it.
-        world.network.switch.all(Way { garbled_per_mille: 20, ..OPEN });
-        let World { trio, network, .. } = &mut world;
+        fixture.network.switch.all(Way { garbled_per_mille: 20, ..OPEN });
+        let Fixture { trio, network, .. } = &mut fixture;
         let fourth = trio.grow(|site| network.place(site, 4)).await;
-        world.watch.add(fourth, world.trio.site(fourth).port);
-        world.phase("2 % garbled").await;
-        world.healed("2 % were garbled").await;
+        fixture.watch.add(fourth, fixture.trio.site(fourth).port);
+        fixture.phase("2 % garbled").await;
+        fixture.healed("2 % were garbled").await;
 
         // Again and again everything stands still for a moment: shorter and longer than a lease.
         let begin = Instant::now();
         for still in [100, 300, 700, 1_500, 300, 3_000] {
-            world.network.switch.all(CUT);
+            fixture.network.switch.all(CUT);
             tokio::time::sleep(Duration::from_millis(still)).await;
-            world.network.switch.all(OPEN);
+            fixture.network.switch.all(OPEN);
             tokio::time::sleep(Duration::from_millis(700)).await;
         }
         println!("stood still six times in {:.1?}", begin.elapsed());
-        world.healed("everything stood still").await;
-        world.phase("whole again").await;
-        let passed = world.network.switch.passed();
+        fixture.healed("everything stood still").await;
+        fixture.phase("whole again").await;
+        let passed = fixture.network.switch.passed();
         let all = [&passed.passed, &passed.cut, &passed.lost, &passed.garbled, &passed.delayed];
         assert!(all.iter().all(|count| count.load(Ordering::Relaxed) > 50), "{passed:?}");
-        world.settle().await;
+        fixture.settle().await;
     });
 }

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const WRITERS: u64 = 24;
 const PER_METRIC: u64 = 50;
 
@@ -48,7 +48,7 @@ impl Nodes {
         for node in 1..=many {
             nodes.power(node).await;
             if node > 1 {
-                nodes.patiently(&["cluster", "promote", &node.to_string()]).await;
+                nodes.with_retries(&["cluster", "promote", &node.to_string()]).await;
             }
         }
         nodes.until("all are up", |cluster| up(cluster).len() as u64 == many).await;
@@ -65,12 +65,12 @@ impl Nodes {
     }
 
     /// Asks any node, until it is done.
-    async fn patiently(&self, arguments: &[&str]) -> String {
+    async fn with_retries(&self, arguments: &[&str]) -> String {
         let begin = Instant::now();
         loop {
             match self.site(*self.nodes.keys().next().unwrap()).ask(arguments) {
                 Ok(text) => return text,
-                Err(why) => assert!(begin.elapsed() < PATIENCE, "{arguments:?}: {why}"),
+                Err(why) => assert!(begin.elapsed() < TIMEOUT, "{arguments:?}: {why}"),
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -103,7 +103,7 @@ impl Nodes {
             }
             match last {
                 Some(last) if all => return (last, begin.elapsed()),
-                last => assert!(begin.elapsed() < PATIENCE, "not in time: {what}; seen: {last:#?}"),
+                last => assert!(begin.elapsed() < TIMEOUT, "not in time: {what}; seen: {last:#?}"),
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -125,7 +125,7 @@ impl Nodes {
             if running == cluster.experiments {
                 return (cluster, begin.elapsed());
             }
-            assert!(begin.elapsed() < PATIENCE, "{running} of {} run", cluster.experiments);
+            assert!(begin.elapsed() < TIMEOUT, "{running} of {} run", cluster.experiments);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -244,7 +244,7 @@ fn owners_spread_over_five_nodes_and_leave_a_killed_one_and_a_killed_leader() {
     });
 }
 
-/// Facts of one experiment whose arms are nearly alike: there is always something to decide.
+/// Events of one experiment whose arms are nearly alike: there is always something to decide.
 struct Visitors {
     client: Client,
     sequence: u64,
@@ -304,7 +304,7 @@ impl Visitors {
             if made >= many {
                 return made;
             }
-            assert!(begin.elapsed() < PATIENCE, "{made} decisions, {many} are waited for");
+            assert!(begin.elapsed() < TIMEOUT, "{made} decisions, {many} are waited for");
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
     }
@@ -379,7 +379,7 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
 
         // A rehearsal changes nothing; a drain waits until it is done, and says so.
         let named = leader.to_string();
-        three.patiently(&["cluster", "drain", &named, "--validate-only"]).await;
+        three.with_retries(&["cluster", "drain", &named, "--validate-only"]).await;
         assert!(three.cluster(leader).await.unwrap().members.iter().all(|member| !member.draining));
         let said = three.site(leader).ask(&["cluster", "drain", &named]).unwrap();
         assert!(said.contains(&format!("node {leader} runs no experiments and is not the leader")), "{said}");
@@ -412,22 +412,22 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
 
         // Not the last one.
         let others: Vec<u64> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-        three.patiently(&["cluster", "drain", &others[0].to_string()]).await;
+        three.with_retries(&["cluster", "drain", &others[0].to_string()]).await;
         let why = three.site(leader).ask(&["cluster", "drain", &others[1].to_string()]).unwrap_err();
         assert!(why.contains("no other voter is up"), "{why}");
         for node in [leader, others[0]] {
-            three.patiently(&["cluster", "drain", &node.to_string(), "--undo"]).await;
+            three.with_retries(&["cluster", "drain", &node.to_string(), "--undo"]).await;
         }
-        let found = three.patiently(&["cluster", "rebalance"]).await;
+        let found = three.with_retries(&["cluster", "rebalance"]).await;
         assert!(found.contains("owners moved"), "{found}");
         three.until("spread", |seen| seen.misplaced == 0).await;
         assert_eq!(http::get(three.site(leader).port, "/readyz").await.unwrap().status, 200);
 
         // Ten times the weight, about ten times the owners; said first, and done at once.
-        three.patiently(&["cluster", "weight", &named, "1000"]).await;
-        let would = three.patiently(&["cluster", "rebalance", "--validate-only"]).await;
+        three.with_retries(&["cluster", "weight", &named, "1000"]).await;
+        let would = three.with_retries(&["cluster", "rebalance", "--validate-only"]).await;
         assert!(would.contains("owners would move"), "{would}");
-        three.patiently(&["cluster", "rebalance"]).await;
+        three.with_retries(&["cluster", "rebalance"]).await;
         let (cluster, _) = three.until("weighted", |seen| seen.misplaced == 0).await;
         assert!(owners(&cluster)[&leader] > 25, "{:?}", owners(&cluster));
 
@@ -443,7 +443,7 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
 
         // Gone for good: no mark, no owner.
         three.nodes.remove(&leader).unwrap().kill();
-        three.patiently(&["cluster", "remove", &named]).await;
+        three.with_retries(&["cluster", "remove", &named]).await;
         let (cluster, _) = three.owned_among(&others).await;
         assert!(cluster.members.iter().all(|member| member.node != leader));
     });

@@ -16,12 +16,12 @@ use featureops_tests::{http, runtime};
 use serde_json::Value;
 
 /// What a join, a reload, a refusal and its mending may take.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn until(what: &str, mut found: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !found() {
-        assert!(begin.elapsed() < PATIENCE, "{what}");
+        assert!(begin.elapsed() < TIMEOUT, "{what}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -129,8 +129,8 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             let why = first.ask(&[&["token", "create"], arguments, root].concat()).unwrap_err();
             assert!(why.contains(word), "{why}");
         }
-        let door = made(&first, root, &["door", "--role", "join", "--expires", "1h"]);
-        let why = first.ask(&["flag", "list", "--token", &door]).unwrap_err();
+        let join_token = made(&first, root, &["door", "--role", "join", "--expires", "1h"]);
+        let why = first.ask(&["flag", "list", "--token", &join_token]).unwrap_err();
         assert!(why.contains("lacks the required role"), "{why}");
 
         // Without one it waits, and says for what.
@@ -145,7 +145,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
         until("a wrong one is said", || logged(&second).contains("revoked, mistyped")).await;
         assert!(!second.data.join("peer.key").exists() && !second.data.join("unit.key").exists());
         // The right one in its place, without a restart: with it come both keys and all that there is.
-        std::fs::write(&token, format!("{door}\n")).unwrap();
+        std::fs::write(&token, format!("{join_token}\n")).unwrap();
         until("it has joined", || second.ask(&[&["flag", "get", "f"], root].concat()).is_ok()).await;
         until("the unit key", || second.data.join("unit.key").exists()).await;
         same_private(&first.data, &second.data, "peer.key");
@@ -250,7 +250,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
         let key = std::fs::read(first.data.join("peer.key")).unwrap();
         for site in [&first, &second, &third] {
             let log = std::fs::read(site.beside("node.log")).unwrap();
-            for secret in [door.as_bytes(), key.as_slice()] {
+            for secret in [join_token.as_bytes(), key.as_slice()] {
                 assert!(!log.windows(secret.len()).any(|part| part == secret));
             }
         }
@@ -345,7 +345,7 @@ fn a_node_that_stood_still_takes_no_token_that_was_revoked_meanwhile() {
             };
             let begin = Instant::now();
             while let Err(status) = write().await {
-                assert!(begin.elapsed() < PATIENCE, "{status}");
+                assert!(begin.elapsed() < TIMEOUT, "{status}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             behind.hold(true);
@@ -356,7 +356,7 @@ fn a_node_that_stood_still_takes_no_token_that_was_revoked_meanwhile() {
             };
             let (written, ()) = tokio::join!(write(), released);
             revoked.unwrap_or_else(|why| panic!("{why}"));
-            // The log would refuse it, too, with another word: here it is turned away at the door.
+            // The log would refuse it, too, with another word: here the server rejects it first.
             assert_eq!(written.unwrap_err().code(), tonic::Code::Unauthenticated);
         }
     });
@@ -433,7 +433,7 @@ fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_w
             json(&fourth, &["cluster", "status"])["cluster"],
             json(&rest[0], &["cluster", "status"])["cluster"]
         );
-        // The way out that it names.
+        // The fix that it names.
         drop(one.drain().await);
         std::fs::remove_dir_all(&first.data).unwrap();
         until("removed", || rest[0].ask(&["cluster", "remove", "1"]).is_ok()).await;

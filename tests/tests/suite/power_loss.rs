@@ -23,7 +23,7 @@ fn site() -> (Site, Mirror) {
 fn acknowledged_survives_the_power() {
     let (kills, seed) = (count("FEATUREOPS_POWER_LOSSES", tier(4, 20)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_POWER_LOSSES={kills} FEATUREOPS_SEED={seed}");
-    let mut chance = Chance::new(seed);
+    let mut rng = Chance::new(seed);
     runtime().block_on(async {
         let (mut site, mirror) = site();
         let mut node = site.start().await.unwrap_or_else(|ended| panic!("first start: {ended}"));
@@ -33,7 +33,7 @@ fn acknowledged_survives_the_power() {
         let begin = Instant::now();
         let mut audit = 0;
         for loss in 1..=kills {
-            tokio::time::sleep(Duration::from_millis(150 + chance.below(500))).await;
+            tokio::time::sleep(Duration::from_millis(150 + rng.below(500))).await;
             node.kill();
             mirror.lose_power(&site);
             // Every other life on a disk that takes POSIX by its word about names.

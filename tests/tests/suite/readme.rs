@@ -11,7 +11,7 @@ use featureops_tests::site::Site;
 use featureops_tests::{binary, runtime};
 
 /// Longest time of one fence: a dozen commands.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const README: &str = "README.md";
 const FLAGS: &str = "docs/guides/flags.md";
 const AB_TEST: &str = "docs/guides/ab-test.md";
@@ -90,7 +90,7 @@ fn typed(site: &Site, commands: &str) -> String {
         .current_dir(&folder)
         .env("PATH", &path)
         .env("FEATUREOPS_SERVER", format!("http://127.0.0.1:{}", site.port));
-    let ended = within(command, PATIENCE);
+    let ended = within(command, TIMEOUT);
     assert!(ended.status.success(), "{commands}\n{}\n{}", text(&ended.stdout), text(&ended.stderr));
     text(&ended.stdout)
 }

@@ -16,7 +16,7 @@ use featureops_tests::site::Site;
 use featureops_tests::{folder, http, runtime};
 
 /// What a reload, a revocation and a start may take.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 const SET: &[&str] = &[
     "flag",
@@ -92,7 +92,7 @@ fn from_the_first_token_to_the_last_and_no_secret_in_any_log() {
             ..Settings::new(format!("http://127.0.0.1:{}", site.port), "production", "shop")
         };
         assert!(!format!("{settings:?}").contains(&shop));
-        let facts = Facts::start(
+        let sender = Facts::start(
             settings,
             Box::new(move |_: &Event, fate: &Fate| {
                 assert!(matches!(fate, Fate::Told { .. }), "{fate:?}");
@@ -100,8 +100,8 @@ fn from_the_first_token_to_the_last_and_no_secret_in_any_log() {
             }),
         )
         .unwrap();
-        facts.send(Event::outcome_of("purchase", "user-1", "", 1.0)).unwrap();
-        facts.close(PATIENCE).await;
+        sender.send(Event::outcome_of("purchase", "user-1", "", 1.0)).unwrap();
+        sender.close(TIMEOUT).await;
         assert_eq!(told.load(Ordering::Relaxed), 1);
 
         // The webhook of a monitor: with a token, of a role that may.
@@ -226,7 +226,7 @@ fn a_node_behind_tls_is_reached_by_those_who_trust_it_and_takes_new_certificates
     let until = |what: &str, found: &dyn Fn() -> bool| {
         let begin = Instant::now();
         while !found() {
-            assert!(begin.elapsed() < PATIENCE, "{what}");
+            assert!(begin.elapsed() < TIMEOUT, "{what}");
             std::thread::sleep(Duration::from_millis(200));
         }
     };

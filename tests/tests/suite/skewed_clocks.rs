@@ -1,5 +1,5 @@
 //! Three processes, one of them with a clock an hour off, ahead and behind, as a follower and as the leader. Log time stays with the
-//! clocks of the others: it neither jumps nor stands, no schedule is carried out early and none an hour late, facts count by their
+//! clocks of the others: it neither jumps nor stands, no schedule is carried out early and none an hour late, events count by their
 //! own times, nothing acknowledged is lost, and the doctor names the node.
 //!
 //! The clock is wrong from the node's start on, so that nothing in the node itself says so: only its peers can know. Where clocks move
@@ -21,7 +21,7 @@ use featureops_tests::{check, runtime};
 use prost_types::Timestamp;
 
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR_MS: i64 = 3_600_000;
 /// What log time may be ahead of the others' clocks, and what it may take to see it.
 const AHEAD_MS_MAX: i64 = 5_000 + 1_000;
@@ -40,11 +40,11 @@ async fn log_time_ms(client: &Client) -> i64 {
         let mut administration = client.administration.clone();
         async move { administration.get_node_health(GetNodeHealthRequest {}).await }
     };
-    let time = answered(PATIENCE, ask).await.unwrap().log_time.unwrap();
+    let time = answered(TIMEOUT, ask).await.unwrap().log_time.unwrap();
     time.seconds * 1_000 + i64::from(time.nanos) / 1_000_000
 }
 
-/// Facts with times of their own.
+/// Events with times of their own.
 struct Teller {
     client: Client,
     sequence: u64,
@@ -75,10 +75,10 @@ impl Teller {
             }],
         };
         let ask = || {
-            let (mut facts, request) = (self.client.facts.clone(), request.clone());
-            async move { facts.report_exposures(request).await }
+            let (mut service, request) = (self.client.facts.clone(), request.clone());
+            async move { service.report_exposures(request).await }
         };
-        let seen = answered(PATIENCE, ask).await.unwrap();
+        let seen = answered(TIMEOUT, ask).await.unwrap();
         self.sequence += 1;
         let request = ReportOutcomesRequest {
             environment: ENVIRONMENT.into(),
@@ -92,10 +92,10 @@ impl Teller {
             }],
         };
         let ask = || {
-            let (mut facts, request) = (self.client.facts.clone(), request.clone());
-            async move { facts.report_outcomes(request).await }
+            let (mut service, request) = (self.client.facts.clone(), request.clone());
+            async move { service.report_outcomes(request).await }
         };
-        [seen, answered(PATIENCE, ask).await.unwrap()]
+        [seen, answered(TIMEOUT, ask).await.unwrap()]
     }
 }
 
@@ -112,7 +112,7 @@ fn doctor(several: &Several, node: u64) -> String {
 async fn leads(several: &Several, node: u64) {
     let begin = Instant::now();
     while several.leader(None).await != node {
-        assert!(begin.elapsed() < PATIENCE, "node {node} does not lead");
+        assert!(begin.elapsed() < TIMEOUT, "node {node} does not lead");
         let _ = several.site(1).ask(&["cluster", "transfer-leader", &node.to_string()]);
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
@@ -135,8 +135,8 @@ async fn time_goes_on(several: &Several, what: &str) {
                 break;
             }
             assert!(
-                begin.elapsed() < PATIENCE,
-                "{what}, node {node}: after {PATIENCE:?} log time is still {} ms before its beginning",
+                begin.elapsed() < TIMEOUT,
+                "{what}, node {node}: after {TIMEOUT:?} log time is still {} ms before its beginning",
                 asked_ms - held_ms
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -210,7 +210,7 @@ fn a_node_an_hour_off_follows_and_leads_and_log_time_stays_with_the_others() {
                         assert!(!told.contains("node 2's clock"), "{what}: {told}");
                         break;
                     }
-                    assert!(begin.elapsed() < PATIENCE, "{what}: the doctor says {told}");
+                    assert!(begin.elapsed() < TIMEOUT, "{what}: the doctor says {told}");
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
                 let own = doctor(&trio, VICTIM);
@@ -236,7 +236,7 @@ fn a_node_an_hour_off_follows_and_leads_and_log_time_stays_with_the_others() {
                 scheduled(&trio, &id, SCHEDULED_S).await;
                 let begin = Instant::now();
                 while schedule(&trio, &id).await != "DONE" {
-                    assert!(begin.elapsed() < PATIENCE, "{what}: {} is not carried out", id);
+                    assert!(begin.elapsed() < TIMEOUT, "{what}: {} is not carried out", id);
                     tokio::time::sleep(Duration::from_millis(200)).await;
                 }
                 println!(

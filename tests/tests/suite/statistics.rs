@@ -1,7 +1,7 @@
-//! The statistics bars through the real line: facts into the fold, the owner's mind on frozen moments, its decisions back
+//! The statistical targets, end to end: events into the state machine, the decision logic on frozen moments, its decisions back
 //! through `apply`, units assigned by the buckets that result. Everything but sockets.
 //!
-//! FEATUREOPS_RUNS sets the number of simulated experiments of each bar.
+//! FEATUREOPS_RUNS sets the number of simulated experiments of each target.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ const FULL_RUNS: u64 = 400;
 const START_MS: i64 = 1_780_272_000_000;
 const VARIANTS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// One simulated experiment on a fold of its own.
+/// One simulated experiment on a state machine of its own.
 struct Line {
     state: State,
     position: u64,
@@ -31,7 +31,7 @@ struct Line {
     primary: u32,
     guardrail: u32,
     owner: Owner,
-    chance: Chance,
+    rng: Chance,
     dice: u64,
     next_unit: u64,
 }
@@ -47,7 +47,7 @@ impl Line {
             primary: 0,
             guardrail: 0,
             owner: Owner::new(Config::default()),
-            chance: Chance::from_seed(seed),
+            rng: Chance::from_seed(seed),
             dice: seed,
             next_unit: 0,
         };
@@ -201,7 +201,7 @@ impl Line {
         let definition = self.state.experiment("p", "e").unwrap();
         let flag = self.state.flag("p", "f").unwrap();
         let view = frozen_view(view, &definition, &flag, self.state.flag_decisions("p", "f"));
-        let actions = self.owner.step(Event::Frozen(Box::new(view)), self.now_ms, &mut self.chance);
+        let actions = self.owner.step(Event::Frozen(Box::new(view)), self.now_ms, &mut self.rng);
         for action in actions {
             let Action::Submit { stamp, decision } = action else { continue };
             let submit = log::SubmitDecision { decision: Some(*decision) };
@@ -210,7 +210,7 @@ impl Line {
                 _ => Ok(()),
             };
             let replied = Event::Replied { sequence: stamp.sequence, accepted };
-            self.owner.step(replied, self.now_ms, &mut self.chance);
+            self.owner.step(replied, self.now_ms, &mut self.rng);
         }
     }
 
@@ -251,7 +251,7 @@ fn regret_of_the_default_policy() {
     regret_is_at_most(4, 71.0);
 }
 
-fn regret_is_at_most(feature_level: u32, bar: f64) {
+fn regret_is_at_most(feature_level: u32, target: f64) {
     // Arms 4, 5, 6 %, 20,000 units, weights moved after every thousand: an equal split has regret 200.
     const RATES: [f64; 3] = [0.04, 0.05, 0.06];
 
@@ -270,12 +270,12 @@ fn regret_is_at_most(feature_level: u32, bar: f64) {
     regrets.sort_by(f64::total_cmp);
     let mean = regrets.iter().sum::<f64>() / seeds as f64;
     println!(
-        "regret in batches of 1,000: mean {mean:.1}, p95 {:.1}, bar {bar}, {seeds} seeds",
+        "regret in batches of 1,000: mean {mean:.1}, p95 {:.1}, target {target}, {seeds} seeds",
         regrets[regrets.len() * 95 / 100]
     );
     // One run's regret has a standard deviation of about 25, so a short test gets two standard errors.
     let margin = if seeds < FULL_RUNS { 50.0 / (seeds as f64).sqrt() } else { 0.0 };
-    assert!(mean <= bar + margin, "mean regret {mean:.1}");
+    assert!(mean <= target + margin, "mean regret {mean:.1}");
 }
 
 /// A harmless experiment under a day that swings by half: false trips and false winners over all looks.
@@ -305,7 +305,7 @@ fn false_alarms(policy: Policy, arms: usize, hours: u32, units_an_hour: u32, fac
 
 #[test]
 fn a_daily_swing_trips_nothing_and_crowns_nobody() {
-    // Three arms over a week: hours are merged. The mind alone is put through more worlds in its own room.
+    // Three arms over a week: hours are merged. The decision crate tests more scenarios.
     let (arms, hours, units) = (3, 168, 120);
     let (trips, winners, seeds) = false_alarms(Policy::Thompson, arms, hours, units, 1.0);
     println!("A/A, {arms} arms, {hours} h, swing 50 %: {trips} trips, {winners} winners of {seeds}");
@@ -314,8 +314,8 @@ fn a_daily_swing_trips_nothing_and_crowns_nobody() {
 }
 
 #[test]
-fn a_planted_drop_of_a_fifth_trips() {
-    // The same world at equal shares, but the last arm's guardrail falls by 20 %: the check above could fail.
+fn an_injected_drop_of_a_fifth_trips() {
+    // The same scenario at equal shares, but the last arm's guardrail falls by 20 %: the check above could fail.
     let (trips, _, seeds) = false_alarms(Policy::Fixed, 2, 250, 200, 0.8);
     println!("planted drop of 20 %: {trips} of {seeds} tripped within 25,000 units an arm");
     assert!(trips * 100 >= seeds * 99, "{trips} of {seeds}");

@@ -91,7 +91,7 @@ async fn define(client: &Client, metric: &str, traceparent: Option<&str>) {
     client.metrics.clone().set_metric(within(request, traceparent)).await.unwrap();
 }
 
-/// A flag and an experiment, seven evaluations, two batches of facts.
+/// A flag and an experiment, seven evaluations, two batches of events.
 async fn work(client: &Client) {
     prepare(client).await.unwrap();
     for unit in 0..7 {

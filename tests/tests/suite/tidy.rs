@@ -111,7 +111,7 @@ fn no_file_or_folder_has_a_generic_name() {
 
 #[test]
 fn every_readme_lists_what_is_deliberately_absent() {
-    for room in [
+    for folder in [
         "proto",
         "cluster",
         "cluster/state",
@@ -123,12 +123,12 @@ fn every_readme_lists_what_is_deliberately_absent() {
         "simulation",
         "tests",
     ] {
-        let text = std::fs::read_to_string(root().join(room).join("README.md"))
-            .unwrap_or_else(|error| panic!("{room}/README.md: {error}"));
+        let text = std::fs::read_to_string(root().join(folder).join("README.md"))
+            .unwrap_or_else(|error| panic!("{folder}/README.md: {error}"));
         let titles: Vec<String> =
             text.lines().filter_map(|l| l.strip_prefix("## ")).map(str::to_lowercase).collect();
         let said = titles.iter().any(|title| title.contains("invariants") || title.contains("absent"));
-        assert!(said, "{room}/README.md must say what is deliberately absent");
+        assert!(said, "{folder}/README.md must say what is deliberately absent");
     }
 }
 

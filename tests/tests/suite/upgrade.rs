@@ -19,7 +19,7 @@ use featureops_tests::{binary, check, runtime};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 const OLD: &str = "FEATUREOPS_FEATURE_LEVEL_MAX";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +38,12 @@ fn install(site: &mut Site, release: Release) {
     }
 }
 
-async fn patiently(site: &Site, arguments: &[&str]) -> String {
+async fn with_retries(site: &Site, arguments: &[&str]) -> String {
     let begin = Instant::now();
     loop {
         match site.ask(arguments) {
             Ok(text) => return text,
-            Err(why) => assert!(begin.elapsed() < PATIENCE, "{arguments:?}: {why}"),
+            Err(why) => assert!(begin.elapsed() < TIMEOUT, "{arguments:?}: {why}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -66,7 +66,7 @@ async fn leader(sites: &[Site], without: Option<usize>) -> usize {
         if first != 0 && Some(first - 1) != without && named.iter().all(|name| *name == named[0]) {
             return first - 1;
         }
-        assert!(begin.elapsed() < PATIENCE, "{named:?}");
+        assert!(begin.elapsed() < TIMEOUT, "{named:?}");
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
 }
@@ -147,12 +147,12 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
                 sites[at].start().await.unwrap_or_else(|ended| panic!("node {}: {ended}", at + 1)),
             ));
             if at > 0 {
-                patiently(&sites[0], &["cluster", "promote", &(at + 1).to_string()]).await;
+                with_retries(&sites[0], &["cluster", "promote", &(at + 1).to_string()]).await;
             }
         }
         prepare(&sites[0].client()).await.unwrap();
         for site in &sites[..3] {
-            patiently(site, &["flag", "get", EXPERIMENT, "--environment", "production"]).await;
+            with_retries(site, &["flag", "get", EXPERIMENT, "--environment", "production"]).await;
         }
         let planned = plan(&sites[1]);
         let older = planned["featureLevel"].as_u64().unwrap();
@@ -160,7 +160,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         assert!(older < u64::from(FEATURE_LEVEL) && planned["featureLevelMax"] == older, "{planned:#}");
         let file = sites[0].beside("first.fobackup");
         let folder = file.to_str().unwrap().to_owned();
-        patiently(&sites[0], &["backup", "create", &folder]).await;
+        with_retries(&sites[0], &["backup", "create", &folder]).await;
         let audit = sites[0].ask(&["audit", "list", "-o", "json"]).unwrap();
         let noted = audit.matches("FEATURE_LEVEL_TOO_LOW").count();
         assert_eq!(noted, usize::from(older < 2), "the note of the backup waits for its level: {audit}");
@@ -190,7 +190,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             }
             if at == leads {
                 let next = ((at + 1) % 3 + 1).to_string();
-                patiently(&sites[at], &["cluster", "transfer-leader", &next]).await;
+                with_retries(&sites[at], &["cluster", "transfer-leader", &next]).await;
             }
             watch.excused[at].store(true, Ordering::SeqCst);
             assert!(nodes[at].take().unwrap().drain().await.unwrap().success());
@@ -208,8 +208,8 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         );
         sites[1].ask(&["upgrade", "raise", "--to", &newer, "--dry-run"]).unwrap();
         assert_eq!(plan(&sites[0])["featureLevel"], older);
-        patiently(&sites[1], &["upgrade", "raise", "--to", &newer]).await;
-        patiently(&sites[2], &["backup", "create", sites[0].beside("second.fobackup").to_str().unwrap()])
+        with_retries(&sites[1], &["upgrade", "raise", "--to", &newer]).await;
+        with_retries(&sites[2], &["backup", "create", sites[0].beside("second.fobackup").to_str().unwrap()])
             .await;
         let known = load.end().await;
         let (faults, evaluated) = watch.end().await;
@@ -241,7 +241,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             if status.contains(&format!("is at feature level {newer}, and this build")) {
                 break;
             }
-            assert!(begin.elapsed() < PATIENCE, "{status}");
+            assert!(begin.elapsed() < TIMEOUT, "{status}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let why = sites[0].ask(&["cluster", "add-learner", "4", &peers[3]]).unwrap_err();

@@ -1,6 +1,6 @@
 //! Who does not belong into a cluster, and a member whose disk lost something: a second node with a member's number, a node of another
 //! cluster, a log that was cut, a snapshot whose bytes change on the way. Each is refused with a clear word, the others go on, and
-//! what is told as the way out is one.
+//! the suggested fix works.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 /// How long a node waits for the body of what it refuses, less a little.
-const BODY_PATIENCE: Duration = Duration::from_millis(900);
+const BODY_TIMEOUT: Duration = Duration::from_millis(900);
 /// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn until(what: &str, mut found: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !found() {
-        assert!(begin.elapsed() < PATIENCE, "{what}");
+        assert!(begin.elapsed() < TIMEOUT, "{what}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -91,14 +91,14 @@ fn a_node_without_flags_says_why_and_hears_a_late_question_out() {
         // A machine that stood still for as long as the node waits proves nothing: it is asked again.
         let begin = Instant::now();
         let mut late = loop {
-            assert!(begin.elapsed() < PATIENCE, "the machine stood still at every attempt");
+            assert!(begin.elapsed() < TIMEOUT, "the machine stood still at every attempt");
             let mut late = TcpStream::connect(("127.0.0.1", site.port)).await.unwrap();
             let asked = Instant::now();
             late.write_all(head.as_bytes()).await.unwrap();
             let mut answer = vec![0; 1 << 12];
             let early = tokio::time::timeout(Duration::from_millis(200), late.read(&mut answer)).await;
             let written = late.write_all(body.as_bytes()).await;
-            if asked.elapsed() < BODY_PATIENCE {
+            if asked.elapsed() < BODY_TIMEOUT {
                 assert!(early.is_err(), "it answered before the question was there: {early:?}");
                 written.unwrap();
                 break late;
@@ -167,7 +167,7 @@ fn a_members_number_taken_again_and_a_node_of_another_cluster_stay_out() {
         let mut said = String::new();
         let begin = Instant::now();
         while !said.contains("is configured to join") {
-            assert!(begin.elapsed() < PATIENCE, "{said}");
+            assert!(begin.elapsed() < TIMEOUT, "{said}");
             tokio::time::sleep(Duration::from_millis(200)).await;
             said = featureops_tests::http::get(own.port, "/readyz?verbose").await.unwrap().body;
         }
@@ -197,7 +197,7 @@ fn a_members_number_taken_again_and_a_node_of_another_cluster_stay_out() {
             if named && audit.contains(&format!("node {leader} removed")) {
                 break;
             }
-            assert!(begin.elapsed() < PATIENCE, "{audit}");
+            assert!(begin.elapsed() < TIMEOUT, "{audit}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     });
@@ -257,10 +257,10 @@ async fn garbler(listener: TcpListener, to: u16, changed: Arc<AtomicU64>) {
     const CHANGES: u64 = 8;
     /// Smaller reads are calls and answers; these are pieces of a snapshot.
     const LARGE: usize = 32 << 10;
-    let mut chance = Chance::new(1);
+    let mut rng = Chance::new(1);
     let mut tasks = tokio::task::JoinSet::new();
     while let Ok((outer, _)) = listener.accept().await {
-        let (changed, mut chance) = (Arc::clone(&changed), Chance::new(chance.draw()));
+        let (changed, mut rng) = (Arc::clone(&changed), Chance::new(rng.draw()));
         tasks.spawn(async move {
             let Ok(inner) = TcpStream::connect(("127.0.0.1", to)).await else { return };
             let (mut from_outer, mut to_outer) = outer.into_split();
@@ -274,7 +274,7 @@ async fn garbler(listener: TcpListener, to: u16, changed: Arc<AtomicU64>) {
                     };
                     if length >= LARGE && changed.load(Ordering::SeqCst) < CHANGES {
                         changed.fetch_add(1, Ordering::SeqCst);
-                        block[chance.below(length as u64) as usize] ^= 1 << chance.below(8);
+                        block[rng.below(length as u64) as usize] ^= 1 << rng.below(8);
                     }
                     if to_inner.write_all(&block[..length]).await.is_err() {
                         break;
@@ -317,7 +317,7 @@ fn a_snapshot_whose_bytes_change_on_the_way_is_taken_again_until_it_is_whole() {
             client.flags.clone().set_flag(request).await.unwrap();
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let door = listener.local_addr().unwrap();
+        let proxy_address = listener.local_addr().unwrap();
         let changed = Arc::new(AtomicU64::new(0));
         let mut way = None;
         let second = trio
@@ -325,7 +325,7 @@ fn a_snapshot_whose_bytes_change_on_the_way_is_taken_again_until_it_is_whole() {
                 let listens = site.variable("FEATUREOPS_PEER_LISTEN").unwrap().to_str().unwrap();
                 let port = listens.rsplit(':').next().unwrap().parse().unwrap();
                 way = Some(tokio::spawn(garbler(listener, port, Arc::clone(&changed))));
-                site.set("FEATUREOPS_ADVERTISE", door.to_string());
+                site.set("FEATUREOPS_ADVERTISE", proxy_address.to_string());
             })
             .await;
         trio.patiently(&["cluster", "promote", &second.to_string()]).await;

@@ -96,8 +96,8 @@ mod tests {
 
     /// Y = 3 + 2 a - b + noise, and in the treatment 0.25 more.
     fn arms(covariates: fn(f64, f64) -> Vec<f64>) -> (Covaried, Covaried) {
-        let mut chance = Chance::from_seed(5);
-        let mut next = || chance.unit() - 0.5;
+        let mut rng = Chance::from_seed(5);
+        let mut next = || rng.unit() - 0.5;
         let mut arm = |more: f64| {
             let mut all = Covaried::default();
             for _ in 0..5_000 {

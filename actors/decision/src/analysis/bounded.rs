@@ -257,9 +257,9 @@ mod tests {
 
     #[test]
     fn bisection_bounds_are_within_one_grid_step() {
-        let mut chance = Chance::from_seed(3);
+        let mut rng = Chance::from_seed(3);
         for size in [0, 1, 10, 200] {
-            let values: Vec<f64> = (0..size).map(|_| chance.unit() * chance.unit()).collect();
+            let values: Vec<f64> = (0..size).map(|_| rng.unit() * rng.unit()).collect();
             let (grid, ours) = (betting(&values, 0.05, 1_000), betting_interval(&values, 0.05));
             assert!(grid.0 <= ours.0 && ours.0 <= grid.0 + 0.0021, "{size}: {grid:?} {ours:?}");
             assert!(grid.1 >= ours.1 && ours.1 >= grid.1 - 0.0021, "{size}: {grid:?} {ours:?}");

@@ -108,13 +108,13 @@ mod tests {
         truth: f64,
         rate: bool,
     ) -> u32 {
-        let mut chance = Chance::from_seed(11);
+        let mut rng = Chance::from_seed(11);
         let mut failures = 0;
         for _ in 0..runs {
             let (mut control, mut treatment) = (Vec::new(), Vec::new());
             let failed = (0..units).any(|unit| {
-                control.push(draw(&mut chance, false));
-                treatment.push(draw(&mut chance, true));
+                control.push(draw(&mut rng, false));
+                treatment.push(draw(&mut rng, true));
                 if unit % 5 != 4 {
                     return false;
                 }
@@ -146,13 +146,13 @@ mod tests {
         let rare = failures(
             300,
             60,
-            |chance, treated| f64::from(u8::from(chance.unit() < if treated { 0.1 } else { 0.03 })),
+            |rng, treated| f64::from(u8::from(rng.unit() < if treated { 0.1 } else { 0.03 })),
             0.07,
             true,
         );
         assert!(rare < 95, "{rare}");
         // A point mass at 0 and a long tail: the worst case for the normal approximation.
-        let spend = |chance: &mut Chance, _: bool| (chance.unit() - 0.8).max(0.0) * 5.0;
+        let spend = |rng: &mut Chance, _: bool| (rng.unit() - 0.8).max(0.0) * 5.0;
         let skewed = failures(300, 60, spend, 0.0, false);
         assert!(skewed < 95, "{skewed}");
     }

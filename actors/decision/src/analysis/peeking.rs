@@ -70,36 +70,36 @@ struct Tally {
 }
 
 /// A pair of independent normal values (Box & Muller 1958).
-fn normals(chance: &mut Chance) -> (f64, f64) {
-    let radius = libm::sqrt(-2.0 * libm::log(1.0 - chance.unit()));
-    let angle = core::f64::consts::TAU * chance.unit();
+fn normals(rng: &mut Chance) -> (f64, f64) {
+    let radius = libm::sqrt(-2.0 * libm::log(1.0 - rng.unit()));
+    let angle = core::f64::consts::TAU * rng.unit();
     (radius * libm::cos(angle), radius * libm::sin(angle))
 }
 
 /// A binomial sample of `trials` with probability `rate`; each random draw serves two trials.
-fn successes(chance: &mut Chance, trials: u32, rate: f64) -> f64 {
+fn successes(rng: &mut Chance, trials: u32, rate: f64) -> f64 {
     let below = (rate.clamp(0.0, 1.0) * 4_294_967_296.0) as u64;
     let mut count = 0_u64;
     for _ in 0..trials / 2 {
-        let bits = chance.bits();
+        let bits = rng.bits();
         count += u64::from((bits & 0xffff_ffff) < below) + u64::from((bits >> 32) < below);
     }
     if trials % 2 == 1 {
-        count += u64::from((chance.bits() >> 32) < below);
+        count += u64::from((rng.bits() >> 32) < below);
     }
     count as f64
 }
 
-fn grow(arm: &mut Arm, chance: &mut Chance, step: u32, outcome: Outcome, treated: bool) {
+fn grow(arm: &mut Arm, rng: &mut Chance, step: u32, outcome: Outcome, treated: bool) {
     let more = match outcome {
         Outcome::Rates(control, treatment) => {
             let rate = if treated { treatment } else { control };
-            Arm::Single(Part::proportion(f64::from(step), successes(chance, step, rate)))
+            Arm::Single(Part::proportion(f64::from(step), successes(rng, step, rate)))
         }
         Outcome::LogNormal(sigma) => {
             let (mut sum, mut squares) = (0.0, 0.0);
             for _ in 0..step.div_ceil(2) {
-                let (one, two) = normals(chance);
+                let (one, two) = normals(rng);
                 for z in [one, two] {
                     let value = libm::exp(sigma * z);
                     sum += value;
@@ -113,7 +113,7 @@ fn grow(arm: &mut Arm, chance: &mut Chance, step: u32, outcome: Outcome, treated
             let base = 10.0 + if treated { shift } else { 0.0 };
             let (mut y, mut yy, mut x, mut xx, mut xy) = (0.0, 0.0, 0.0, 0.0, 0.0);
             for _ in 0..step {
-                let (before, own) = normals(chance);
+                let (before, own) = normals(rng);
                 let after = base + correlation * before + rest * own;
                 y += after;
                 yy += after * after;
@@ -224,7 +224,7 @@ fn methods(scenario: &Scenario) -> Vec<Tally> {
 
 /// Simulates `runs` experiments.
 #[must_use]
-pub fn simulate(scenario: &Scenario, runs: u32, chance: &mut Chance) -> Vec<Row> {
+pub fn simulate(scenario: &Scenario, runs: u32, rng: &mut Chance) -> Vec<Row> {
     let mut tallies = methods(scenario);
     let truth = match scenario.outcome {
         Outcome::Rates(control, treatment) => treatment - control,
@@ -243,8 +243,8 @@ pub fn simulate(scenario: &Scenario, runs: u32, chance: &mut Chance) -> Vec<Row>
         // (rejected at look, missed, rejects now) for each method.
         let mut states = vec![(None::<usize>, false, false); tallies.len()];
         for look in 0..scenario.looks {
-            grow(&mut control, chance, scenario.step, scenario.outcome, false);
-            grow(&mut treatment, chance, scenario.step, scenario.outcome, true);
+            grow(&mut control, rng, scenario.step, scenario.outcome, false);
+            grow(&mut treatment, rng, scenario.step, scenario.outcome, true);
             let Ok(found) = effect(&control, &treatment, Scale::Absolute) else { continue };
             for (state, tally) in states.iter_mut().zip(&tallies) {
                 let (rejects, interval) = (tally.decide)(look, &found);

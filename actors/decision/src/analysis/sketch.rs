@@ -233,10 +233,10 @@ mod tests {
 
     #[test]
     fn exact_while_values_are_few_or_repeat() {
-        let mut chance = Chance::from_seed(1);
+        let mut rng = Chance::from_seed(1);
         let mut sketch = Sketch::new(4_096);
         let mut values: Vec<f64> =
-            (0..100_000).map(|_| (chance.unit() * 4_000.0).floor() / 100.0 - 7.0).collect();
+            (0..100_000).map(|_| (rng.unit() * 4_000.0).floor() / 100.0 - 7.0).collect();
         values.iter().for_each(|value| sketch.add(*value));
         values.sort_by(f64::total_cmp);
         let ranked = sketch.ranked();
@@ -255,12 +255,12 @@ mod tests {
     fn integer_medians_have_the_nominal_false_positive_rate() {
         use crate::analysis::effect::{Scale, effect};
         use crate::analysis::frequentist::{Side, welch};
-        let mut chance = Chance::from_seed(3);
+        let mut rng = Chance::from_seed(3);
         // Rounds played: long-tailed integers, with the median near the boundary between two values.
         let mut arm = || {
             let mut sketch = Sketch::new(4_096);
             for _ in 0..2_000 {
-                sketch.add(libm::floor(-16.0 * libm::log(1.0 - chance.unit())));
+                sketch.add(libm::floor(-16.0 * libm::log(1.0 - rng.unit())));
             }
             sketch.ranked().quantile(0.5)
         };
@@ -275,10 +275,10 @@ mod tests {
 
     #[test]
     fn coarse_sketches_are_accurate_and_independent_of_partitioning() {
-        let mut chance = Chance::from_seed(2);
+        let mut rng = Chance::from_seed(2);
         // A spend that spans factors of thousands.
         let values: Vec<f64> =
-            (0..400_000).map(|_| libm::exp(2.0 * normal_quantile(chance.unit().max(1e-12)))).collect();
+            (0..400_000).map(|_| libm::exp(2.0 * normal_quantile(rng.unit().max(1e-12)))).collect();
         let mut whole = Sketch::new(1 << 12);
         let mut parts = vec![Sketch::new(1 << 12); 3];
         for (at, value) in values.iter().enumerate() {

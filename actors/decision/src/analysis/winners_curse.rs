@@ -55,9 +55,9 @@ mod tests {
     /// barely are.
     #[test]
     fn winners_of_many_experiments_are_no_longer_exaggerated() {
-        let mut chance = Chance::from_seed(11);
+        let mut rng = Chance::from_seed(11);
         let mut normal = || {
-            let (a, b) = (chance.unit().max(1e-300), chance.unit());
+            let (a, b) = (rng.unit().max(1e-300), rng.unit());
             libm::sqrt(-2.0 * libm::log(a)) * libm::cos(core::f64::consts::TAU * b)
         };
         let (mut truth, mut naive, mut ours) = (0.0, 0.0, 0.0);

@@ -45,13 +45,13 @@ impl Units {
         let sum = |of: &dyn Fn(i128, &[i128; SLOTS]) -> i128| -> i128 {
             clusters.iter().map(|(units, sums)| of(*units, sums)).sum()
         };
-        let folded = |at: usize| v1::SlotMoments {
+        let compacted = |at: usize| v1::SlotMoments {
             with_units: Some(v1::Int128::new(sum(&|n, s| n * s[at]))),
             squares: Some(v1::Int128::new(sum(&|_, s| s[at] * s[at]))),
             ..own.slots[at]
         };
         v1::ArmMoments {
-            slots: std::iter::once(own.slots[0]).chain((1..SLOTS).map(folded)).collect(),
+            slots: std::iter::once(own.slots[0]).chain((1..SLOTS).map(compacted)).collect(),
             cross: vec![v1::Int128::new(sum(&|_, s| s[2] * s[3]))],
             clusters: clusters.iter().filter(|(units, _)| *units > 0).count() as u64,
             units_squared: sum(&|n, _| n * n) as u64,
@@ -60,13 +60,13 @@ impl Units {
     }
 }
 
-fn normal(chance: &mut Chance) -> f64 {
-    let (a, b) = (chance.unit().max(1e-300), chance.unit());
+fn normal(rng: &mut Chance) -> f64 {
+    let (a, b) = (rng.unit().max(1e-300), rng.unit());
     (-2.0 * a.ln()).sqrt() * (std::f64::consts::TAU * b).cos()
 }
 
 #[derive(Clone, Copy)]
-pub struct World {
+pub struct Scenario {
     pub strata: usize,
     pub units: usize,
     pub learns: bool,
@@ -74,7 +74,7 @@ pub struct World {
     pub shift: f64,
 }
 
-fn chance_of(seed: u64) -> Chance {
+fn seeded_rng(seed: u64) -> Chance {
     Chance::from_seed(0xc105_7e25 + seed)
 }
 
@@ -84,51 +84,51 @@ fn swing(at: usize, start: f64) -> f64 {
 }
 
 /// The true relative lift of revenue in the run of a seed.
-pub fn true_lift(world: World, seed: u64) -> f64 {
-    let start = chance_of(seed).unit();
-    let mean: f64 = (0..world.strata).map(|at| swing(at, start)).sum::<f64>() / world.strata as f64;
-    world.shift / (mean * 0.5_f64.exp())
+pub fn true_lift(scenario: Scenario, seed: u64) -> f64 {
+    let start = seeded_rng(seed).unit();
+    let mean: f64 = (0..scenario.strata).map(|at| swing(at, start)).sum::<f64>() / scenario.strata as f64;
+    scenario.shift / (mean * 0.5_f64.exp())
 }
 
 /// Converted, lognormal revenue, clicks and views of one unit.
-fn values(chance: &mut Chance, swing: f64, shift: f64) -> [i128; SLOTS] {
-    let converted = i128::from(chance.unit() < 0.1 * swing);
-    let revenue = ((swing * normal(chance).exp() + shift) * 1e6).round() as i128;
+fn values(rng: &mut Chance, swing: f64, shift: f64) -> [i128; SLOTS] {
+    let converted = i128::from(rng.unit() < 0.1 * swing);
+    let revenue = ((swing * normal(rng).exp() + shift) * 1e6).round() as i128;
     // A unit's views are correlated, so n is units, not views.
-    let (inclination, mut views, mut clicks) = (0.2 + 0.6 * chance.unit(), 1_i128, 0_i128);
-    while chance.unit() < 0.7 && views < 40 {
+    let (inclination, mut views, mut clicks) = (0.2 + 0.6 * rng.unit(), 1_i128, 0_i128);
+    while rng.unit() < 0.7 && views < 40 {
         views += 1;
     }
     for _ in 0..views {
-        clicks += i128::from(chance.unit() < inclination * swing / 2.0);
+        clicks += i128::from(rng.unit() < inclination * swing / 2.0);
     }
     [converted, revenue, clicks, views]
 }
 
 /// Moments by unit and by cluster of one run.
-pub fn run(world: World, seed: u64) -> [v1::DecisionInputs; 2] {
-    let mut chance = chance_of(seed);
-    let mut inputs = proportions(&vec![vec![(0, 0), (0, 0)]; world.strata]);
+pub fn run(scenario: Scenario, seed: u64) -> [v1::DecisionInputs; 2] {
+    let mut rng = seeded_rng(seed);
+    let mut inputs = proportions(&vec![vec![(0, 0), (0, 0)]; scenario.strata]);
     inputs.metrics = vec![
         v1::MetricInput { decimal_scale: 6, ..metric(Kind::Mean, v1::Role::Primary, 1) },
         metric(Kind::Proportion, v1::Role::Secondary, 0),
         v1::MetricInput { denominator_slot: 3, ..metric(Kind::Ratio, v1::Role::Secondary, 2) },
     ];
-    let mut folded = inputs.clone();
-    let start = chance.unit();
-    for at in 0..world.strata {
+    let mut compacted = inputs.clone();
+    let start = rng.unit();
+    for at in 0..scenario.strata {
         let swing = swing(at, start);
         let mut arms = vec![Units::default(); 2];
         let share = f64::from(inputs.weights[1]) / 10_000.0;
-        for _ in 0..world.units {
-            let arm = usize::from(chance.unit() < share);
-            let cluster = (chance.unit() * CLUSTERS as f64) as usize;
-            let shift = if arm == 1 { world.shift } else { 0.0 };
-            arms[arm].0.push((cluster, values(&mut chance, swing, shift)));
+        for _ in 0..scenario.units {
+            let arm = usize::from(rng.unit() < share);
+            let cluster = (rng.unit() * CLUSTERS as f64) as usize;
+            let shift = if arm == 1 { scenario.shift } else { 0.0 };
+            arms[arm].0.push((cluster, values(&mut rng, swing, shift)));
         }
         inputs.strata[at].arms = arms.iter().map(Units::by_unit).collect();
-        folded.strata[at].arms = arms.iter().map(Units::by_cluster).collect();
-        if world.learns {
+        compacted.strata[at].arms = arms.iter().map(Units::by_cluster).collect();
+        if scenario.learns {
             let mut so_far = inputs.clone();
             so_far.strata.truncate(at + 1);
             if let Verdict::Move(allocation) = thompson::decide(&so_far).unwrap() {
@@ -138,7 +138,7 @@ pub fn run(world: World, seed: u64) -> [v1::DecisionInputs; 2] {
             }
         }
     }
-    [inputs, folded]
+    [inputs, compacted]
 }
 
 fn contrast(inputs: &v1::DecisionInputs, metric: usize) -> Contrast {
@@ -147,10 +147,10 @@ fn contrast(inputs: &v1::DecisionInputs, metric: usize) -> Contrast {
 }
 
 /// Coverage of the 95% intervals, per metric and kind of moments.
-fn coverage(world: World, runs: u64) -> [[f64; 2]; 3] {
-    let truths = [world.shift, 0.0, 0.0];
+fn coverage(scenario: Scenario, runs: u64) -> [[f64; 2]; 3] {
+    let truths = [scenario.shift, 0.0, 0.0];
     let all = on_two_threads(runs, |seed| {
-        let both = run(world, seed);
+        let both = run(scenario, seed);
         let mut held = [[false; 2]; 3];
         for (metric, truth) in truths.iter().enumerate() {
             for (inputs, held) in both.iter().zip(&mut held[metric]) {
@@ -168,7 +168,7 @@ fn coverage(world: World, runs: u64) -> [[f64; 2]; 3] {
     }
     println!(
         "learns {}, {} strata, {} units: by unit and by cluster, mean {:?}, proportion {:?}, ratio {:?} ({runs} runs)",
-        world.learns, world.strata, world.units, shares[0], shares[1], shares[2]
+        scenario.learns, scenario.strata, scenario.units, shares[0], shares[1], shares[2]
     );
     shares
 }
@@ -183,30 +183,30 @@ fn all_cover(shares: [[f64; 2]; 3]) {
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_compaction() {
-    let world = World { strata: 12, units: 1_000, learns: false, shift: 0.1 };
-    all_cover(coverage(world, runs(2_000)));
+    let scenario = Scenario { strata: 12, units: 1_000, learns: false, shift: 0.1 };
+    all_cover(coverage(scenario, runs(2_000)));
 }
 
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_compaction_under_adaptive_allocation() {
-    let world = World { strata: 12, units: 1_000, learns: true, shift: 0.1 };
-    all_cover(coverage(world, runs(2_000)));
+    let scenario = Scenario { strata: 12, units: 1_000, learns: true, shift: 0.1 };
+    all_cover(coverage(scenario, runs(2_000)));
 }
 
 /// Compaction in the first hour leaves 64 clusters per arm, and thinning leaves fewer.
 #[test]
 fn intervals_cover_with_one_stratum_of_clusters() {
-    let world = World { strata: 1, units: 8_000, learns: false, shift: 0.0 };
-    all_cover(coverage(world, runs(2_000)));
+    let scenario = Scenario { strata: 1, units: 8_000, learns: false, shift: 0.0 };
+    all_cover(coverage(scenario, runs(2_000)));
 }
 
 #[test]
 fn standard_errors_of_clusters_are_those_of_units() {
-    let world = World { strata: 64, units: 2_500, learns: false, shift: 0.0 };
+    let scenario = Scenario { strata: 64, units: 2_500, learns: false, shift: 0.0 };
     let count = runs(60);
     let ratios = on_two_threads(count, |seed| {
-        let [units, clusters] = run(world, seed);
+        let [units, clusters] = run(scenario, seed);
         [0, 2].map(|metric| {
             let (unit, cluster) = (contrast(&units, metric), contrast(&clusters, metric));
             assert!(close(unit.mean, cluster.mean, 1e-2, 0.0));
@@ -224,9 +224,9 @@ fn standard_errors_of_clusters_are_those_of_units() {
 /// Negative control: treating clusters' squares as units' squares must fail the coverage test.
 #[test]
 fn squares_of_clusters_read_as_those_of_units_do_not_cover() {
-    let world = World { strata: 1, units: 2_000, learns: false, shift: 0.0 };
+    let scenario = Scenario { strata: 1, units: 2_000, learns: false, shift: 0.0 };
     let covered = on_two_threads(100, |seed| {
-        let [_, mut clusters] = run(world, seed);
+        let [_, mut clusters] = run(scenario, seed);
         for arm in &mut clusters.strata[0].arms {
             arm.clusters = 0;
         }
@@ -239,7 +239,7 @@ fn squares_of_clusters_read_as_those_of_units_do_not_cover() {
 /// With one unit per cluster the results match, apart from the correction for few degrees of freedom.
 #[test]
 fn clusters_of_one_unit_are_units() {
-    let [units, _] = run(World { strata: 1, units: 900, learns: false, shift: 0.0 }, 7);
+    let [units, _] = run(Scenario { strata: 1, units: 900, learns: false, shift: 0.0 }, 7);
     let mut ones = units.clone();
     let mut freedom = Vec::new();
     for arm in &mut ones.strata[0].arms {
@@ -262,10 +262,13 @@ fn clusters_of_one_unit_are_units() {
 
 #[test]
 fn clusters_that_contradict_their_units_are_refused() {
-    let [_, mut folded] = run(World { strata: 1, units: 500, learns: false, shift: 0.0 }, 7);
+    let [_, mut compacted] = run(Scenario { strata: 1, units: 500, learns: false, shift: 0.0 }, 7);
     for (clusters, units_squared) in [(501, 4_000), (60, 10), (60, u64::MAX)] {
-        let arm = &mut folded.strata[0].arms[0];
+        let arm = &mut compacted.strata[0].arms[0];
         (arm.clusters, arm.units_squared) = (clusters, units_squared);
-        assert!(table(&folded, &folded.metrics[0], Scope::Generation).is_err(), "{clusters} {units_squared}");
+        assert!(
+            table(&compacted, &compacted.metrics[0], Scope::Generation).is_err(),
+            "{clusters} {units_squared}"
+        );
     }
 }

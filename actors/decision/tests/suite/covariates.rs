@@ -49,17 +49,17 @@ impl Sums {
     }
 
     /// The ledger's moments, before or after compaction.
-    fn moments(&self, pairs: &[v1::PairInput], folded: bool) -> v1::ArmMoments {
+    fn moments(&self, pairs: &[v1::PairInput], compacted: bool) -> v1::ArmMoments {
         let over = |of: &dyn Fn(i128, &[i128]) -> i128| -> i128 {
             self.clusters.iter().map(|(units, sums)| of(*units, sums)).sum()
         };
         let product = |a: usize, b: usize| {
-            if folded { over(&|_, s| s[a] * s[b]) } else { self.products[a.max(b)][a.min(b)] }
+            if compacted { over(&|_, s| s[a] * s[b]) } else { self.products[a.max(b)][a.min(b)] }
         };
         let slots = (0..self.sums.len()).map(|at| {
             // A proportion keeps the squares of its units.
             let squares = if at == 0 { self.products[0][0] } else { product(at, at) };
-            let with_units = folded.then(|| v1::Int128::new(over(&|n, s| n * s[at])));
+            let with_units = compacted.then(|| v1::Int128::new(over(&|n, s| n * s[at])));
             v1::SlotMoments { with_units, ..slot(self.sums[at], squares) }
         });
         let cross = pairs.iter().map(|p| v1::Int128::new(product(p.first as usize, p.second as usize)));
@@ -68,8 +68,8 @@ impl Sums {
             units: self.units as u64,
             slots: slots.collect(),
             cross: cross.collect(),
-            clusters: if folded { clusters as u64 } else { 0 },
-            units_squared: if folded { over(&|n, _| n * n) as u64 } else { 0 },
+            clusters: if compacted { clusters as u64 } else { 0 },
+            units_squared: if compacted { over(&|n, _| n * n) as u64 } else { 0 },
             ..Default::default()
         }
     }
@@ -98,13 +98,13 @@ fn inputs(strata: usize, covariates: usize) -> v1::DecisionInputs {
     inputs
 }
 
-fn normal(chance: &mut Chance) -> f64 {
-    let (a, b) = (chance.unit().max(1e-300), chance.unit());
+fn normal(rng: &mut Chance) -> f64 {
+    let (a, b) = (rng.unit().max(1e-300), rng.unit());
     (-2.0 * a.ln()).sqrt() * (std::f64::consts::TAU * b).cos()
 }
 
 #[derive(Clone, Copy)]
-struct World {
+struct Scenario {
     strata: usize,
     units: usize,
     learns: bool,
@@ -116,32 +116,32 @@ struct World {
     missing: f64,
 }
 
-const WORLD: World =
-    World { strata: 12, units: 1_000, learns: false, shift: 0.1, skewed: true, missing: 0.0 };
+const SCENARIO: Scenario =
+    Scenario { strata: 12, units: 1_000, learns: false, shift: 0.1, skewed: true, missing: 0.0 };
 
 /// Correlation of revenue with the covariate where both are normal.
 const RHO: f64 = 0.7;
 
 /// One unit's conversion, revenue, clicks, views and covariate, all correlated with its pre-exposure
 /// behavior.
-fn values(chance: &mut Chance, world: World, swing: f64, shift: f64) -> [i128; METRICS + 1] {
-    let before = normal(chance);
-    let own = RHO * before + (1.0 - RHO * RHO).sqrt() * normal(chance);
+fn values(rng: &mut Chance, scenario: Scenario, swing: f64, shift: f64) -> [i128; METRICS + 1] {
+    let before = normal(rng);
+    let own = RHO * before + (1.0 - RHO * RHO).sqrt() * normal(rng);
     let rate = (0.1 * swing * (0.8 * before).exp().min(4.0)).min(0.9);
-    let converted = i128::from(chance.unit() < rate);
-    let revenue = if world.skewed { swing * own.exp() } else { 5.0 * swing + own };
+    let converted = i128::from(rng.unit() < rate);
+    let revenue = if scenario.skewed { swing * own.exp() } else { 5.0 * swing + own };
     // A unit's views are correlated, so n is units, not views.
     let inclination = 0.25 + 0.25 * before.clamp(-0.9, 2.0);
     let (mut views, mut clicks) = (1_i128, 0_i128);
-    while chance.unit() < 0.7 && views < 40 {
+    while rng.unit() < 0.7 && views < 40 {
         views += 1;
     }
     for _ in 0..views {
-        clicks += i128::from(chance.unit() < inclination * swing / 2.0);
+        clicks += i128::from(rng.unit() < inclination * swing / 2.0);
     }
-    let covariate = if chance.unit() < world.missing {
+    let covariate = if rng.unit() < scenario.missing {
         0.0
-    } else if world.skewed {
+    } else if scenario.skewed {
         before.exp()
     } else {
         20.0 + 3.0 * before
@@ -151,25 +151,25 @@ fn values(chance: &mut Chance, world: World, swing: f64, shift: f64) -> [i128; M
 }
 
 /// Inputs by unit and by cluster of one run.
-fn run(world: World, seed: u64) -> [v1::DecisionInputs; 2] {
-    let mut chance = Chance::from_seed(0xc0a7_1a7e + seed);
-    let mut by_unit = inputs(world.strata, 1);
-    let mut folded = by_unit.clone();
-    let start = chance.unit();
-    for at in 0..world.strata {
+fn run(scenario: Scenario, seed: u64) -> [v1::DecisionInputs; 2] {
+    let mut rng = Chance::from_seed(0xc0a7_1a7e + seed);
+    let mut by_unit = inputs(scenario.strata, 1);
+    let mut compacted = by_unit.clone();
+    let start = rng.unit();
+    for at in 0..scenario.strata {
         let day = std::f64::consts::TAU * (at as f64 / 24.0 + start);
         let swing = 1.0 + 0.5 * day.sin();
         let mut arms = vec![Sums::new(METRICS + 1); 2];
         let share = f64::from(by_unit.weights[1]) / 10_000.0;
-        for _ in 0..world.units {
-            let arm = usize::from(chance.unit() < share);
-            let cluster = (chance.unit() * CLUSTERS as f64) as usize;
-            let shift = if arm == 1 { world.shift } else { 0.0 };
-            arms[arm].add(cluster, &values(&mut chance, world, swing, shift));
+        for _ in 0..scenario.units {
+            let arm = usize::from(rng.unit() < share);
+            let cluster = (rng.unit() * CLUSTERS as f64) as usize;
+            let shift = if arm == 1 { scenario.shift } else { 0.0 };
+            arms[arm].add(cluster, &values(&mut rng, scenario, swing, shift));
         }
         by_unit.strata[at].arms = arms.iter().map(|arm| arm.moments(&by_unit.pairs, false)).collect();
-        folded.strata[at].arms = arms.iter().map(|arm| arm.moments(&folded.pairs, true)).collect();
-        if world.learns {
+        compacted.strata[at].arms = arms.iter().map(|arm| arm.moments(&compacted.pairs, true)).collect();
+        if scenario.learns {
             let mut so_far = by_unit.clone();
             so_far.strata.truncate(at + 1);
             if let Verdict::Move(allocation) = thompson::decide(&so_far).unwrap() {
@@ -179,7 +179,7 @@ fn run(world: World, seed: u64) -> [v1::DecisionInputs; 2] {
             }
         }
     }
-    [by_unit, folded]
+    [by_unit, compacted]
 }
 
 /// Without and with the covariates.
@@ -192,10 +192,10 @@ fn contrasts(inputs: &v1::DecisionInputs, metric: usize) -> [Contrast; 2] {
 
 /// Per metric and kind of moments: coverage of the 95% intervals, and the adjusted contrast's estimated and
 /// empirical variance relative to the unadjusted one.
-fn coverage(world: World, runs: u64) -> [[(f64, f64, f64); 2]; 3] {
-    let truths = [world.shift, 0.0, 0.0];
+fn coverage(scenario: Scenario, runs: u64) -> [[(f64, f64, f64); 2]; 3] {
+    let truths = [scenario.shift, 0.0, 0.0];
     let all = on_two_threads(runs, |seed| {
-        let kinds = run(world, seed);
+        let kinds = run(scenario, seed);
         let read = |metric: usize| [0, 1].map(|kind: usize| contrasts(&kinds[kind], metric));
         [0, 1, 2].map(read)
     });
@@ -216,11 +216,11 @@ fn coverage(world: World, runs: u64) -> [[(f64, f64, f64); 2]; 3] {
         }
         println!(
             "{}, learns {}, {} strata, {} units, missing {}: {} by unit and by cluster (coverage, variance, spread): {:.4?} ({runs} runs)",
-            if world.skewed { "skewed" } else { "normal" },
-            world.learns,
-            world.strata,
-            world.units,
-            world.missing,
+            if scenario.skewed { "skewed" } else { "normal" },
+            scenario.learns,
+            scenario.strata,
+            scenario.units,
+            scenario.missing,
             ["mean", "proportion", "ratio"][metric],
             shown[metric]
         );
@@ -241,33 +241,33 @@ fn all_cover(shown: [[(f64, f64, f64); 2]; 3]) {
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_compaction() {
-    all_cover(coverage(WORLD, runs(2_000)));
+    all_cover(coverage(SCENARIO, runs(2_000)));
 }
 
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_compaction_under_adaptive_allocation() {
-    all_cover(coverage(World { learns: true, ..WORLD }, runs(2_000)));
+    all_cover(coverage(Scenario { learns: true, ..SCENARIO }, runs(2_000)));
 }
 
 /// Compaction in the first hour leaves 64 clusters per arm.
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_with_one_stratum_of_clusters() {
-    all_cover(coverage(World { strata: 1, units: 8_000, shift: 0.0, ..WORLD }, runs(2_000)));
+    all_cover(coverage(Scenario { strata: 1, units: 8_000, shift: 0.0, ..SCENARIO }, runs(2_000)));
 }
 
 /// A fifth of the covariate values are missing at random; the rest still reduce variance.
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_where_covariates_are_missing() {
-    all_cover(coverage(World { missing: 0.2, ..WORLD }, runs(1_000)));
+    all_cover(coverage(Scenario { missing: 0.2, ..SCENARIO }, runs(1_000)));
 }
 
 #[test]
 #[ignore = "run by .ci/long"]
 fn a_correlation_of_seven_tenths_halves_the_variance() {
-    let shown = coverage(World { skewed: false, units: 2_000, ..WORLD }, runs(1_000));
+    let shown = coverage(Scenario { skewed: false, units: 2_000, ..SCENARIO }, runs(1_000));
     for (covered, variance, spread) in shown[0] {
         assert!((variance - (1.0 - RHO * RHO)).abs() < 0.015, "{variance}");
         assert!((spread - (1.0 - RHO * RHO)).abs() < if is_long() { 0.03 } else { 0.06 }, "{spread}");
@@ -280,7 +280,7 @@ fn a_correlation_of_seven_tenths_halves_the_variance() {
 fn a_covariate_that_the_variant_changes_is_noticed() {
     let missed = on_two_threads(100, |seed| {
         let [mut inputs, _] =
-            run(World { strata: 1, units: 4_000, shift: 0.0, skewed: false, ..WORLD }, seed);
+            run(Scenario { strata: 1, units: 4_000, shift: 0.0, skewed: false, ..SCENARIO }, seed);
         let arm = &mut inputs.strata[0].arms[1];
         // Half a unit more in each of the arm's covariates.
         let (units, added) = (i128::from(arm.units), 500);
@@ -326,18 +326,18 @@ fn least_squares(rows: &[(Vec<f64>, f64)]) -> (Vec<f64>, f64) {
 }
 
 /// Units of three strata with two covariates; returns the inputs and every unit as (stratum, arm, values).
-fn plain_world(third: impl Fn(&[i128]) -> i128) -> (v1::DecisionInputs, Vec<(usize, usize, Vec<i128>)>) {
-    let mut chance = Chance::from_seed(0x1ea5_7500);
+fn plain_scenario(third: impl Fn(&[i128]) -> i128) -> (v1::DecisionInputs, Vec<(usize, usize, Vec<i128>)>) {
+    let mut rng = Chance::from_seed(0x1ea5_7500);
     let mut inputs = inputs(3, 3);
     let mut units = Vec::new();
     for stratum in 0..3 {
         let mut arms = vec![Sums::new(METRICS + 3); 2];
         for _ in 0..300 {
-            let arm = usize::from(chance.unit() < 0.3 + 0.2 * stratum as f64);
-            let mut values = values(&mut chance, WORLD, 1.0 + stratum as f64, arm as f64 / 4.0).to_vec();
-            values.push((1_000.0 * (normal(&mut chance) + values[4] as f64 / 2_000.0)) as i128);
+            let arm = usize::from(rng.unit() < 0.3 + 0.2 * stratum as f64);
+            let mut values = values(&mut rng, SCENARIO, 1.0 + stratum as f64, arm as f64 / 4.0).to_vec();
+            values.push((1_000.0 * (normal(&mut rng) + values[4] as f64 / 2_000.0)) as i128);
             values.push(third(&values));
-            arms[arm].add((chance.unit() * CLUSTERS as f64) as usize, &values);
+            arms[arm].add((rng.unit() * CLUSTERS as f64) as usize, &values);
             units.push((stratum, arm, values));
         }
         inputs.strata[stratum].arms = arms.iter().map(|arm| arm.moments(&inputs.pairs, false)).collect();
@@ -350,7 +350,7 @@ fn plain_world(third: impl Fn(&[i128]) -> i128) -> (v1::DecisionInputs, Vec<(usi
 #[test]
 fn theta_matches_least_squares_and_collinear_covariates_are_dropped() {
     for third in [(|v: &[i128]| 3 * v[4] - 2 * v[5] + 7) as fn(&[i128]) -> i128, |_| 12] {
-        let (inputs, units) = plain_world(third);
+        let (inputs, units) = plain_scenario(third);
         for (metric, read) in
             [(0, (|v: &[i128]| v[1] as f64 / 1e6) as fn(&[i128]) -> f64), (1, |v: &[i128]| v[0] as f64)]
         {
@@ -385,7 +385,7 @@ fn theta_matches_least_squares_and_collinear_covariates_are_dropped() {
 /// A ratio: least squares on the linearised outcome, unit by unit.
 #[test]
 fn a_ratio_is_adjusted_as_its_linearised_outcome_is() {
-    let (mut inputs, units) = plain_world(|v| v[4] * 2);
+    let (mut inputs, units) = plain_scenario(|v| v[4] * 2);
     inputs.strata.truncate(1);
     let units: Vec<_> = units.into_iter().filter(|(stratum, ..)| *stratum == 0).collect();
     let total = |arm: Option<usize>, at: usize| -> f64 {
@@ -411,7 +411,7 @@ fn a_ratio_is_adjusted_as_its_linearised_outcome_is() {
 
 #[test]
 fn too_little_data_is_reported_and_not_adjusted() {
-    let [mut inputs, _] = run(World { strata: 1, units: 40, ..WORLD }, 3);
+    let [mut inputs, _] = run(Scenario { strata: 1, units: 40, ..SCENARIO }, 3);
     let lines = analysis::contrasts(&inputs, 0.05).unwrap();
     let adjustment = lines[0].status().adjustment.unwrap();
     assert_eq!((adjustment.decides.as_str(), adjustment.covariates.len()), ("unadjusted", 0));
@@ -422,7 +422,7 @@ fn too_little_data_is_reported_and_not_adjusted() {
 
 #[test]
 fn analysis_shows_both_intervals_and_which_decides() {
-    let [inputs, _] = run(World { skewed: false, units: 4_000, ..WORLD }, 5);
+    let [inputs, _] = run(Scenario { skewed: false, units: 4_000, ..SCENARIO }, 5);
     let line = &analysis::contrasts(&inputs, 0.05).unwrap()[0].status();
     let shown = line.adjustment.as_ref().unwrap();
     assert_eq!(shown.decides, "adjusted");
@@ -436,7 +436,7 @@ fn analysis_shows_both_intervals_and_which_decides() {
 /// moments.
 #[test]
 fn a_decision_on_adjusted_moments_is_replayed() {
-    for mut inputs in run(World { shift: 0.6, skewed: false, ..WORLD }, 1) {
+    for mut inputs in run(Scenario { shift: 0.6, skewed: false, ..SCENARIO }, 1) {
         inputs.weights = vec![5_000, 5_000];
         let Verdict::Move(allocation) = thompson::decide(&inputs).unwrap() else { panic!("it moves") };
         let decision = record::reallocation(&inputs, &allocation).unwrap();
@@ -453,7 +453,7 @@ fn a_decision_on_adjusted_moments_is_replayed() {
 
 #[test]
 fn inputs_that_lack_a_product_are_refused() {
-    let [inputs, _] = run(World { strata: 1, units: 500, ..WORLD }, 3);
+    let [inputs, _] = run(Scenario { strata: 1, units: 500, ..SCENARIO }, 3);
     let refused = |change: &dyn Fn(&mut v1::DecisionInputs)| {
         let mut inputs = inputs.clone();
         change(&mut inputs);
@@ -470,12 +470,12 @@ fn inputs_that_lack_a_product_are_refused() {
 /// A capped metric keeps per-unit squares through compaction, and with covariates also per-cluster squares.
 #[test]
 fn a_capped_metric_is_read_by_unit_and_adjusted_by_cluster() {
-    let [mut by_unit, mut folded] = run(World { skewed: false, ..WORLD }, 11);
-    for inputs in [&mut by_unit, &mut folded] {
+    let [mut by_unit, mut compacted] = run(Scenario { skewed: false, ..SCENARIO }, 11);
+    for inputs in [&mut by_unit, &mut compacted] {
         inputs.metrics[0].capped = true;
         inputs.pairs.push(v1::PairInput { first: 1, second: 1 });
     }
-    for (units, clusters) in by_unit.strata.iter_mut().zip(&mut folded.strata) {
+    for (units, clusters) in by_unit.strata.iter_mut().zip(&mut compacted.strata) {
         for (units, clusters) in units.arms.iter_mut().zip(&mut clusters.arms) {
             let own = units.slots[1].squares.unwrap();
             units.cross.push(own);
@@ -483,21 +483,21 @@ fn a_capped_metric_is_read_by_unit_and_adjusted_by_cluster() {
         }
     }
     let [plain, adjusted] = contrasts(&by_unit, 0);
-    let [plain_folded, adjusted_folded] = contrasts(&folded, 0);
-    assert_eq!(plain_folded, plain);
-    assert!(close(adjusted_folded.variance, adjusted.variance, 0.05, 0.0));
-    assert!((adjusted_folded.difference - adjusted.difference).abs() < 0.3 * adjusted.standard_error());
-    folded.pairs.clear();
-    folded.covariates.clear();
-    let table = table(&folded, &folded.metrics[0], Scope::Generation).unwrap();
+    let [plain_compacted, adjusted_compacted] = contrasts(&compacted, 0);
+    assert_eq!(plain_compacted, plain);
+    assert!(close(adjusted_compacted.variance, adjusted.variance, 0.05, 0.0));
+    assert!((adjusted_compacted.difference - adjusted.difference).abs() < 0.3 * adjusted.standard_error());
+    compacted.pairs.clear();
+    compacted.covariates.clear();
+    let table = table(&compacted, &compacted.metrics[0], Scope::Generation).unwrap();
     assert!(table.strata.iter().flatten().all(|cell| cell.clusters == 0.0));
 }
 
 /// Simulates two and a half days with a look every 20 minutes, behavior swinging by half and adaptive
 /// allocation. Equal arms should neither trip nor win, and intervals should hold at every look.
-fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool) {
-    let world = World { skewed: true, shift: 0.0, ..WORLD };
-    let mut chance = Chance::from_seed(0x100c_5eed + seed);
+fn any_look(compacted: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool) {
+    let scenario = Scenario { skewed: true, shift: 0.0, ..SCENARIO };
+    let mut rng = Chance::from_seed(0x100c_5eed + seed);
     let mut inputs = inputs(0, 1);
     inputs.planned_units = 30_000;
     inputs.metrics[0].role = v1::Role::Secondary as i32;
@@ -506,7 +506,7 @@ fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool
     (guard.role, guard.limit_basis_points) = (v1::Role::Guardrail as i32, 500);
     inputs.metrics.push(guard);
     let mut arms = Vec::new();
-    let start = chance.unit();
+    let start = rng.unit();
     let (mut tripped, mut won, mut missed) = (false, false, false);
     for step in 0..180_u32 {
         if step % 3 == 0 {
@@ -523,12 +523,12 @@ fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool
         let day = f64::from(step) / 72.0 + start;
         let swing = 1.0 + 0.5 * (std::f64::consts::TAU * day).sin();
         for _ in 0..150 {
-            let arm = usize::from(chance.unit() * 10_000.0 < f64::from(inputs.weights[1]));
-            let cluster = (chance.unit() * CLUSTERS as f64) as usize;
-            arms[arm].add(cluster, &values(&mut chance, world, swing, 0.0));
+            let arm = usize::from(rng.unit() * 10_000.0 < f64::from(inputs.weights[1]));
+            let cluster = (rng.unit() * CLUSTERS as f64) as usize;
+            arms[arm].add(cluster, &values(&mut rng, scenario, swing, 0.0));
         }
         inputs.strata.last_mut().unwrap().arms =
-            arms.iter().map(|arm| arm.moments(&inputs.pairs, folded)).collect();
+            arms.iter().map(|arm| arm.moments(&inputs.pairs, compacted)).collect();
         inputs.log_time_ms += 1_200_000;
         tripped |= guardrail::trip(&inputs).unwrap().is_some();
         won |= winner::winner(&inputs).unwrap().is_some();
@@ -553,14 +553,14 @@ fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool
 #[ignore = "run by .ci/long"]
 fn adjusted_evidence_holds_at_every_look() {
     let runs = featureops_testkit::count(60, 1_000);
-    for (folded, learns) in [(false, true), (true, true), (false, false), (true, false)] {
-        let all = on_two_threads(runs, |seed| any_look(folded, learns, seed));
+    for (compacted, learns) in [(false, true), (true, true), (false, false), (true, false)] {
+        let all = on_two_threads(runs, |seed| any_look(compacted, learns, seed));
         let share = |of: &dyn Fn(&(bool, bool, bool)) -> bool| {
             all.iter().filter(|seen| of(seen)).count() as f64 / runs as f64
         };
         let rates = (share(&|s| s.0), share(&|s| s.1), share(&|s| s.2));
         println!(
-            "folded {folded}, learns {learns}: false trips, winners, intervals that missed {rates:.4?} ({runs} runs)"
+            "compacted {compacted}, learns {learns}: false trips, winners, intervals that missed {rates:.4?} ({runs} runs)"
         );
         assert!(rates.0 <= 0.05 && rates.1 <= 0.05 && rates.2 <= 0.05, "{rates:?}");
     }

@@ -255,12 +255,12 @@ fn posterior_precisions_add() {
 /// Intervals of each kind around a lift of a tenth, of proportions, ratios and adjusted means: .95 within three standard errors.
 #[test]
 fn fixed_horizon_intervals_have_nominal_coverage() {
-    let mut chance = Chance::from_seed(20_261);
+    let mut rng = Chance::from_seed(20_261);
     let runs = 4_000;
     let (mut ratios, mut adjusted, mut strata) = (0, 0, 0);
     let mut normal = || {
-        let radius = (-2.0 * (1.0 - chance.unit()).ln()).sqrt();
-        radius * (std::f64::consts::TAU * chance.unit()).cos()
+        let radius = (-2.0 * (1.0 - rng.unit()).ln()).sqrt();
+        radius * (std::f64::consts::TAU * rng.unit()).cos()
     };
     for _ in 0..runs {
         let mut arm = |lift: f64, n: usize| {
@@ -302,9 +302,9 @@ fn fixed_horizon_intervals_have_nominal_coverage() {
 /// Durations: intervals of 90 % over Poisson-like days hold 85 to 95 %.
 #[test]
 fn duration_intervals_have_nominal_coverage() {
-    let mut chance = Chance::from_seed(7);
+    let mut rng = Chance::from_seed(7);
     let (mut within, runs) = (0, 4_000);
-    let mut day = || 1_000.0 + 300.0 * ((0..12).map(|_| chance.unit()).sum::<f64>() - 6.0);
+    let mut day = || 1_000.0 + 300.0 * ((0..12).map(|_| rng.unit()).sum::<f64>() - 6.0);
     for _ in 0..runs {
         let seen: Vec<f64> = (0..7).map(|_| day()).collect();
         let (_, low, high) = duration(14_000.0, &seen, 0.1).unwrap();
@@ -328,11 +328,11 @@ fn duration_intervals_have_nominal_coverage() {
 fn sequences_for_tiny_samples_hold_at_every_look() {
     let (runs, mut missed) = (400, 0);
     for run in 0..runs {
-        let mut chance = Chance::from_seed(run);
+        let mut rng = Chance::from_seed(run);
         let mut successes = 0.0;
         let mut out = false;
         for trial in 1..=1_500_u32 {
-            successes += f64::from(u8::from(chance.unit() < 0.01));
+            successes += f64::from(u8::from(rng.unit() < 0.01));
             if trial % 10 == 0 {
                 let (lower, upper) = rate_interval(successes, f64::from(trial), 1_000.0, 0.05);
                 out |= 0.01 < lower || 0.01 > upper;
@@ -342,8 +342,8 @@ fn sequences_for_tiny_samples_hold_at_every_look() {
     }
     println!("rate: {missed} of {runs}");
     assert!(f64::from(missed) <= 0.05 * runs as f64 + 3.0 * (0.0475 * runs as f64).sqrt());
-    let mut chance = Chance::from_seed(3);
-    let values: Vec<f64> = (0..400).map(|_| f64::from(u8::from(chance.unit() < 0.3))).collect();
+    let mut rng = Chance::from_seed(3);
+    let values: Vec<f64> = (0..400).map(|_| f64::from(u8::from(rng.unit() < 0.3))).collect();
     for (lower, upper) in [betting(&values, 0.05, 200), empirical_bernstein(&values, 0.05)] {
         assert!(lower < 0.3 && 0.3 < upper && upper - lower < 0.3, "{lower} {upper}");
     }

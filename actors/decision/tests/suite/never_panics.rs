@@ -63,7 +63,7 @@ fn moments() -> impl Strategy<Value = v1::ArmMoments> {
         }
     });
     // Sums over clusters of equal sizes, nearly: the moments agree with each other.
-    let folded = (1_u64..65, 0_u64..400, -3_i128..4).prop_map(|(clusters, each, value)| {
+    let compacted = (1_u64..65, 0_u64..400, -3_i128..4).prop_map(|(clusters, each, value)| {
         let (units, squared) = (clusters * each, clusters * each * each);
         let sum = value * i128::from(units);
         let slot = || v1::SlotMoments {
@@ -79,7 +79,7 @@ fn moments() -> impl Strategy<Value = v1::ArmMoments> {
             ..Default::default()
         }
     });
-    prop_oneof![1 => wild, 12 => sane, 6 => folded]
+    prop_oneof![1 => wild, 12 => sane, 6 => compacted]
 }
 
 fn inputs() -> impl Strategy<Value = v1::DecisionInputs> {

@@ -249,14 +249,14 @@ proptest! {
     fn effects_equal_least_squares_on_rows(
         seed in any::<u64>(), arms in 2_usize..5, strata in 2_usize..7, count in 60_usize..200
     ) {
-        let mut chance = Chance::from_seed(seed);
+        let mut rng = Chance::from_seed(seed);
         // Every arm appears in the first stratum, so that all are linked.
-        let mut rows: Vec<(usize, usize, f64)> = (0..arms).map(|arm| (0, arm, chance.unit())).collect();
-        rows.extend((0..strata).map(|stratum| (stratum, 0, chance.unit())));
+        let mut rows: Vec<(usize, usize, f64)> = (0..arms).map(|arm| (0, arm, rng.unit())).collect();
+        rows.extend((0..strata).map(|stratum| (stratum, 0, rng.unit())));
         for _ in 0..count {
-            let stratum = (chance.unit() * strata as f64) as usize;
-            let arm = (chance.unit() * chance.unit() * arms as f64) as usize;
-            rows.push((stratum, arm, stratum as f64 + 0.3 * arm as f64 + chance.unit() * (1.0 + stratum as f64)));
+            let stratum = (rng.unit() * strata as f64) as usize;
+            let arm = (rng.unit() * rng.unit() * arms as f64) as usize;
+            rows.push((stratum, arm, stratum as f64 + 0.3 * arm as f64 + rng.unit() * (1.0 + stratum as f64)));
         }
         let (table, weights) = cells_of(&rows, arms, strata);
         let adjusted = adjust(&table).unwrap().unwrap();
@@ -314,7 +314,7 @@ fn adjusted(inputs: &v1::DecisionInputs) -> Adjusted {
 #[test]
 fn the_sandwich_is_the_spread_over_repetitions() {
     let runs = 4_000;
-    let mut chance = Chance::from_seed(5);
+    let mut rng = Chance::from_seed(5);
     let mut estimates = [Vec::new(), Vec::new()];
     let mut variances = [0.0, 0.0];
     for _ in 0..runs {
@@ -328,7 +328,7 @@ fn the_sandwich_is_the_spread_over_repetitions() {
                 ]
                 .iter()
                 .map(|(units, factor)| {
-                    (*units, (0..*units).filter(|_| chance.unit() < base * factor).count() as u64)
+                    (*units, (0..*units).filter(|_| rng.unit() < base * factor).count() as u64)
                 })
                 .collect()
             })

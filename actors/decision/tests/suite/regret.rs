@@ -7,12 +7,12 @@ use featureops_decision::policy::thompson::{self, Verdict};
 
 /// Expected regret of one run: sum over units of (best rate - rate of the arm served).
 fn regret(rates: &[f64], units: u64, batch: u64, seed: u64) -> f64 {
-    let mut chance = Chance::from_seed(seed);
+    let mut rng = Chance::from_seed(seed);
     let mut inputs = proportions(&[vec![(0, 0); rates.len()]]);
     let best = rates.iter().copied().fold(0.0, f64::max);
     let mut regret = 0.0;
     for unit in 1..=units {
-        let bucket = (chance.unit() * 10_000.0) as u32;
+        let bucket = (rng.unit() * 10_000.0) as u32;
         let mut reach = 0;
         let arm = inputs.weights.iter().position(|weight| {
             reach += weight;
@@ -22,7 +22,7 @@ fn regret(rates: &[f64], units: u64, batch: u64, seed: u64) -> f64 {
         regret += best - rates[arm];
         let moments = &mut inputs.strata[0].arms[arm];
         moments.units += 1;
-        if chance.unit() < rates[arm] {
+        if rng.unit() < rates[arm] {
             let sum = moments.slots[0].sum.as_mut().unwrap();
             sum.low += 1;
         }

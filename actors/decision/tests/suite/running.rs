@@ -8,7 +8,7 @@ use featureops_decision::analysis::running::comparisons;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
-use crate::clusters::{World, run, true_lift};
+use crate::clusters::{Scenario, run, true_lift};
 use crate::harness::{close, is_long, metric, on_two_threads, proportions, runs, slot};
 
 fn same(ours: &Effect, theirs: &Effect) {
@@ -66,9 +66,9 @@ fn an_impossible_comparison_is_reported_without_an_error() {
 
 /// Coverage of the 95% intervals for the mean's difference and lift, the proportion's lift and the ratio's
 /// lift.
-fn coverage(world: World, runs: u64) -> [f64; 4] {
+fn coverage(scenario: Scenario, runs: u64) -> [f64; 4] {
     let all = on_two_threads(runs, |seed| {
-        let [inputs, _] = run(world, seed);
+        let [inputs, _] = run(scenario, seed);
         let of = |at: usize| comparisons(&inputs, &inputs.metrics[at]).unwrap().remove(0);
         let holds = |effect: Result<Effect, Undefined>, truth: f64| {
             let test = welch(&effect.unwrap(), 0.0, 0.05, Side::Both);
@@ -76,8 +76,8 @@ fn coverage(world: World, runs: u64) -> [f64; 4] {
         };
         let (mean, proportion, ratio) = (of(0), of(1), of(2));
         [
-            holds(mean.absolute, world.shift),
-            holds(mean.relative, true_lift(world, seed)),
+            holds(mean.absolute, scenario.shift),
+            holds(mean.relative, true_lift(scenario, seed)),
             holds(proportion.relative, 0.0),
             holds(ratio.relative, 0.0),
         ]
@@ -88,7 +88,10 @@ fn coverage(world: World, runs: u64) -> [f64; 4] {
             *share += f64::from(*held) / runs as f64;
         }
     }
-    println!("shift {}: mean, its lift, lift of proportion and ratio {shares:?} ({runs} runs)", world.shift);
+    println!(
+        "shift {}: mean, its lift, lift of proportion and ratio {shares:?} ({runs} runs)",
+        scenario.shift
+    );
     shares
 }
 
@@ -103,16 +106,16 @@ fn all_cover(shares: &[f64]) {
 #[ignore = "run by .ci/long"]
 fn intervals_cover_and_errors_keep_their_level_while_the_allocation_learns() {
     for &shift in &[0.0, 0.1][..featureops_testkit::count(1, 2)] {
-        all_cover(&coverage(World { strata: 12, units: 1_000, learns: true, shift }, runs(2_000)));
+        all_cover(&coverage(Scenario { strata: 12, units: 1_000, learns: true, shift }, runs(2_000)));
     }
 }
 
 /// Negative control: the same runs with their hours pooled.
 #[test]
 fn pooled_hours_do_not_cover() {
-    let world = World { strata: 12, units: 1_000, learns: true, shift: 0.0 };
+    let scenario = Scenario { strata: 12, units: 1_000, learns: true, shift: 0.0 };
     let held = on_two_threads(300, |seed| {
-        let [inputs, _] = run(world, seed);
+        let [inputs, _] = run(scenario, seed);
         let mut arms = [(0.0, 0.0); 2];
         for stratum in &inputs.strata {
             for (arm, (units, sum)) in stratum.arms.iter().zip(&mut arms) {

@@ -51,15 +51,15 @@ fn arms_without_weight_and_broken_sums_are_answered() {
 
 /// An experiment's allocations, drawn: three arms, five allocations of 400 to 1,600 units. Of the second arm's units
 /// the share `lost` does not arrive.
-fn drawn(chance: &mut Chance, lost: f64) -> Vec<(Vec<u64>, Vec<u64>)> {
+fn drawn(rng: &mut Chance, lost: f64) -> Vec<(Vec<u64>, Vec<u64>)> {
     let mut allocations = Vec::new();
     for _ in 0..5 {
-        let one = 500 + chance.bits() % 4_000;
-        let two = 500 + chance.bits() % 4_000;
+        let one = 500 + rng.bits() % 4_000;
+        let two = 500 + rng.bits() % 4_000;
         let weights = vec![10_000 - one - two, one, two];
         let mut units = vec![0; 3];
-        for _ in 0..400 + chance.bits() % 1_200 {
-            let bucket = chance.bits() % 10_000;
+        for _ in 0..400 + rng.bits() % 1_200 {
+            let bucket = rng.bits() % 10_000;
             let arm = if bucket < weights[0] {
                 0
             } else if bucket < weights[0] + one {
@@ -67,7 +67,7 @@ fn drawn(chance: &mut Chance, lost: f64) -> Vec<(Vec<u64>, Vec<u64>)> {
             } else {
                 2
             };
-            let draw = chance.unit();
+            let draw = rng.unit();
             if arm != 1 || draw >= lost {
                 units[arm] += 1;
             }
@@ -91,15 +91,15 @@ fn p_of(allocations: &[(Vec<u64>, Vec<u64>)]) -> f64 {
 #[test]
 fn false_alarms_keep_their_rate_over_reallocations_and_a_fifth_of_an_arm_lost_is_seen() {
     const RUNS: usize = 4_000;
-    let mut chance = Chance::from_seed(1_789);
+    let mut rng = Chance::from_seed(1_789);
     let (mut at_alpha, mut at_twentieth, mut seen) = (0, 0, 0);
     for _ in 0..RUNS {
-        let p = p_of(&drawn(&mut chance, 0.0));
+        let p = p_of(&drawn(&mut rng, 0.0));
         at_alpha += usize::from(p < ALPHA);
         at_twentieth += usize::from(p < 0.05);
     }
     for _ in 0..RUNS / 10 {
-        seen += usize::from(p_of(&drawn(&mut chance, 0.2)) < ALPHA);
+        seen += usize::from(p_of(&drawn(&mut rng, 0.2)) < ALPHA);
     }
     println!("of {RUNS}: {at_alpha} below .001, {at_twentieth} below .05; of {}: {seen} seen", RUNS / 10);
     // 4 and 200 expected; four standard errors above and below.

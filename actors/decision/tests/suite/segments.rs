@@ -13,14 +13,14 @@ const SEARCH: Search = Search { treated_share: 0.5, alpha: 0.05, steady: true };
 
 /// The effect on treated units' rate: overall, and for those with value 0 of a dimension.
 #[derive(Clone, Copy, Default)]
-struct World {
+struct Scenario {
     units: usize,
     overall: f64,
-    planted: Option<(usize, f64)>,
+    segment_effect: Option<(usize, f64)>,
 }
 
-fn units(world: World, seed: u64) -> Units {
-    let mut chance = Chance::from_seed(0x5e69_e275 + seed);
+fn units(scenario: Scenario, seed: u64) -> Units {
+    let mut rng = Chance::from_seed(0x5e69_e275 + seed);
     let dimension = |(at, values): (usize, &u16)| Dimension {
         name: format!("d{at}"),
         values: (0..*values).map(|value| format!("v{value}")).collect(),
@@ -30,17 +30,17 @@ fn units(world: World, seed: u64) -> Units {
         codes: vec![Vec::new(); VALUES.len()],
         ..Units::default()
     };
-    for _ in 0..world.units {
-        let own: Vec<u16> = VALUES.iter().map(|v| (chance.unit() * f64::from(*v)) as u16).collect();
-        let treated = chance.unit() < SEARCH.treated_share;
+    for _ in 0..scenario.units {
+        let own: Vec<u16> = VALUES.iter().map(|v| (rng.unit() * f64::from(*v)) as u16).collect();
+        let treated = rng.unit() < SEARCH.treated_share;
         let mut rate = 0.1 + if own[1] == 0 { 0.02 } else { -0.02 } + 0.01 * (f64::from(own[4]) - 1.5);
         if treated {
-            rate += world.overall;
-            rate += world.planted.map_or(0.0, |(at, by)| if own[at] == 0 { by } else { 0.0 });
+            rate += scenario.overall;
+            rate += scenario.segment_effect.map_or(0.0, |(at, by)| if own[at] == 0 { by } else { 0.0 });
         }
-        units.hashes.push(chance.bits());
+        units.hashes.push(rng.bits());
         units.treated.push(treated);
-        units.outcomes.push(f64::from(chance.unit() < rate));
+        units.outcomes.push(f64::from(rng.unit() < rate));
         for (column, value) in units.codes.iter_mut().zip(own) {
             column.push(value);
         }
@@ -52,8 +52,8 @@ fn runs(usual: u64) -> u64 {
     if is_long() { usual * 10 } else { usual }
 }
 
-fn found(world: World, runs: u64) -> Vec<Discovery> {
-    on_two_threads(runs, |seed| discover(&units(world, seed), SEARCH).unwrap())
+fn found(scenario: Scenario, runs: u64) -> Vec<Discovery> {
+    on_two_threads(runs, |seed| discover(&units(scenario, seed), SEARCH).unwrap())
 }
 
 /// Share of experiments in which any finding passes.
@@ -85,11 +85,11 @@ fn naive_claims(units: &Units) -> bool {
 #[test]
 fn without_an_effect_hardly_any_experiment_has_a_finding() {
     let runs = runs(400);
-    let all = found(World { units: 20_000, ..World::default() }, runs);
+    let all = found(Scenario { units: 20_000, ..Scenario::default() }, runs);
     assert!(all.iter().all(|one| one.candidates == 90));
     let claims = share(&all, |_| true);
     let naive = on_two_threads(runs / 10, |seed| {
-        naive_claims(&units(World { units: 20_000, ..World::default() }, seed))
+        naive_claims(&units(Scenario { units: 20_000, ..Scenario::default() }, seed))
     });
     let naive = naive.iter().filter(|claims| **claims).count() as f64 / naive.len() as f64;
     println!(
@@ -108,7 +108,7 @@ fn a_uniform_effect_yields_no_segment() {
     let runs = runs(100);
     let mut most = 0.0_f64;
     for overall in [0.01, 0.02, 0.04] {
-        let all = found(World { units: 20_000, overall, ..World::default() }, runs);
+        let all = found(Scenario { units: 20_000, overall, ..Scenario::default() }, runs);
         let claims = share(&all, |_| true);
         println!("{overall} for everybody: {:.1} % of {runs} experiments claim a segment", claims * 100.0);
         most = claims.max(most);
@@ -119,13 +119,14 @@ fn a_uniform_effect_yields_no_segment() {
 #[test]
 #[ignore = "run by .ci/long"]
 fn two_points_in_a_segment_are_found() {
-    let mut worlds = vec![(0, 20_000, 0.32)];
+    let mut scenarios = vec![(0, 20_000, 0.32)];
     if is_long() {
-        worlds.extend([(3, 20_000, 0.0), (3, 40_000, 0.32)]);
+        scenarios.extend([(3, 20_000, 0.0), (3, 40_000, 0.32)]);
     }
     let runs = runs(300);
-    for (dimension, units, least) in worlds {
-        let all = found(World { units, planted: Some((dimension, 0.02)), ..World::default() }, runs);
+    for (dimension, units, least) in scenarios {
+        let all =
+            found(Scenario { units, segment_effect: Some((dimension, 0.02)), ..Scenario::default() }, runs);
         // With two values, a finding for either one identifies the effect.
         let name = format!("d{dimension}");
         let told =
@@ -145,8 +146,8 @@ fn two_points_in_a_segment_are_found() {
 /// A finding's confirmatory sample size is close to the textbook size for the corrected effect.
 #[test]
 fn a_finding_has_a_design_and_bad_columns_are_named() {
-    let world = World { units: 40_000, planted: Some((0, 0.05)), ..World::default() };
-    let units = units(world, 3);
+    let scenario = Scenario { units: 40_000, segment_effect: Some((0, 0.05)), ..Scenario::default() };
+    let units = units(scenario, 3);
     let found = discover(&units, SEARCH).unwrap();
     let finding = &found.findings[0];
     assert_eq!(finding.conditions, [("d0".to_owned(), "v0".to_owned())]);

@@ -19,7 +19,7 @@ const STRATA_MAX: usize = 64;
 
 /// One simulated experiment.
 #[derive(Clone, Copy)]
-struct World {
+struct Scenario {
     arms: usize,
     units_per_step: u32,
     base: f64,
@@ -34,10 +34,10 @@ struct World {
     merge: Merge,
     steps: u32,
     /// Treat conversions as a mean metric, with sums compacted into clusters.
-    folded: bool,
+    compacted: bool,
 }
 
-const AA: World = World {
+const AA: Scenario = Scenario {
     arms: 2,
     units_per_step: 30,
     base: 0.10,
@@ -48,7 +48,7 @@ const AA: World = World {
     pooled: false,
     merge: Merge::MostAlike,
     steps: HOURS * STEPS_PER_HOUR,
-    folded: false,
+    compacted: false,
 };
 
 /// What happened over all looks of one run.
@@ -74,7 +74,7 @@ const CLUSTERS: usize = 64;
 type Clusters = [(i128, i128); CLUSTERS];
 
 /// The arm's moments after ledger compaction.
-fn folded(clusters: &Clusters) -> v1::ArmMoments {
+fn compacted(clusters: &Clusters) -> v1::ArmMoments {
     let sum = |of: &dyn Fn(i128, i128) -> i128| -> i128 { clusters.iter().map(|(n, s)| of(*n, *s)).sum() };
     let moments = v1::SlotMoments {
         with_units: Some(v1::Int128::new(sum(&|n, s| n * s))),
@@ -132,22 +132,22 @@ fn merge(strata: &mut Vec<v1::Stratum>, clusters: &mut Vec<Vec<Clusters>>, by: M
                 for (into, next) in into.iter_mut().zip(next) {
                     *into = (into.0 + next.0, into.1 + next.1);
                 }
-                *moments = folded(into);
+                *moments = compacted(into);
             }
         }
     }
 }
 
-fn run(world: World, seed: u64, stop_at_trip: bool) -> Seen {
-    let mut chance = Chance::from_seed(0x5eed_0000 + seed);
-    let mut inputs = proportions(&[vec![(0, 0); world.arms]]);
+fn run(scenario: Scenario, seed: u64, stop_at_trip: bool) -> Seen {
+    let mut rng = Chance::from_seed(0x5eed_0000 + seed);
+    let mut inputs = proportions(&[vec![(0, 0); scenario.arms]]);
     inputs.metrics.push(v1::MetricInput {
         metric: "guard".to_owned(),
         limit_basis_points: 500,
         ..metric(v1::metric::Kind::Proportion, v1::Role::Guardrail, 0)
     });
     inputs.planned_units = 30_000;
-    if world.folded {
+    if scenario.compacted {
         for metric in &mut inputs.metrics {
             metric.kind = v1::metric::Kind::Mean as i32;
         }
@@ -156,21 +156,21 @@ fn run(world: World, seed: u64, stop_at_trip: bool) -> Seen {
     let empty = inputs.strata.remove(0);
     let mut seen = Seen::default();
     // Start at a random time of day.
-    let start = chance.unit();
-    for step in 0..world.steps {
-        if step % STEPS_PER_HOUR == 0 && !(world.pooled && step > 0) {
+    let start = rng.unit();
+    for step in 0..scenario.steps {
+        if step % STEPS_PER_HOUR == 0 && !(scenario.pooled && step > 0) {
             let mut stratum = empty.clone();
             stratum.start_minute = 28_000_000 + 20 * step;
             inputs.strata.push(stratum);
-            if world.folded {
-                clusters.push(vec![[(0, 0); CLUSTERS]; world.arms]);
+            if scenario.compacted {
+                clusters.push(vec![[(0, 0); CLUSTERS]; scenario.arms]);
             }
-            merge(&mut inputs.strata, &mut clusters, world.merge);
+            merge(&mut inputs.strata, &mut clusters, scenario.merge);
         }
         let day = f64::from(step) / f64::from(24 * STEPS_PER_HOUR) + start;
-        let base = world.base * (1.0 + world.swing * (std::f64::consts::TAU * day).sin());
-        for _ in 0..world.units_per_step {
-            let bucket = (chance.unit() * 10_000.0) as u32;
+        let base = scenario.base * (1.0 + scenario.swing * (std::f64::consts::TAU * day).sin());
+        for _ in 0..scenario.units_per_step {
+            let bucket = (rng.unit() * 10_000.0) as u32;
             let mut reach = 0;
             let arm = inputs
                 .weights
@@ -180,17 +180,17 @@ fn run(world: World, seed: u64, stop_at_trip: bool) -> Seen {
                     bucket < reach
                 })
                 .unwrap();
-            let planted = arm + 1 == world.arms;
-            let rate = if planted { base * world.factor + world.shift } else { base };
-            let converted = chance.unit() < rate;
+            let has_effect = arm + 1 == scenario.arms;
+            let rate = if has_effect { base * scenario.factor + scenario.shift } else { base };
+            let converted = rng.unit() < rate;
             add(&mut inputs.strata.last_mut().unwrap().arms[arm], converted);
             if let Some(stratum) = clusters.last_mut() {
-                let cluster = &mut stratum[arm][(chance.unit() * CLUSTERS as f64) as usize];
+                let cluster = &mut stratum[arm][(rng.unit() * CLUSTERS as f64) as usize];
                 *cluster = (cluster.0 + 1, cluster.1 + i128::from(converted));
             }
         }
         if let Some(stratum) = clusters.last() {
-            inputs.strata.last_mut().unwrap().arms = stratum.iter().map(folded).collect();
+            inputs.strata.last_mut().unwrap().arms = stratum.iter().map(compacted).collect();
         }
         inputs.log_time_ms += 1_200_000;
         if seen.tripped_at_units.is_none()
@@ -207,14 +207,15 @@ fn run(world: World, seed: u64, stop_at_trip: bool) -> Seen {
             seen.won |= winner::winner(&inputs).unwrap().is_some();
             let all =
                 adjust(&table(&inputs, &inputs.metrics[0], Scope::Generation).unwrap()).unwrap().unwrap();
-            if let Some(contrast) = all.contrast(world.arms - 1) {
-                let planned = confidence::planned_for_pair(inputs.planned_units, world.arms);
+            if let Some(contrast) = all.contrast(scenario.arms - 1) {
+                let planned = confidence::planned_for_pair(inputs.planned_units, scenario.arms);
                 let interval = confidence::interval(&contrast, planned, 0.05);
                 let enough = all.arms.iter().all(|arm| arm.units >= 500.0);
-                seen.missed |= enough && !(interval.lower <= world.shift && world.shift <= interval.upper);
+                seen.missed |=
+                    enough && !(interval.lower <= scenario.shift && scenario.shift <= interval.upper);
             }
         }
-        if world.thompson
+        if scenario.thompson
             && let Verdict::Move(allocation) = thompson::decide(&inputs).unwrap()
         {
             inputs.weights = allocation.weights;
@@ -224,8 +225,8 @@ fn run(world: World, seed: u64, stop_at_trip: bool) -> Seen {
 }
 
 /// Shares of runs with (a trip, a winner, an interval that missed the truth).
-fn rates(world: World, runs: u64) -> (f64, f64, f64) {
-    let all = on_two_threads(runs, |seed| run(world, seed, false));
+fn rates(scenario: Scenario, runs: u64) -> (f64, f64, f64) {
+    let all = on_two_threads(runs, |seed| run(scenario, seed, false));
     let share = |count: usize| count as f64 / runs as f64;
     let rates = (
         share(all.iter().filter(|seen| seen.tripped_at_units.is_some()).count()),
@@ -233,14 +234,14 @@ fn rates(world: World, runs: u64) -> (f64, f64, f64) {
         share(all.iter().filter(|seen| seen.missed).count()),
     );
     println!(
-        "{} arms, {} units, thompson {}, pooled {}, folded {}, merge {:?}, shift {}: false trips {:.4}, winners {:.4}, intervals that missed {:.4} ({runs} runs)",
-        world.arms,
-        world.units_per_step * world.steps,
-        world.thompson,
-        world.pooled,
-        world.folded,
-        world.merge,
-        world.shift,
+        "{} arms, {} units, thompson {}, pooled {}, compacted {}, merge {:?}, shift {}: false trips {:.4}, winners {:.4}, intervals that missed {:.4} ({runs} runs)",
+        scenario.arms,
+        scenario.units_per_step * scenario.steps,
+        scenario.thompson,
+        scenario.pooled,
+        scenario.compacted,
+        scenario.merge,
+        scenario.shift,
         rates.0,
         rates.1,
         rates.2
@@ -264,24 +265,24 @@ fn harmless_arms_neither_trip_nor_win_two_arms() {
 #[test]
 #[ignore = "run by .ci/long"]
 fn harmless_arms_neither_trip_nor_win_three_arms() {
-    let (trips, winners, missed) = rates(World { arms: 3, ..AA }, runs());
+    let (trips, winners, missed) = rates(Scenario { arms: 3, ..AA }, runs());
     assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
 }
 
 /// Equal shares make evidence grow fastest, which is the worst case for false positives.
 #[test]
 fn harmless_arms_neither_trip_nor_win_at_equal_shares() {
-    let (trips, winners, missed) = rates(World { thompson: false, ..AA }, runs());
+    let (trips, winners, missed) = rates(Scenario { thompson: false, ..AA }, runs());
     assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
 }
 
 /// Fifty thousand units in three days: the allocation moves fastest while the day swings most.
-const FAST: World = World { units_per_step: 230, steps: 3 * 24 * STEPS_PER_HOUR, ..AA };
+const FAST: Scenario = Scenario { units_per_step: 230, steps: 3 * 24 * STEPS_PER_HOUR, ..AA };
 
 #[test]
 fn harmless_arms_neither_trip_nor_win_in_three_fast_days() {
     for arms in [2, 3] {
-        let (trips, winners, missed) = rates(World { arms, ..FAST }, runs());
+        let (trips, winners, missed) = rates(Scenario { arms, ..FAST }, runs());
         assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
     }
 }
@@ -290,12 +291,12 @@ fn harmless_arms_neither_trip_nor_win_in_three_fast_days() {
 #[test]
 fn harmless_arms_neither_trip_nor_win_after_compaction() {
     for thompson in [true, false] {
-        let (trips, winners, missed) = rates(World { thompson, folded: true, ..FAST }, runs());
+        let (trips, winners, missed) = rates(Scenario { thompson, compacted: true, ..FAST }, runs());
         assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
     }
     if is_long() {
-        for world in [AA, World { arms: 3, ..FAST }] {
-            let (trips, winners, missed) = rates(World { folded: true, ..world }, runs());
+        for scenario in [AA, Scenario { arms: 3, ..FAST }] {
+            let (trips, winners, missed) = rates(Scenario { compacted: true, ..scenario }, runs());
             assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
         }
     }
@@ -306,16 +307,16 @@ fn harmless_arms_neither_trip_nor_win_after_compaction() {
 #[test]
 #[ignore = "run by .ci/long"]
 fn many_units_show_what_merged_hours_hide() {
-    let world = World { units_per_step: 250, ..AA };
-    let (trips, winners, missed) = rates(world, runs());
+    let scenario = Scenario { units_per_step: 250, ..AA };
+    let (trips, winners, missed) = rates(scenario, runs());
     assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
-    let shortest = rates(World { merge: Merge::Shortest, ..world }, runs());
-    assert!(shortest.0 > trips && shortest.2 > missed, "the fold's choice of hours gains nothing");
+    let shortest = rates(Scenario { merge: Merge::Shortest, ..scenario }, runs());
+    assert!(shortest.0 > trips && shortest.2 > missed, "the state machine's choice of hours gains nothing");
 }
 
 #[test]
 fn pooled_moments_fail_the_same_check() {
-    let (trips, winners, missed) = rates(World { pooled: true, ..FAST }, 100);
+    let (trips, winners, missed) = rates(Scenario { pooled: true, ..FAST }, 100);
     assert!(
         trips > 0.25 && winners > 0.2 && missed > 0.5,
         "the check cannot fail: {trips} {winners} {missed}"
@@ -325,14 +326,14 @@ fn pooled_moments_fail_the_same_check() {
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_hold_at_every_look_around_a_real_effect() {
-    let (_, _, missed) = rates(World { thompson: false, shift: 0.02, ..AA }, runs());
+    let (_, _, missed) = rates(Scenario { thompson: false, shift: 0.02, ..AA }, runs());
     assert!(missed <= 0.05);
 }
 
 #[test]
 fn a_drop_of_a_fifth_is_caught() {
-    let world = World { factor: 0.8, thompson: false, units_per_step: 60, steps: 50_000 / 60, ..AA };
-    let all = on_two_threads(runs(), |seed| run(world, seed, true));
+    let scenario = Scenario { factor: 0.8, thompson: false, units_per_step: 60, steps: 50_000 / 60, ..AA };
+    let all = on_two_threads(runs(), |seed| run(scenario, seed, true));
     let caught = all.iter().filter(|seen| seen.tripped_at_units.is_some_and(|units| units <= 25_000)).count();
     let mut units: Vec<u64> = all.iter().filter_map(|seen| seen.tripped_at_units).collect();
     units.sort_unstable();

@@ -2,12 +2,12 @@
 
 use featureops_proto::v1::{GuardAction, GuardEvidence, GuardInputs, GuardReading, GuardRule};
 
-use super::world::{Dice, Request, World, errors, first, latency};
+use super::scenario::{Dice, Request, Scenario, errors, first, latency};
 use crate::protect;
 
 /// The first action other than a hold, whether it is only proposed, and its evidence.
-fn outcome(world: &World, minutes: i64) -> Option<(GuardAction, bool, GuardEvidence)> {
-    let step = world
+fn outcome(scenario: &Scenario, minutes: i64) -> Option<(GuardAction, bool, GuardEvidence)> {
+    let step = scenario
         .play(minutes)
         .steps
         .into_iter()
@@ -15,28 +15,28 @@ fn outcome(world: &World, minutes: i64) -> Option<(GuardAction, bool, GuardEvide
     Some((step.action, step.needs_approval, step.findings[0].evidence()))
 }
 
-/// Fills a world from 30 minutes before the change. `traffic` gives variant, requests, failure rate and latency.
-fn filled(mut world: World, traffic: impl Fn(i64) -> Vec<(&'static str, f64, f64, f64)>) -> World {
+/// Fills a scenario from 30 minutes before the change. `traffic` gives variant, requests, failure rate and latency.
+fn filled(mut scenario: Scenario, traffic: impl Fn(i64) -> Vec<(&'static str, f64, f64, f64)>) -> Scenario {
     let mut dice = Dice::new(7);
     for minute in -30..100 {
         for (variant, rate, failing, ms) in traffic(minute) {
-            world.serve(&mut dice, minute, variant, rate, failing, ms);
+            scenario.serve(&mut dice, minute, variant, rate, failing, ms);
         }
     }
-    world
+    scenario
 }
 
 /// A rule serves `on` to a tenth of the users, whose failure rate and latency are given before and after it.
-fn targeted(rule: GuardRule, before: Option<(f64, f64)>, after: (f64, f64)) -> World {
-    filled(World::new(&[("off", 0), ("on", 0)], &[rule], false), |minute| match before {
+fn targeted(rule: GuardRule, before: Option<(f64, f64)>, after: (f64, f64)) -> Scenario {
+    filled(Scenario::new(&[("off", 0), ("on", 0)], &[rule], false), |minute| match before {
         _ if minute >= 0 => vec![("off", 450.0, 0.01, 50.0), ("on", 50.0, after.0, after.1)],
         Some((failing, ms)) => vec![("off", 450.0, 0.01, 50.0), ("off", 50.0, failing, ms)],
         None => Vec::new(),
     })
 }
 
-fn switch(rule: GuardRule, after: impl Fn(i64) -> (f64, f64)) -> World {
-    filled(World::new(&[("off", 0), ("on", 10_000)], &[rule], false), |minute| {
+fn switch(rule: GuardRule, after: impl Fn(i64) -> (f64, f64)) -> Scenario {
+    filled(Scenario::new(&[("off", 0), ("on", 10_000)], &[rule], false), |minute| {
         vec![if minute < 0 {
             ("off", 200.0, 0.01, 50.0)
         } else {
@@ -45,8 +45,8 @@ fn switch(rule: GuardRule, after: impl Fn(i64) -> (f64, f64)) -> World {
     })
 }
 
-fn split(rule: GuardRule, on: impl Fn(i64) -> (f64, f64), off: (f64, f64)) -> World {
-    filled(World::split(0.25, &[rule], false), |minute| {
+fn split(rule: GuardRule, on: impl Fn(i64) -> (f64, f64), off: (f64, f64)) -> Scenario {
+    filled(Scenario::split(0.25, &[rule], false), |minute| {
         let both = [("off", 600.0, off.0, off.1), ("on", 200.0, on(minute).0, on(minute).1)];
         both.into_iter().filter(|_| minute >= 0).collect()
     })
@@ -88,15 +88,15 @@ fn a_switch_is_judged_by_the_time_before_it() {
 #[test]
 fn traffic_of_a_fixed_rule_neither_condemns_nor_hides_a_split() {
     let with_fixed = |split_ms: f64, failed: bool, ms: f64| {
-        let mut world =
+        let mut scenario =
             split(if failed { errors() } else { latency("mean") }, |_| (0.01, split_ms), (0.01, 50.0));
         for (minute, user) in (0..20).flat_map(|minute| (0..400).map(move |user| (minute, user))) {
-            world.add(
+            scenario.add(
                 minute,
                 Request { variant: "on", user, failed, ms: ms + user as f64 / 100.0, fixed: true },
             );
         }
-        outcome(&world, 20).map(|(_, proposed, evidence)| (proposed, evidence))
+        outcome(&scenario, 20).map(|(_, proposed, evidence)| (proposed, evidence))
     };
     assert_eq!(with_fixed(50.0, false, 200.0), None);
     assert_eq!(with_fixed(100.0, false, 5.0), Some((false, GuardEvidence::Split)));
@@ -105,9 +105,9 @@ fn traffic_of_a_fixed_rule_neither_condemns_nor_hides_a_split() {
 
 #[test]
 fn variants_are_compared_with_each_other_if_control_is_not_served() {
-    let world = World::new(&[("a", 0), ("b", 5_000), ("c", 5_000)], &[errors()], false);
-    let world = filled(world, |_| vec![("b", 50.0, 0.01, 50.0), ("c", 50.0, 0.7, 50.0)]);
-    let steps = world.play(5).steps;
+    let scenario = Scenario::new(&[("a", 0), ("b", 5_000), ("c", 5_000)], &[errors()], false);
+    let scenario = filled(scenario, |_| vec![("b", 50.0, 0.01, 50.0), ("c", 50.0, 0.7, 50.0)]);
+    let steps = scenario.play(5).steps;
     assert_eq!(
         steps.iter().map(|step| (step.variant.as_str(), step.action)).collect::<Vec<_>>(),
         [("c", GuardAction::RemoveArm)]
@@ -142,12 +142,12 @@ fn a_minimum_change_and_a_warm_up_excuse_small_and_early_harm() {
 #[test]
 fn the_unit_of_a_latency_changes_nothing() {
     let steps = |unit: f64| {
-        let world = split(
+        let scenario = split(
             latency("mean"),
             |minute| (0.01, unit * if minute == 0 || minute > 20 { 400.0 } else { 50.0 }),
             (0.01, unit * 50.0),
         );
-        world.play(30).steps.iter().map(|step| (step.period, step.action)).collect::<Vec<_>>()
+        scenario.play(30).steps.iter().map(|step| (step.period, step.action)).collect::<Vec<_>>()
     };
     assert!(steps(1.0).first().is_some_and(|(period, _)| *period > 20));
     assert_eq!(steps(1.0), steps(0.001));
@@ -156,9 +156,9 @@ fn the_unit_of_a_latency_changes_nothing() {
 #[test]
 fn a_quantile_acts_only_on_what_its_buckets_or_its_mean_prove() {
     let with_latency = |ms: f64| {
-        let mut world = World::split(0.5, &[latency("p90")], false);
-        world.bounds = &[0.0, 10.0, 100.0, 1_000.0, 1e4];
-        outcome(&filled(world, |_| vec![("off", 900.0, 0.0, 57.0), ("on", 900.0, 0.0, ms)]), 20)
+        let mut scenario = Scenario::split(0.5, &[latency("p90")], false);
+        scenario.bounds = &[0.0, 10.0, 100.0, 1_000.0, 1e4];
+        outcome(&filled(scenario, |_| vec![("off", 900.0, 0.0, 57.0), ("on", 900.0, 0.0, ms)]), 20)
     };
     assert_eq!(with_latency(64.0), None);
     assert!(with_latency(110.0).is_some());
@@ -166,28 +166,28 @@ fn a_quantile_acts_only_on_what_its_buckets_or_its_mean_prove() {
 
 #[test]
 fn one_value_per_period_is_enough_for_gross_harm() {
-    let mut world = World::split(0.1, &[latency("mean")], false);
+    let mut scenario = Scenario::split(0.1, &[latency("mean")], false);
     for (minute, (variant, ms)) in
         (0..30).flat_map(|minute| [("off", 40.0), ("on", 400.0)].map(|own| (minute, own)))
     {
-        world.add(
+        scenario.add(
             minute,
             Request { variant, user: 0, failed: false, ms: ms + (minute % 5) as f64, fixed: false },
         );
     }
-    assert!(first(&world.play(30), GuardAction::Rollback).is_some_and(|minutes| minutes <= 12));
+    assert!(first(&scenario.play(30), GuardAction::Rollback).is_some_and(|minutes| minutes <= 12));
 }
 
 #[test]
 fn missing_and_lopsided_data_hold_growth_until_it_is_back() {
     for rate_in_gap in [0.0, 30.0] {
-        let world = filled(World::split(0.25, &[errors()], false), |minute| {
+        let scenario = filled(Scenario::split(0.25, &[errors()], false), |minute| {
             vec![
                 ("off", 600.0, 0.01, 50.0),
                 ("on", if (10..30).contains(&minute) { rate_in_gap } else { 200.0 }, 0.01, 50.0),
             ]
         });
-        let result = world.play(60);
+        let result = scenario.play(60);
         assert_eq!(result.steps.iter().map(|step| step.action).collect::<Vec<_>>(), [GuardAction::Hold]);
         assert!(
             (12..=15).contains(&result.steps[0].period) && (15..=20).contains(&result.held_periods),
@@ -198,17 +198,17 @@ fn missing_and_lopsided_data_hold_growth_until_it_is_back() {
 
 #[test]
 fn a_ramp_may_start_on_a_share_that_brings_almost_no_events() {
-    let world = filled(World::split(0.001, &[errors()], false), |_| {
+    let scenario = filled(Scenario::split(0.001, &[errors()], false), |_| {
         vec![("off", 50.0, 0.01, 50.0), ("on", 0.05, 0.01, 50.0)]
     });
-    assert_eq!(world.play(60).held_periods, 0);
+    assert_eq!(scenario.play(60).held_periods, 0);
 }
 
 #[test]
 fn events_of_two_users_hold_growth_and_an_idle_exception_does_not() {
-    let mut world = World::split(0.5, &[errors()], true);
+    let mut scenario = Scenario::split(0.5, &[errors()], true);
     for (minute, user) in (0..20).flat_map(|minute| (0..80).map(move |request| (minute, request % 2))) {
-        world.add(
+        scenario.add(
             minute,
             Request {
                 variant: ["off", "on"][user as usize],
@@ -219,10 +219,13 @@ fn events_of_two_users_hold_growth_and_an_idle_exception_does_not() {
             },
         );
     }
-    assert_eq!(world.play(20).steps.iter().map(|step| step.action).collect::<Vec<_>>(), [GuardAction::Hold]);
+    assert_eq!(
+        scenario.play(20).steps.iter().map(|step| step.action).collect::<Vec<_>>(),
+        [GuardAction::Hold]
+    );
 
     let nearly_all = |failing: f64| {
-        filled(World::new(&[("off", 0), ("on", 0)], &[errors()], false), |minute| {
+        filled(Scenario::new(&[("off", 0), ("on", 0)], &[errors()], false), |minute| {
             vec![if minute < 0 { ("off", 200.0, 0.01, 50.0) } else { ("on", 200.0, failing, 50.0) }]
         })
     };
@@ -238,25 +241,25 @@ fn a_switch_that_fails_after_a_long_warm_up_is_rolled_back() {
 
 #[test]
 fn harm_that_only_shows_after_a_gap_in_the_data_is_still_blamed_on_the_switch() {
-    let world =
-        filled(World::new(&[("off", 0), ("on", 10_000)], &[errors()], false), |minute| match minute {
+    let scenario =
+        filled(Scenario::new(&[("off", 0), ("on", 10_000)], &[errors()], false), |minute| match minute {
             ..0 => vec![("off", 200.0, 0.01, 50.0)],
             0..25 => Vec::new(),
             _ => vec![("on", 200.0, 0.9, 50.0)],
         });
-    assert_eq!(first(&world.play(30), GuardAction::Rollback), Some(26));
+    assert_eq!(first(&scenario.play(30), GuardAction::Rollback), Some(26));
 }
 
 #[test]
 fn a_resume_does_not_make_the_harm_that_stopped_a_flag_its_past() {
     for shares in [[("off", 0), ("on", 0)], [("off", 0), ("on", 10_000)]] {
-        let mut world = filled(World::new(&shares, &[latency("mean")], false), |minute| {
+        let mut scenario = filled(Scenario::new(&shares, &[latency("mean")], false), |minute| {
             let is_served = minute >= -1 || (-14..-4).contains(&minute);
             let rest = ("off", if is_served && shares[1].1 > 0 { 0.0 } else { 400.0 }, 0.0, 50.0);
             vec![rest, if is_served { ("on", 100.0, 0.0, 250.0) } else { ("off", 100.0, 0.0, 50.0) }]
         });
-        (world.situation.change, world.situation.explained) = (-1, vec![-14..=-4, -1..=-1]);
-        assert!(first(&world.play(10), GuardAction::Rollback).is_some(), "{shares:?}");
+        (scenario.situation.change, scenario.situation.explained) = (-1, vec![-14..=-4, -1..=-1]);
+        assert!(first(&scenario.play(10), GuardAction::Rollback).is_some(), "{shares:?}");
     }
 }
 
@@ -274,8 +277,8 @@ fn growth_waits_for_a_warm_up_and_for_a_metric_that_has_never_worked() {
     let warm = split(GuardRule { warm_up_seconds: 1_200, ..errors() }, |_| (0.01, 50.0), (0.01, 50.0));
     assert!((20..=23).contains(&warm.play(60).held_periods));
     let without_past = |failing: f64| {
-        let world = World::new(&[("off", 0), ("on", 10_000)], &[errors()], false);
-        filled(world, |minute| vec![("on", if minute < 0 { 0.0 } else { 200.0 }, failing, 50.0)])
+        let scenario = Scenario::new(&[("off", 0), ("on", 10_000)], &[errors()], false);
+        filled(scenario, |minute| vec![("on", if minute < 0 { 0.0 } else { 200.0 }, failing, 50.0)])
             .play(100)
             .held_periods
     };
@@ -284,10 +287,10 @@ fn growth_waits_for_a_warm_up_and_for_a_metric_that_has_never_worked() {
 
 #[test]
 fn a_rejection_covers_only_its_metric_until_the_harm_doubles() {
-    let world = split(errors(), |_| (0.3, 50.0), (0.01, 50.0));
-    let mut situation = world.situation.clone();
+    let scenario = split(errors(), |_| (0.3, 50.0), (0.01, 50.0));
+    let mut situation = scenario.situation.clone();
     (situation.last, situation.period_ms) = (59, 60_000);
-    let series = crate::sources::assemble(&world.metrics[0], &Default::default, &situation).series;
+    let series = crate::sources::assemble(&scenario.metrics[0], &Default::default, &situation).series;
     let acts = |rule: GuardRule, value: f64| {
         let rejected = vec![GuardReading {
             rule: Some(rule),

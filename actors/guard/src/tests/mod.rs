@@ -3,7 +3,7 @@
 mod cases;
 mod rates;
 mod rollouts;
-mod world;
+mod scenario;
 
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;

@@ -2,7 +2,7 @@
 
 use featureops_proto::v1::{GuardAction, GuardRule};
 
-use super::world::{Dice, Request, World, errors, first, latency};
+use super::scenario::{Dice, Request, Scenario, errors, first, latency};
 use crate::backtest::Backtest;
 
 /// A hold counts as a stall if it takes this many minutes of a two-hour rollout.
@@ -34,8 +34,8 @@ fn rollout(
         (dice.pick(traffic), dice.pick(&[0.1, 0.25, 0.5]), dice.pick(&[0.002, 0.01, 0.03]));
     // Without ids, a client that always fails cannot be told from many users who sometimes do.
     let knows_users = matches!(nuisance, "bots" | "heavy tenant") || dice.uniform() < 0.3;
-    let mut world = World::split(share, &[errors(), latency("mean"), latency("p99")], knows_users);
-    world.tail_ms = 127.0;
+    let mut scenario = Scenario::split(share, &[errors(), latency("mean"), latency("p99")], knows_users);
+    scenario.tail_ms = 127.0;
     let specials: Vec<u64> = (0..dice.pick(&[1, 1, 2, 3])).map(|_| dice.user()).collect();
     let (tenant_variant, tenant_factor) = (dice.pick(&["on", "on", "off"]), dice.pick(&[0.3, 2.0, 4.0]));
     let (bot_rate, bot_start) = (dice.between(2.0, 60.0), dice.pick(&[0, 0, 17, 40]));
@@ -73,24 +73,24 @@ fn rollout(
                 let attempts = if failed && nuisance == "retries" { dice.pick(&[2, 3, 4]) } else { 1 };
                 for _ in 0..attempts {
                     let ms = shared_ms * factor * (0.4 * dice.normal()).exp();
-                    world.add(minute, Request { variant, user, failed, ms, fixed: false });
+                    scenario.add(minute, Request { variant, user, failed, ms, fixed: false });
                 }
             }
             if nuisance == "heavy tenant" && variant == tenant_variant {
                 for _ in 0..dice.poisson(0.3 * rate * part) {
                     let failed = dice.uniform() < failing * tenant_factor + more_failing;
                     let ms = 50.0 * tenant_factor * factor * (0.4 * dice.normal()).exp();
-                    world.add(minute, Request { variant, user: specials[0], failed, ms, fixed: false });
+                    scenario.add(minute, Request { variant, user: specials[0], failed, ms, fixed: false });
                 }
             }
         }
         for &user in specials.iter().filter(|_| nuisance == "bots" && minute >= bot_start) {
             for _ in 0..dice.poisson(bot_rate.min(0.5 * rate * share) / specials.len() as f64) {
-                world.add(minute, Request { variant: "on", user, failed: true, ms: 400.0, fixed: false });
+                scenario.add(minute, Request { variant: "on", user, failed: true, ms: 400.0, fixed: false });
             }
         }
     }
-    world.play(minutes)
+    scenario.play(minutes)
 }
 
 #[test]
@@ -146,12 +146,12 @@ fn at_least_95_percent_of_harmful_rollouts_lose_traffic() {
 fn twenty_percent_errors_at_six_requests_a_minute_are_rolled_back_within_eight_minutes() {
     for knows_users in [false, true] {
         let minutes = |seed: u64| {
-            let (mut dice, mut world) = (Dice::new(seed), World::split(0.1, &[errors()], knows_users));
+            let (mut dice, mut scenario) = (Dice::new(seed), Scenario::split(0.1, &[errors()], knows_users));
             for minute in 0..40 {
-                world.serve(&mut dice, minute, "off", 54.0, 0.01, 50.0);
-                world.serve(&mut dice, minute, "on", 6.0, 0.2, 50.0);
+                scenario.serve(&mut dice, minute, "off", 54.0, 0.01, 50.0);
+                scenario.serve(&mut dice, minute, "on", 6.0, 0.2, 50.0);
             }
-            first(&world.play(40), GuardAction::Rollback).unwrap_or(99)
+            first(&scenario.play(40), GuardAction::Rollback).unwrap_or(99)
         };
         let all: Vec<i64> = runs(41).map(minutes).collect();
         println!(
@@ -168,13 +168,13 @@ fn an_absolute_limit_is_about_as_prompt_as_a_relative_one() {
     let limit = GuardRule { bound: Some(0.01), limit_basis_points: 0, ..errors() };
     let [absolute, relative] = [limit, errors()].map(|rule| {
         let minutes = |seed: u64| {
-            let (mut dice, mut world) =
-                (Dice::new(seed), World::split(0.5, std::slice::from_ref(&rule), true));
+            let (mut dice, mut scenario) =
+                (Dice::new(seed), Scenario::split(0.5, std::slice::from_ref(&rule), true));
             for minute in 0..40 {
-                world.serve(&mut dice, minute, "off", 30.0, 0.002, 50.0);
-                world.serve(&mut dice, minute, "on", 30.0, 0.04, 50.0);
+                scenario.serve(&mut dice, minute, "off", 30.0, 0.002, 50.0);
+                scenario.serve(&mut dice, minute, "on", 30.0, 0.04, 50.0);
             }
-            first(&world.play(40), GuardAction::StepDown).unwrap_or(99)
+            first(&scenario.play(40), GuardAction::StepDown).unwrap_or(99)
         };
         percentile(runs(41).map(minutes).collect(), 0.5)
     });
@@ -191,19 +191,19 @@ fn a_total_failure_is_stopped_within_two_minutes_or_ten_requests() {
         let mut dice = Dice::new(seed);
         let (rate, share, onset) =
             (dice.pick(&[4.0, 20.0, 600.0]), dice.pick(&[0.1, 0.5, 0.75]), dice.pick(&[0, 25]));
-        let (mut world, mut requests, mut deadline) =
-            (World::split(share, &[errors()], seed % 2 == 0), 0, None);
+        let (mut scenario, mut requests, mut deadline) =
+            (Scenario::split(share, &[errors()], seed % 2 == 0), 0, None);
         for minute in 0..onset + 60 {
-            world.serve(&mut dice, minute, "off", rate * (1.0 - share), 0.01, 50.0);
+            scenario.serve(&mut dice, minute, "off", rate * (1.0 - share), 0.01, 50.0);
             let count = dice.poisson(rate * share);
             for _ in 0..count {
                 let (user, failed) = (dice.user(), minute >= onset || dice.uniform() < 0.01);
-                world.add(minute, Request { variant: "on", user, failed, ms: 50.0, fixed: false });
+                scenario.add(minute, Request { variant: "on", user, failed, ms: 50.0, fixed: false });
             }
             requests += if minute >= onset { count } else { 0 };
             deadline = deadline.or((requests >= 10).then_some((minute + 1).max(onset + 2)));
         }
-        let stopped = first(&world.play(onset + 60), GuardAction::Rollback);
+        let stopped = first(&scenario.play(onset + 60), GuardAction::Rollback);
         late +=
             usize::from(deadline.is_some_and(|deadline| stopped.is_none_or(|stopped| stopped > deadline)));
     }

@@ -8,7 +8,7 @@ use featureops_proto::v1::{
     GateSums, GuardAction, GuardArm, GuardInputs, GuardProgress, GuardRule, GuardStage,
 };
 
-use super::world::Dice;
+use super::scenario::Dice;
 use crate::gather::Gathering;
 use crate::sources::{Observed, PAST_PERIODS, Situation, assemble};
 use crate::{ALL_TRAFFIC, Bin, Cell, protect, suggest};

@@ -241,7 +241,7 @@ impl State {
 
     /// Compacts one experiment that has too many sums, or the largest if the total is too high. Only one per
     /// entry, because each takes milliseconds at the default budget and more at larger ones.
-    pub(super) fn fold_heaviest(&mut self) {
+    pub(super) fn compact_heaviest(&mut self) {
         let budgets = self.budgets();
         let entries = |number: &u32| self.ledgers.get(number).map_or(0, |ledger| ledger.entries);
         let most = |numbers: &mut dyn Iterator<Item = u32>| {
@@ -254,7 +254,7 @@ impl State {
         let Some((sums, std::cmp::Reverse(number))) = found.filter(|(sums, _)| *sums > 0) else { return };
         self.heavy.remove(&number);
         if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.fold();
+            ledger.compact();
             self.entries -= sums;
             let detail = format!("{sums} sums of units folded into hash clusters");
             self.happened.push(Happened { experiment: number, action: "experiment.fold", detail });

@@ -22,9 +22,9 @@ pub(super) fn check_enrolling(record: &ExperimentRecord) -> Result<(), Refusal> 
 }
 
 /// Whether an exposure happened after the close. One without its own time did.
-pub(super) fn is_after_close(record: &ExperimentRecord, fact: &ExposureFact) -> bool {
-    let own_ms = i64::from(fact.minute) * 60_000 + i64::from(fact.second.saturating_sub(1)) * 1_000;
-    enrollment_close_ms(record).is_some_and(|close_ms| fact.minute == 0 || own_ms > close_ms)
+pub(super) fn is_after_close(record: &ExperimentRecord, event: &ExposureFact) -> bool {
+    let own_ms = i64::from(event.minute) * 60_000 + i64::from(event.second.saturating_sub(1)) * 1_000;
+    enrollment_close_ms(record).is_some_and(|close_ms| event.minute == 0 || own_ms > close_ms)
 }
 
 impl State {

@@ -1,4 +1,4 @@
-//! Flags: set, archive, revert. The door has compiled the rules; what is checked here is what other commands rely on.
+//! Flags: set, archive, revert. The proposing node has compiled the rules; what is checked here is what other commands rely on.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Facts: every event gets its verdict, every batch counts once.
+//! Ingestion: every event gets its verdict, every batch counts once.
 //!
 //! ```text
 //!   exposures of all batches, then outcomes: what came in one entry is not held against its order
@@ -32,9 +32,9 @@ const TICK_MS: i64 = 500;
 const EXPOSURE_DELAY_MS: i64 = 2_000;
 
 /// Whether an event that arrives after follow-up has ended also happened after it. One without its own time did.
-pub(super) fn is_after(fact: &OutcomeFact, end_ms: i64) -> bool {
-    fact.minute == 0
-        || i64::from(fact.minute) * 60_000 + i64::from(fact.millisecond) > end_ms.saturating_add(TICK_MS)
+pub(super) fn is_after(event: &OutcomeFact, end_ms: i64) -> bool {
+    event.minute == 0
+        || i64::from(event.minute) * 60_000 + i64::from(event.millisecond) > end_ms.saturating_add(TICK_MS)
 }
 
 impl Held {
@@ -45,8 +45,8 @@ impl Held {
 }
 
 /// The second of an event's own time, from 1.
-pub(super) fn second_of(fact: &OutcomeFact) -> u8 {
-    if fact.minute == 0 { 0 } else { (fact.millisecond / 1_000).min(59) as u8 + 1 }
+pub(super) fn second_of(event: &OutcomeFact) -> u8 {
+    if event.minute == 0 { 0 } else { (event.millisecond / 1_000).min(59) as u8 + 1 }
 }
 
 /// Whether the batch's sender may trip the experiment's flag.
@@ -124,7 +124,7 @@ impl State {
         Ingested { batches: replies }
     }
 
-    /// The reply to a batch of which the door turned every event off, of a producer that has no window: nothing of it could
+    /// The reply to a batch in which validation rejected every event, of a producer that has no window: nothing of it could
     /// count, so it takes no place in the log or among the producers, and a repeat is judged anew. `None`: propose it.
     #[must_use]
     pub fn unrecorded(&self, batch: &Batch) -> Option<BatchReply> {
@@ -183,7 +183,7 @@ impl State {
         self.remember_holdout_slots(batch);
         // A link may spare an exposure its enrollment. One that comes too early is applied when the device enrolls.
         self.apply_links(batch);
-        list.extend(batch.exposures.iter().map(|fact| (fact.index, self.exposure(batch, fact))));
+        list.extend(batch.exposures.iter().map(|event| (event.index, self.exposure(batch, event))));
         list
     }
 
@@ -200,16 +200,16 @@ impl State {
         if i64::from(minute) < oldest { Err(Verdict::Late) } else { Ok(minute) }
     }
 
-    fn exposure(&mut self, batch: &Batch, fact: &ExposureFact) -> Verdict {
-        let verdict = self.try_exposure(batch, fact);
-        if let Some(ledger) = self.ledgers.get_mut(&fact.experiment) {
+    fn exposure(&mut self, batch: &Batch, event: &ExposureFact) -> Verdict {
+        let verdict = self.try_exposure(batch, event);
+        if let Some(ledger) = self.ledgers.get_mut(&event.experiment) {
             ledger.count(verdict);
         }
         verdict
     }
 
-    fn try_exposure(&mut self, batch: &Batch, fact: &ExposureFact) -> Verdict {
-        let Some(record) = self.experiments.get(&fact.experiment) else { return Verdict::UnknownExperiment };
+    fn try_exposure(&mut self, batch: &Batch, event: &ExposureFact) -> Verdict {
+        let Some(record) = self.experiments.get(&event.experiment) else { return Verdict::UnknownExperiment };
         if record.environment != batch.environment {
             return Verdict::UnknownExperiment;
         }
@@ -217,45 +217,50 @@ impl State {
             return Verdict::NotRunning;
         }
         let current = record.generations.len() as u32;
-        if fact.generation != 0 && fact.generation != current {
+        if event.generation != 0 && event.generation != current {
             // A receipt of another generation says nothing about what this one serves.
             return Verdict::ExpiredReceipt;
         }
         let arms = record.definition.as_ref().map_or(0, |d| d.arms.len());
-        if fact.arm as usize >= arms {
+        if event.arm as usize >= arms {
             return Verdict::UnknownVariant;
         }
-        let (units, is_closed) = (Units::of(record), super::enrollment::is_after_close(record, fact));
+        let (units, is_closed) = (Units::of(record), super::enrollment::is_after_close(record, event));
         let is_later_phase =
-            self.ledgers.get(&fact.experiment).is_some_and(|ledger| !ledger.phases.is_empty());
+            self.ledgers.get(&event.experiment).is_some_and(|ledger| !ledger.phases.is_empty());
         let phase_minute = (phase_start_ms(record) / 60_000) as u32;
-        match self.timed(fact.minute, MAX_LATE_SECONDS * 1_000) {
+        match self.timed(event.minute, MAX_LATE_SECONDS * 1_000) {
             // It was served under the previous phase's weights, and that phase is frozen.
-            Ok(minute) if is_later_phase && minute < phase_minute && fact.generation == 0 => Verdict::Late,
+            Ok(minute) if is_later_phase && minute < phase_minute && event.generation == 0 => Verdict::Late,
             Ok(minute) => {
-                let unit = self.unit_of_exposure(units, fact);
-                if is_closed && self.ledgers.get(&fact.experiment).is_some_and(|own| own.row(unit).is_none())
+                let unit = self.unit_of_exposure(units, event);
+                if is_closed && self.ledgers.get(&event.experiment).is_some_and(|own| own.row(unit).is_none())
                 {
                     return Verdict::EnrollmentClosed;
                 }
-                let verdict =
-                    self.expose(fact.experiment, (fact.arm as u8, current as u8), unit, minute, Some(fact));
+                let verdict = self.expose(
+                    event.experiment,
+                    (event.arm as u8, current as u8),
+                    unit,
+                    minute,
+                    Some(event),
+                );
                 if let Some(ledger) =
-                    self.ledgers.get_mut(&fact.experiment).filter(|_| unit == fact.unit_hash)
+                    self.ledgers.get_mut(&event.experiment).filter(|_| unit == event.unit_hash)
                 {
-                    ledger.sample.describe(unit, &fact.dimensions);
-                    ledger.log_context(fact);
+                    ledger.sample.describe(unit, &event.dimensions);
+                    ledger.log_context(event);
                 }
-                self.link_exposure(&batch.environment, units, fact, verdict);
+                self.link_exposure(&batch.environment, units, event, verdict);
                 verdict
             }
             Err(verdict) => verdict,
         }
     }
 
-    fn unit_of_exposure(&self, units: Units, fact: &ExposureFact) -> u64 {
-        let (user, anonymous) = (fact.unit_hash, fact.anonymous_hash);
-        let Some(ledger) = self.ledgers.get(&fact.experiment) else { return user };
+    fn unit_of_exposure(&self, units: Units, event: &ExposureFact) -> u64 {
+        let (user, anonymous) = (event.unit_hash, event.anonymous_hash);
+        let Some(ledger) = self.ledgers.get(&event.experiment) else { return user };
         if units != Units::Links || units.are_plain(ledger, anonymous != 0) {
             return user;
         }
@@ -264,10 +269,10 @@ impl State {
         ledger.unit_of(user, anonymous).unwrap_or(if is_thinned { anonymous } else { user })
     }
 
-    fn link_exposure(&mut self, environment: &str, units: Units, fact: &ExposureFact, verdict: Verdict) {
-        let (number, unit) = (fact.experiment, fact.unit_hash);
+    fn link_exposure(&mut self, environment: &str, units: Units, event: &ExposureFact, verdict: Verdict) {
+        let (number, unit) = (event.experiment, event.unit_hash);
         let is_member = matches!(units, Units::Attribute(_));
-        let user = if is_member { fact.user_hash } else { unit };
+        let user = if is_member { event.user_hash } else { unit };
         if units == Units::Key || user == 0 {
             return;
         }
@@ -277,19 +282,19 @@ impl State {
         if verdict == Verdict::Counted || is_member {
             self.link_earlier_user(environment, number, user);
         }
-        if fact.anonymous_hash != 0 {
-            self.link_in(number, |ledger| ledger.link(fact.anonymous_hash, user));
+        if event.anonymous_hash != 0 {
+            self.link_in(number, |ledger| ledger.link(event.anonymous_hash, user));
         }
     }
 
-    /// Records an exposure and counts the outcomes that waited for it. Without `fact`, only a receipt tells of it.
+    /// Records an exposure and counts the outcomes that waited for it. Without `event`, only a receipt tells of it.
     fn expose(
         &mut self,
         number: u32,
         (arm, generation): (u8, u8),
         unit: u64,
         own_minute: u32,
-        fact: Option<&ExposureFact>,
+        event: Option<&ExposureFact>,
     ) -> Verdict {
         if !self.make_room(number, unit, arm) {
             return match self.ledgers.get_mut(&number) {
@@ -311,12 +316,12 @@ impl State {
             arm,
             generation,
             ledger.minute(unix_minute),
-            fact.is_none().then_some(now_ms),
+            event.is_none().then_some(now_ms),
         );
         // Experiments that were started below feature level 5 keep order to the minute.
-        let second = fact.filter(|fact| fact.second != 0 && ledger.counts.is_some()).map(|fact| {
-            if fact.minute == unix_minute {
-                (fact.second - 1).min(59) as u8
+        let second = event.filter(|event| event.second != 0 && ledger.counts.is_some()).map(|event| {
+            if event.minute == unix_minute {
+                (event.second - 1).min(59) as u8
             } else {
                 ((now_ms % 60_000 - EXPOSURE_DELAY_MS).max(0) / 1_000) as u8
             }
@@ -327,7 +332,7 @@ impl State {
         // Exposures can arrive out of order. The history starts a user's window at the earliest.
         let is_earlier = exposed == Exposed::Repeated
             && is_judged
-            && fact.is_some()
+            && event.is_some()
             && ledger.row(unit).is_some_and(|row| {
                 let (minute, known) = (ledger.minute(unix_minute), ledger.identity.recent.get(unit));
                 let is_earlier_second =
@@ -336,7 +341,7 @@ impl State {
             });
         let sums = ledger.entries;
         let told: Vec<Option<i64>> =
-            fact.iter().flat_map(|fact| &fact.covariates).map(|told| told.value).collect();
+            event.iter().flat_map(|event| &event.covariates).map(|told| told.value).collect();
         ledger.tell(unit, exposed, &told);
         let held = ledger.entries;
         self.sums_changed(number, sums, held);
@@ -351,11 +356,12 @@ impl State {
                     .experiments
                     .get(&number)
                     .map_or(0, |record| record.allocation_version),
-                user_hash: fact
-                    .map_or(unit, |fact| if fact.user_hash == 0 { fact.unit_hash } else { fact.user_hash }),
+                user_hash: event.map_or(unit, |event| {
+                    if event.user_hash == 0 { event.unit_hash } else { event.user_hash }
+                }),
                 unit_hash: unit,
                 time_ms: i64::from(unix_minute) * 60_000 + i64::from(second.unwrap_or(0)) * 1_000,
-                attributes: fact.map(|fact| fact.attributes.clone()).unwrap_or_default(),
+                attributes: event.map(|event| event.attributes.clone()).unwrap_or_default(),
                 ..HistoryIdentity::default()
             };
             self.journal.push(identity);
@@ -363,10 +369,10 @@ impl State {
         match exposed {
             Exposed::New => {
                 self.rows += 1;
-                if fact.is_some() {
+                if event.is_some() {
                     self.count_share(number, arm, unix_minute);
                 }
-                let member = fact.map(|fact| fact.user_hash).filter(|user| *user != 0);
+                let member = event.map(|event| event.user_hash).filter(|user| *user != 0);
                 for id in [unit].into_iter().chain(member) {
                     self.join_waiting(number, id, unit, true);
                 }
@@ -432,14 +438,14 @@ impl State {
     }
 
     /// Notes an outcome whose receipt was issued to another key, as happens when a visitor signs in.
-    pub(super) fn count_unmatched(&mut self, fact: &OutcomeFact) {
-        let Some(receipt) = &fact.unverified_receipt else { return };
+    pub(super) fn count_unmatched(&mut self, event: &OutcomeFact) {
+        let Some(receipt) = &event.unverified_receipt else { return };
         let Some(record) = self.experiments.get(&receipt.experiment) else { return };
         let is_current =
             receipt.generation as usize == record.generations.len() && follow_up_end_ms(record).is_none();
-        let slot = record.slots.iter().position(|slot| slot.metric == fact.metric).filter(|_| is_current);
+        let slot = record.slots.iter().position(|slot| slot.metric == event.metric).filter(|_| is_current);
         if let (Some(slot), Some(ledger)) = (slot, self.ledgers.get_mut(&receipt.experiment)) {
-            ledger.count_unmatched(Units::of(record).find(ledger, fact, &[]), slot, receipt.arm);
+            ledger.count_unmatched(Units::of(record).find(ledger, event, &[]), slot, receipt.arm);
         }
     }
 
@@ -447,11 +453,11 @@ impl State {
     pub(super) fn by_receipt(
         &mut self,
         batch: &Batch,
-        fact: &OutcomeFact,
+        event: &OutcomeFact,
         minute: u32,
         window: u32,
     ) -> Verdict {
-        let Some(receipt) = &fact.receipt else { return Verdict::BadReceipt };
+        let Some(receipt) = &event.receipt else { return Verdict::BadReceipt };
         let (number, arm, generation, exposed_minute) =
             (receipt.experiment, receipt.arm, receipt.generation, receipt.minute);
         let Some(record) = self.experiments.get(&number) else { return Verdict::UnknownExperiment };
@@ -459,14 +465,14 @@ impl State {
         if arm as usize >= arms {
             return Verdict::UnknownVariant;
         }
-        let Some(slot) = record.slots.iter().position(|slot| slot.metric == fact.metric) else {
+        let Some(slot) = record.slots.iter().position(|slot| slot.metric == event.metric) else {
             return Verdict::Unused;
         };
         let route = Route { experiment: number, slot };
         let untrusted = !is_trusted(batch, record) && is_guarded(record, slot);
-        let at = Occurrence { minute, second: second_of(fact), window, untrusted };
-        let unit = self.unit_of_receipt(record, fact, arm);
-        let routes = self.routes.get(&fact.metric).map(Vec::as_slice).unwrap_or_default();
+        let at = Occurrence { minute, second: second_of(event), window, untrusted };
+        let unit = self.unit_of_receipt(record, event, arm);
+        let routes = self.routes.get(&event.metric).map(Vec::as_slice).unwrap_or_default();
         if !routes.iter().any(|live| live.experiment == number) {
             return self.counted(number, Verdict::NotRunning);
         }
@@ -474,13 +480,13 @@ impl State {
         else {
             return self.counted(number, Verdict::ExpiredReceipt);
         };
-        if follow_up_end_ms(record).is_some_and(|end_ms| is_after(fact, end_ms)) {
+        if follow_up_end_ms(record).is_some_and(|end_ms| is_after(event, end_ms)) {
             return self.counted(number, Verdict::NotRunning);
         }
         if has_phases(record) && generation as usize != record.generations.len() {
             // The receipt's phase is frozen. The event can only count for a user who has enrolled again.
             return match self.ledgers.get(&number).and_then(|ledger| ledger.row(unit)) {
-                Some(_) => self.attribute(route, unit, fact.value, at),
+                Some(_) => self.attribute(route, unit, event.value, at),
                 None => self.counted(number, Verdict::ExpiredReceipt),
             };
         }
@@ -517,19 +523,19 @@ impl State {
             }
             Some(_) => {}
         }
-        self.attribute(route, unit, fact.value, at)
+        self.attribute(route, unit, event.value, at)
     }
 
     /// The identity that chose the receipt's arm, else the one that evaluation would use now.
-    fn unit_of_receipt(&self, record: &ExperimentRecord, fact: &OutcomeFact, arm: u32) -> u64 {
-        let (user, units) = (fact.unit_hash, Units::of(record));
+    fn unit_of_receipt(&self, record: &ExperimentRecord, event: &OutcomeFact, arm: u32) -> u64 {
+        let (user, units) = (event.unit_hash, Units::of(record));
         let Some(ledger) = self.ledgers.get(&record.number) else { return user };
-        if units.are_plain(ledger, fact.anonymous_hash != 0) {
+        if units.are_plain(ledger, event.anonymous_hash != 0) {
             return user;
         }
         let in_arm = |unit: &u64| ledger.row(*unit).is_some_and(|row| u32::from(row.arm) == arm);
-        let candidates = [units.named(ledger, fact, &[]), ledger.resolve(user), Some(user)];
-        candidates.into_iter().flatten().find(in_arm).unwrap_or_else(|| units.find(ledger, fact, &[]))
+        let candidates = [units.named(ledger, event, &[]), ledger.resolve(user), Some(user)];
+        candidates.into_iter().flatten().find(in_arm).unwrap_or_else(|| units.find(ledger, event, &[]))
     }
 
     fn attribute(&mut self, route: Route, unit: u64, value: i64, at: Occurrence) -> Verdict {

@@ -38,7 +38,7 @@ struct Joining<'a> {
     /// Which batch it came in.
     batch: usize,
     sent: &'a Batch,
-    fact: &'a OutcomeFact,
+    outcome: &'a OutcomeFact,
     minute: u32,
     window: u32,
 }
@@ -99,12 +99,12 @@ struct Events {
 impl Events {
     fn of(run: &[Joining<'_>], metrics: &[u32], many: bool) -> Self {
         let event = |(place, joining): (u32, &Joining<'_>)| Event {
-            unit: joining.fact.unit_hash,
-            value: joining.fact.value,
+            unit: joining.outcome.unit_hash,
+            value: joining.outcome.value,
             minute: joining.minute,
-            second: second_of(joining.fact),
+            second: second_of(joining.outcome),
             window: joining.window,
-            metric: metrics.binary_search(&joining.fact.metric).map_or(u32::MAX, |at| at as u32),
+            metric: metrics.binary_search(&joining.outcome.metric).map_or(u32::MAX, |at| at as u32),
             place,
         };
         let in_order: Vec<Event> = (0u32..).zip(run).map(event).collect();
@@ -117,7 +117,7 @@ impl Events {
         let by_unit = many.then(Vec::new);
         Self {
             magnitude: magnitudes.fold(0, u64::saturating_add),
-            has_anonymous: run.iter().any(|own| own.fact.anonymous_hash != 0),
+            has_anonymous: run.iter().any(|own| own.outcome.anonymous_hash != 0),
             has_untrusted: run.iter().any(Joining::is_limited),
             in_order,
             in_table_order,
@@ -143,9 +143,11 @@ impl State {
         let counting: Vec<usize> = (0..batches.len()).filter(counts).collect();
         let of = |at: &usize| batches.get(*at).map_or(&[][..], |batch| &batch.outcomes);
         let mut run = Vec::with_capacity(counting.iter().map(|at| of(at).len()).sum());
-        for (batch, fact) in counting.iter().flat_map(|at| of(at).iter().map(move |fact| (*at, fact))) {
+        for (batch, outcome) in
+            counting.iter().flat_map(|at| of(at).iter().map(move |outcome| (*at, outcome)))
+        {
             let Some(sent) = batches.get(batch) else { continue };
-            let verdict = match self.outcome(batch, sent, fact) {
+            let verdict = match self.outcome(batch, sent, outcome) {
                 Next::Joins(joining) => {
                     run.push(joining);
                     continue;
@@ -154,39 +156,39 @@ impl State {
                 Next::HasReceipt { minute, window } => {
                     // It may record an exposure, which what comes behind it sees and what comes before it does not.
                     self.join(&mut run, verdicts);
-                    self.by_receipt(sent, fact, minute, window)
+                    self.by_receipt(sent, outcome, minute, window)
                 }
             };
-            judge(verdicts, batch, fact, verdict);
+            judge(verdicts, batch, outcome, verdict);
         }
         self.join(&mut run, verdicts);
     }
 
-    fn outcome<'a>(&mut self, batch: usize, sent: &'a Batch, fact: &'a OutcomeFact) -> Next<'a> {
-        let Some(metric) = self.metric_by_number(fact.metric).and_then(|m| m.definition.as_ref()) else {
+    fn outcome<'a>(&mut self, batch: usize, sent: &'a Batch, outcome: &'a OutcomeFact) -> Next<'a> {
+        let Some(metric) = self.metric_by_number(outcome.metric).and_then(|m| m.definition.as_ref()) else {
             return Next::Decided(Verdict::UnknownMetric);
         };
         let (late_ms, window) = (late_limit_ms(metric), window_minutes(metric));
-        let minute = match self.timed(fact.minute, late_ms) {
+        let minute = match self.timed(outcome.minute, late_ms) {
             Ok(minute) => minute,
             Err(verdict) => {
-                self.count_unjoined(fact.metric, verdict);
+                self.count_unjoined(outcome.metric, verdict);
                 return Next::Decided(verdict);
             }
         };
-        if fact.receipt.is_some() {
+        if outcome.receipt.is_some() {
             return Next::HasReceipt { minute, window };
         }
-        if fact.bad_receipt {
-            self.count_unjoined(fact.metric, Verdict::BadReceipt);
-            self.count_unmatched(fact);
+        if outcome.bad_receipt {
+            self.count_unjoined(outcome.metric, Verdict::BadReceipt);
+            self.count_unmatched(outcome);
         }
-        Next::Joins(Joining { batch, sent, fact, minute, window })
+        Next::Joins(Joining { batch, sent, outcome, minute, window })
     }
 
     /// Works a run off and leaves it empty.
     fn join(&mut self, run: &mut Vec<Joining<'_>>, verdicts: &mut [Option<Verdicts>]) {
-        let mut metrics: Vec<u32> = run.iter().map(|joining| joining.fact.metric).collect();
+        let mut metrics: Vec<u32> = run.iter().map(|joining| joining.outcome.metric).collect();
         metrics.sort_unstable();
         metrics.dedup();
         // By experiment: the slots of the run's metrics.
@@ -205,8 +207,8 @@ impl State {
             self.join_one(*experiment, slots, run, &mut events, &mut found);
         }
         for (joining, found) in run.drain(..).zip(found) {
-            let fact = joining.fact;
-            let verdict = if self.routes.contains_key(&fact.metric) {
+            let outcome = joining.outcome;
+            let verdict = if self.routes.contains_key(&outcome.metric) {
                 // While it waits it may still count, whatever other experiments said.
                 match (self.wait(&joining, found), found.verdict) {
                     (_, Some(Verdict::Counted)) => Verdict::Counted,
@@ -216,7 +218,7 @@ impl State {
             } else {
                 Verdict::Unused
             };
-            judge(verdicts, joining.batch, fact, verdict);
+            judge(verdicts, joining.batch, outcome, verdict);
         }
     }
 
@@ -245,7 +247,7 @@ impl State {
             && record.is_some_and(|record| slots.iter().flatten().any(|slot| is_guarded(record, *slot)));
         let is_past_end = |event: &Event| {
             end_ms.is_some_and(|end_ms| {
-                run.get(event.place as usize).is_some_and(|own| is_after(own.fact, end_ms))
+                run.get(event.place as usize).is_some_and(|own| is_after(own.outcome, end_ms))
             })
         };
         let Some(ledger) = self.ledgers.get_mut(&experiment) else {
@@ -279,10 +281,10 @@ impl State {
                 let own = (!is_plain || has_untrusted).then(|| run.get(event.place as usize)).flatten();
                 let mut unit = event.unit;
                 if let Some(own) = own.filter(|_| !is_plain) {
-                    unit = units.find(ledger, own.fact, &own.sent.groups);
+                    unit = units.find(ledger, own.outcome, &own.sent.groups);
                     if slot == 0
                         && !is_past_end(event)
-                        && units.named(ledger, own.fact, &own.sent.groups).is_none()
+                        && units.named(ledger, own.outcome, &own.sent.groups).is_none()
                     {
                         ledger.count_conflict(event.unit);
                     }
@@ -347,17 +349,17 @@ impl State {
             self.count_evicted(&gone);
         }
         let held = Held {
-            unit: joining.fact.unit_hash,
-            metric: joining.fact.metric,
-            value: joining.fact.value,
+            unit: joining.outcome.unit_hash,
+            metric: joining.outcome.metric,
+            value: joining.outcome.value,
             minute: joining.minute,
             since_ms: self.clock.now_ms(),
             position: self.position,
             joined,
             // Below feature level 5, snapshots do not hold it.
-            second: if joining.sent.events.is_some() { second_of(joining.fact) } else { 0 },
-            anonymous: joining.fact.anonymous_hash,
-            group: groups_of(joining.fact, &joining.sent.groups).next().map_or(0, |group| group.hash),
+            second: if joining.sent.events.is_some() { second_of(joining.outcome) } else { 0 },
+            anonymous: joining.outcome.anonymous_hash,
+            group: groups_of(joining.outcome, &joining.sent.groups).next().map_or(0, |group| group.hash),
             untrusted: joining.is_limited(),
         };
         if let Some(gone) = self.waiting.hold(held)
@@ -369,8 +371,8 @@ impl State {
     }
 }
 
-fn judge(verdicts: &mut [Option<Verdicts>], batch: usize, fact: &OutcomeFact, verdict: Verdict) {
+fn judge(verdicts: &mut [Option<Verdicts>], batch: usize, outcome: &OutcomeFact, verdict: Verdict) {
     if let Some(Some(verdicts)) = verdicts.get_mut(batch) {
-        verdicts.push((fact.index, verdict));
+        verdicts.push((outcome.index, verdict));
     }
 }

@@ -26,10 +26,10 @@ pub fn attribute_id(name: &str) -> u32 {
 
 /// Those of a batch's groups that belong to an outcome.
 pub fn groups_of<'g>(
-    fact: &OutcomeFact,
+    event: &OutcomeFact,
     groups: &'g [GroupFact],
 ) -> impl Iterator<Item = &'g GroupFact> + use<'g> {
-    let index = fact.index;
+    let index = event.index;
     groups
         .iter()
         .skip(groups.partition_point(|group| group.index < index))
@@ -60,19 +60,23 @@ impl Units {
     }
 
     /// The unit that an event names without the help of a link.
-    pub fn named(self, ledger: &Ledger, fact: &OutcomeFact, groups: &[GroupFact]) -> Option<u64> {
+    pub fn named(self, ledger: &Ledger, event: &OutcomeFact, groups: &[GroupFact]) -> Option<u64> {
         match self {
-            Self::Key => Some(fact.unit_hash),
-            Self::Links => Some(fact.anonymous_hash).filter(|hash| *hash != 0 && ledger.row(*hash).is_some()),
+            Self::Key => Some(event.unit_hash),
+            Self::Links => {
+                Some(event.anonymous_hash).filter(|hash| *hash != 0 && ledger.row(*hash).is_some())
+            }
             Self::Attribute(id) => {
-                groups_of(fact, groups).find(|group| group.attribute == id).map(|group| group.hash)
+                groups_of(event, groups).find(|group| group.attribute == id).map(|group| group.hash)
             }
         }
     }
 
     /// The event's unit, which may have no row.
-    pub fn find(self, ledger: &Ledger, fact: &OutcomeFact, groups: &[GroupFact]) -> u64 {
-        self.named(ledger, fact, groups).or_else(|| ledger.resolve(fact.unit_hash)).unwrap_or(fact.unit_hash)
+    pub fn find(self, ledger: &Ledger, event: &OutcomeFact, groups: &[GroupFact]) -> u64 {
+        self.named(ledger, event, groups)
+            .or_else(|| ledger.resolve(event.unit_hash))
+            .unwrap_or(event.unit_hash)
     }
 }
 
@@ -98,8 +102,8 @@ impl State {
             (sent..).zip(&batch.origins).filter(|(_, origin)| repeated.binary_search(origin).is_ok());
         let all: Vec<u32> = repeated.iter().copied().chain(further.map(|(index, _)| index)).collect();
         let is_new = |index: u32| all.binary_search(&index).is_err();
-        batch.exposures.retain(|fact| is_new(fact.index));
-        batch.outcomes.retain(|fact| is_new(fact.index));
+        batch.exposures.retain(|event| is_new(event.index));
+        batch.outcomes.retain(|event| is_new(event.index));
         batch.door.retain(|verdict| is_new(verdict.index));
         batch.door.extend(all.iter().map(|&index| DoorVerdict { index, verdict: Verdict::Duplicate.into() }));
         if let Some(log) = &mut batch.events {

@@ -1,4 +1,4 @@
-//! Applying one entry: clock and facts have their own paths; every other command is answered once, audited, and checked
+//! Applying one entry: clock and events have their own paths; every other command is answered once, audited, and checked
 //! against the invariants before it stands.
 
 mod added_metrics;
@@ -130,7 +130,7 @@ impl State {
     ///
     /// # Errors
     /// [`Violation`] when an entry cannot be read (nothing is changed) or an invariant would break (the flag and experiment
-    /// it touched are put back, so that what is served stays good). The fold must stop either way.
+    /// it touched are put back, so that what is served stays good). The state machine must stop either way.
     pub fn apply(
         &mut self,
         position: u64,
@@ -158,7 +158,7 @@ impl State {
             entry::Command::Tick(tick) => {
                 self.position = position;
                 self.tick(&tick, effects);
-                self.fold_heaviest();
+                self.compact_heaviest();
                 self.record_happened(effects);
                 answered(Done::default())
             }
@@ -167,7 +167,7 @@ impl State {
                 let ingested = self.ingest(&mut ingest);
                 self.queue_events(entry, &ingest.batches, &ingested);
                 self.record_events(ingest.batches, &ingested);
-                self.fold_heaviest();
+                self.compact_heaviest();
                 self.record_happened(effects);
                 Reply { result: Some(reply::Result::Ingested(ingested)) }
             }
@@ -176,7 +176,7 @@ impl State {
                 self.ingest_stream(command.principal, &mut stream).map_or_else(refused, |ingested| {
                     self.queue_events(entry, &stream.batches, &ingested);
                     self.record_events(stream.batches, &ingested);
-                    self.fold_heaviest();
+                    self.compact_heaviest();
                     self.record_happened(effects);
                     Reply { result: Some(reply::Result::Ingested(ingested)) }
                 })
@@ -261,7 +261,7 @@ impl State {
             let message = format!("at most {MAX_REQUEST_ID_BYTES} bytes");
             return Ok(refused(Refusal::new(ErrorCode::InvalidArgument, "request_id", length, message)));
         }
-        // The door sends it again under the same request id, compiled against what is there by now. So this is no answer
+        // The proposing node sends it again under the same request id, compiled against what is there by now. So this is no answer
         // to keep, and nobody's act.
         if let Some(against) = &command.compiled_against
             && let Err(refusal) = self.check_compiled(against)
@@ -424,7 +424,7 @@ fn refused(refusal: Refusal) -> Reply {
     Reply { result: Some(reply::Result::Refusal(refusal)) }
 }
 
-/// What a request id stands for: who does what to which resource. Not the content: the door completes a command (a mask
+/// What a request id stands for: who does what to which resource. Not the content: the proposing node completes a command (a mask
 /// is merged, a seed drawn), and an honest repeat may be completed differently.
 fn meant(command: &Command) -> u64 {
     let (action, resource) = described(&command.kind);

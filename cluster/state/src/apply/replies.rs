@@ -26,12 +26,12 @@ fn rank(verdict: Verdict) -> u8 {
 
 fn exceptions(batch: &Batch, list: &[(u32, Verdict)], origin: impl Fn(u32) -> u32) -> Vec<DoorVerdict> {
     // A forged receipt is reported even when the event then counted by its unit.
-    let forged = batch.outcomes.iter().filter(|fact| fact.bad_receipt);
+    let forged = batch.outcomes.iter().filter(|event| event.bad_receipt);
     let mut verdicts: Vec<DoorVerdict> = list
         .iter()
         .copied()
         .filter(|(_, verdict)| *verdict != Verdict::Counted)
-        .chain(forged.map(|fact| (origin(fact.index), Verdict::BadReceipt)))
+        .chain(forged.map(|event| (origin(event.index), Verdict::BadReceipt)))
         .map(|(index, verdict)| DoorVerdict { index, verdict: verdict as i32 })
         .collect();
     verdicts.sort_by_key(|verdict| (verdict.index, verdict.verdict));
@@ -49,7 +49,7 @@ pub(super) fn completed(position: u64, batch: &Batch, mut list: Verdicts) -> Bat
         let origin = |index: u32| {
             index.checked_sub(sent).and_then(|at| batch.origins.get(at as usize)).copied().unwrap_or(index)
         };
-        list.extend(batch.door.iter().map(|door| (door.index, door.verdict())));
+        list.extend(batch.door.iter().map(|rejected| (rejected.index, rejected.verdict())));
         list.iter_mut().for_each(|(index, _)| *index = origin(*index));
         list.sort_by_key(|(index, verdict)| (*index, rank(*verdict)));
         let events = || list.chunk_by(|a, b| a.0 == b.0);

@@ -54,7 +54,7 @@ impl Shard {
             *sum += 1;
             *squares += 1;
         }
-        if shape.covariates > 0 && cell.folded.is_none() {
+        if shape.covariates > 0 && cell.compacted.is_none() {
             see_products(shape, self, row, slot, cell);
         }
         Arc::make_mut(clusters).see(at, row.arm, unit, (slot, bit), shape, cell);

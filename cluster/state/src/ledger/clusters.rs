@@ -12,7 +12,7 @@
 //! ten million rows.
 
 use super::shape::{Shape, SlotKind};
-use super::strata::{Cell, Change, Folded, Strata};
+use super::strata::{Cell, Change, Compacted, Strata};
 
 /// Clusters of a stratum and arm.
 pub const CLUSTERS: usize = 64;
@@ -41,25 +41,25 @@ pub struct Clusters {
     arms: usize,
     bits: usize,
     tables: usize,
-    folded: bool,
+    compacted: bool,
 }
 
 impl Clusters {
     /// Empty clusters.
     pub fn new(shape: &Shape) -> Self {
         let (arms, tables) = (shape.arms, shape.tables());
-        Self { strata: Vec::new(), arms, bits: shape.slots.len() - tables, tables, folded: false }
+        Self { strata: Vec::new(), arms, bits: shape.slots.len() - tables, tables, compacted: false }
     }
 
     /// Empty clusters for this many strata.
-    pub fn of_strata(shape: &Shape, strata: usize, folded: bool) -> Self {
+    pub fn of_strata(shape: &Shape, strata: usize, compacted: bool) -> Self {
         let empty = Self::new(shape);
-        Self { strata: vec![vec![Group::default(); shape.arms]; strata], folded, ..empty }
+        Self { strata: vec![vec![Group::default(); shape.arms]; strata], compacted, ..empty }
     }
 
     /// Whether sums are compacted into the clusters.
-    pub fn folded(&self) -> bool {
-        self.folded
+    pub fn compacted(&self) -> bool {
+        self.compacted
     }
 
     /// Mirrors changes to the list of strata.
@@ -95,14 +95,14 @@ impl Clusters {
     /// Counts a new unit of the arm, and updates the cell's moments.
     pub fn unit(&mut self, at: usize, arm: u8, unit: u64, shape: &Shape, cell: &mut Cell) {
         self.recount(at, arm, unit, 0);
-        let Some(folded) = &mut cell.folded else { return };
+        let Some(compacted) = &mut cell.compacted else { return };
         let Some(group) = self.strata.get(at).and_then(|arms| arms.get(usize::from(arm))) else { return };
         let cluster = cluster_of(unit);
         let units = u64::from(group.units.get(cluster).copied().unwrap_or(1));
-        folded.clusters += u64::from(units == 1);
-        folded.units_squared += 2 * units - 1;
+        compacted.clusters += u64::from(units == 1);
+        compacted.units_squared += 2 * units - 1;
         for (slot, kind) in shape.with_units() {
-            if let Some(with_units) = folded.with_units.get_mut(slot) {
+            if let Some(with_units) = compacted.with_units.get_mut(slot) {
                 *with_units = with_units.saturating_add(i128::from(group.total(kind, cluster)));
             }
         }
@@ -122,7 +122,7 @@ impl Clusters {
         let Some(group) = self.strata.get_mut(at).and_then(|arms| arms.get_mut(usize::from(arm))) else {
             return;
         };
-        if cell.folded.is_some() && shape.covariates > 0 {
+        if cell.compacted.is_some() && shape.covariates > 0 {
             group.shift(shape, slot, cluster, 1, cell);
         }
         add(&mut group.seen, bits * CLUSTERS, usize::from(bit) * CLUSTERS + cluster, 1);
@@ -151,7 +151,7 @@ impl Clusters {
                 *count = count.saturating_sub(1);
             }
         }
-        if cell.folded.is_some() {
+        if cell.compacted.is_some() {
             // Values of capped metrics are still known.
             for (slot, table) in shape.summed() {
                 let value = values.get(slot).and_then(|value| i64::try_from(*value).ok()).unwrap_or(0);
@@ -207,7 +207,7 @@ impl Clusters {
         let sum = sum.checked_add(change)?;
         let squares = squares.checked_add((2 * i128::from(old)).checked_add(change)?.checked_mul(change)?)?;
         let with_units =
-            cell.folded.as_ref()?.with_units.get(slot)?.checked_add(change.checked_mul(units)?)?;
+            cell.compacted.as_ref()?.with_units.get(slot)?.checked_add(change.checked_mul(units)?)?;
         let mut products = Vec::new();
         for (pair, other) in shape.pairs_of(slot) {
             let product = change.checked_mul(i128::from(group.total(other, cluster)))?;
@@ -216,7 +216,7 @@ impl Clusters {
         for (pair, product) in products {
             *cell.cross.get_mut(pair)? = product;
         }
-        *cell.folded.as_mut()?.with_units.get_mut(slot)? = with_units;
+        *cell.compacted.as_mut()?.with_units.get_mut(slot)? = with_units;
         *cell.slots.get_mut(slot)? = (sum, squares);
         put(&mut group.sums, tables, usize::from(table), cluster, new);
         Some(())
@@ -235,7 +235,7 @@ impl Clusters {
 
     /// Recomputes the cluster-based moments of all cells. Per-unit counts and sums are unchanged.
     pub fn write(&mut self, shape: &Shape, strata: &mut Strata) {
-        self.folded = true;
+        self.compacted = true;
         for (groups, stratum) in self.strata.iter().zip(strata.all_mut()) {
             for (group, cell) in groups.iter().zip(&mut stratum.cells) {
                 group.write(shape, cell);
@@ -249,7 +249,7 @@ impl Clusters {
         for (groups, stratum) in self.strata.iter_mut().zip(strata.all_mut()) {
             for (group, cell) in groups.iter_mut().zip(&mut stratum.cells) {
                 group.thin(kept, shape, cell);
-                if self.folded {
+                if self.compacted {
                     group.write(shape, cell);
                 }
             }
@@ -325,7 +325,9 @@ impl Group {
             }
         }
         let units = i128::from(self.units.get(cluster).copied().unwrap_or(0));
-        if let Some(with_units) = cell.folded.as_mut().and_then(|folded| folded.with_units.get_mut(slot)) {
+        if let Some(with_units) =
+            cell.compacted.as_mut().and_then(|compacted| compacted.with_units.get_mut(slot))
+        {
             *with_units = with_units.saturating_add(change.saturating_mul(units));
         }
     }
@@ -350,10 +352,10 @@ impl Group {
     }
 
     fn write(&self, shape: &Shape, cell: &mut Cell) {
-        let mut folded = Folded { with_units: vec![0; shape.slots.len()], ..Folded::default() };
+        let mut compacted = Compacted { with_units: vec![0; shape.slots.len()], ..Compacted::default() };
         for units in self.units.iter().filter(|units| **units > 0) {
-            folded.clusters += 1;
-            folded.units_squared += u64::from(*units) * u64::from(*units);
+            compacted.clusters += 1;
+            compacted.units_squared += u64::from(*units) * u64::from(*units);
         }
         let products = |left: &mut dyn Iterator<Item = i128>, kind: SlotKind| {
             left.enumerate().fold(0i128, |sum, (cluster, left)| {
@@ -367,7 +369,7 @@ impl Group {
             {
                 *squares = products(&mut totals(kind), kind);
             }
-            if let Some(with_units) = folded.with_units.get_mut(slot) {
+            if let Some(with_units) = compacted.with_units.get_mut(slot) {
                 *with_units = products(&mut self.units.iter().map(|units| i128::from(*units)), kind);
             }
         }
@@ -376,7 +378,7 @@ impl Group {
                 *cross = products(&mut totals(left), right);
             }
         }
-        cell.folded = Some(Box::new(folded));
+        cell.compacted = Some(Box::new(compacted));
     }
 
     fn thin(&mut self, kept: usize, shape: &Shape, cell: &mut Cell) {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   first exposure ──> a value a covariate, an entry if it is not 0 ──> moments, and products with every metric
-//!   crossing       ──> the new arm gets what the first exposure told; once sums are folded, what the crossing's own exposure tells
+//!   crossing       ──> the new arm gets what the first exposure told; once sums are compacted, what the crossing's own exposure tells
 //!   capped outcome ──> entry: the unit's sum ──> moments: the sum, limited to the cap
 //! ```
 //!
@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use featureops_proto::v1::Verdict;
 
+use super::compaction::value as valued;
 use super::entries::MAX_SUM;
-use super::fold::value as valued;
 use super::rows::Row;
 use super::shape::Shape;
 use super::strata::Cell;
@@ -45,7 +45,7 @@ impl Ledger {
         }
         let Some(row) = self.row(unit) else { return };
         let told = if values.len() == shape.covariates { values } else { &[] };
-        let folded = self.clusters.folded();
+        let compacted = self.clusters.compacted();
         // Who crossed has what its first exposure told, in both arms.
         let from = match exposed {
             Exposed::New => None,
@@ -56,11 +56,11 @@ impl Ledger {
         for (at, (slot, table)) in shape.covariate_slots().enumerate() {
             let told = told.get(at).copied().flatten().filter(|value| value.unsigned_abs() <= MAX_COVARIATE);
             let value = match from {
-                Some(arm) if !folded => Some(self.entry(unit, table, arm)),
+                Some(arm) if !compacted => Some(self.entry(unit, table, arm)),
                 _ => told,
             };
             let taken = value.is_some_and(|value| {
-                let verdict = if folded {
+                let verdict = if compacted {
                     self.add_to_cluster(row, unit, slot, value)
                 } else {
                     self.add(row, unit, slot, table, value)
@@ -140,7 +140,7 @@ impl Ledger {
             Some((sum.checked_add(i128::from(change))?, squares.checked_add(squares_added)?))
         });
         let Some(moments) = moments else { return Verdict::SumOverflow };
-        if cell.folded.is_some() {
+        if cell.compacted.is_some() {
             let clusters = Arc::make_mut(&mut self.clusters);
             if clusters.add_capped(at, row.arm, unit, (slot, change), &shape, cell).is_none() {
                 return Verdict::SumOverflow;
@@ -173,7 +173,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::fold::LEAST_KEPT;
+    use crate::ledger::compaction::LEAST_KEPT;
     use featureops_proto::v1::metric::Kind;
 
     #[test]

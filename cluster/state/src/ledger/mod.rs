@@ -13,12 +13,12 @@
 
 mod adding;
 mod clusters;
+mod compaction;
 mod counts;
 mod covariates;
 mod delay;
 mod entries;
 mod erase;
-mod fold;
 mod identity;
 mod marks;
 mod measure;
@@ -37,8 +37,8 @@ mod table;
 mod waiting;
 
 pub use clusters::Clusters;
+pub use compaction::LEAST_KEPT;
 pub use erase::Erased;
-pub use fold::LEAST_KEPT;
 pub use identity::{Enrolled, Identity, Link, Linked, RECENT_ENROLLMENTS};
 pub use marks::Marks;
 pub use measure::Occurrence;

@@ -99,7 +99,7 @@ impl Ledger {
     fn tables_of(&self, slots: &[Option<usize>]) -> Vec<usize> {
         let kinds = slots.iter().flatten().filter_map(|slot| self.shape.slots.get(*slot));
         let table = |kind: &(u32, SlotKind)| match kind.1 {
-            SlotKind::Sum { table, .. } if !self.clusters.folded() => Some(usize::from(table)),
+            SlotKind::Sum { table, .. } if !self.clusters.compacted() => Some(usize::from(table)),
             _ => None,
         };
         kinds.filter_map(table).collect()
@@ -149,7 +149,7 @@ impl Ledger {
             }
             return;
         }
-        let folded = self.clusters.folded();
+        let compacted = self.clusters.compacted();
         let Self {
             base_minute,
             shape,
@@ -199,7 +199,7 @@ impl Ledger {
                             let at = strata.find(row.generation, row.minute);
                             let cell = at.and_then(|at| Some((at, strata.cell_at(at, row.arm)?)));
                             let (at, cell) = cell.ok_or(Verdict::NoRoom)?;
-                            if folded {
+                            if compacted {
                                 Arc::make_mut(clusters)
                                     .add(at, row.arm, event.unit, (slot, value), shape, cell)
                                     .ok_or(Verdict::SumOverflow)?;
@@ -241,8 +241,8 @@ fn slot_of(slots: &[Option<usize>], event: &Event) -> Option<usize> {
 
 fn is_calm(cell: &Cell) -> bool {
     let calm = |moment: &i128| moment.unsigned_abs() < CALM_MOMENT;
-    let folded = cell.folded.as_deref();
+    let compacted = cell.compacted.as_deref();
     cell.slots.iter().all(|(sum, squares)| calm(sum) && calm(squares))
         && cell.cross.iter().all(calm)
-        && folded.is_none_or(|folded| folded.with_units.iter().all(calm))
+        && compacted.is_none_or(|compacted| compacted.with_units.iter().all(calm))
 }

@@ -38,7 +38,7 @@ pub enum SlotKind {
 }
 
 impl SlotKind {
-    /// Moments stay those of single units when sums are folded.
+    /// Moments stay those of single units when sums are compacted.
     pub fn stays_exact(self) -> bool {
         matches!(self, Self::Seen { .. }) || self.is_capped()
     }
@@ -164,7 +164,7 @@ impl Shape {
         })
     }
 
-    /// Slots whose clusters' sums times units are kept once sums are folded.
+    /// Slots whose clusters' sums times units are kept once sums are compacted.
     pub fn with_units(&self) -> impl Iterator<Item = (usize, SlotKind)> {
         let kinds = self.slots.iter().enumerate().map(|(slot, (_, kind))| (slot, *kind));
         kinds.filter(|(slot, kind)| {

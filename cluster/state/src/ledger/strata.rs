@@ -29,7 +29,7 @@ pub struct Cell {
     pub cross: Vec<i128>,
     /// Present after compaction. Squares and products are then of cluster sums, except for proportions, which
     /// stay exact per unit.
-    pub folded: Option<Box<Folded>>,
+    pub compacted: Option<Box<Compacted>>,
     /// As in [`v1::ArmMoments`].
     pub primary_events: u64,
     pub primary_by_age: Vec<u64>,
@@ -38,7 +38,7 @@ pub struct Cell {
 
 /// The additional sums that cluster moments need.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Folded {
+pub struct Compacted {
     /// Clusters that have units.
     pub clusters: u64,
     /// Over clusters: units squared.
@@ -250,8 +250,8 @@ impl Cell {
     }
 
     fn message(&self) -> v1::ArmMoments {
-        let folded = self.folded.as_deref();
-        let with_units = |slot: usize| folded?.with_units.get(slot).copied().filter(|sum| *sum != 0);
+        let compacted = self.compacted.as_deref();
+        let with_units = |slot: usize| compacted?.with_units.get(slot).copied().filter(|sum| *sum != 0);
         v1::ArmMoments {
             units: self.units,
             primary_events: self.primary_events,
@@ -276,13 +276,13 @@ impl Cell {
                 })
                 .collect(),
             cross: self.cross.iter().map(|c| v1::Int128::new(*c)).collect(),
-            clusters: folded.map_or(0, |folded| folded.clusters),
-            units_squared: folded.map_or(0, |folded| folded.units_squared),
+            clusters: compacted.map_or(0, |compacted| compacted.clusters),
+            units_squared: compacted.map_or(0, |compacted| compacted.units_squared),
         }
     }
 
-    /// Restores a cell from its message. `folded` says whether the experiment's sums are compacted.
-    pub fn restore(message: &v1::ArmMoments, folded: bool) -> Self {
+    /// Restores a cell from its message. `compacted` says whether the experiment's sums are compacted.
+    pub fn restore(message: &v1::ArmMoments, compacted: bool) -> Self {
         let value = |v: &Option<v1::Int128>| v.as_ref().map_or(0, v1::Int128::get);
         Self {
             units: message.units,
@@ -295,8 +295,8 @@ impl Cell {
                 .collect(),
             slots: message.slots.iter().map(|slot| (value(&slot.sum), value(&slot.squares))).collect(),
             cross: message.cross.iter().map(v1::Int128::get).collect(),
-            folded: folded.then(|| {
-                Box::new(Folded {
+            compacted: compacted.then(|| {
+                Box::new(Compacted {
                     clusters: message.clusters,
                     units_squared: message.units_squared,
                     with_units: message.slots.iter().map(|slot| value(&slot.with_units)).collect(),

@@ -178,8 +178,8 @@ impl Ledger {
         self.released = true;
         self.shards = vec![self.empty_shard(); SHARDS];
         (self.entries, self.capped) = (0, 0);
-        let (strata, folded) = (self.strata.all().len(), self.clusters.folded());
-        self.clusters = Arc::new(Clusters::of_strata(&self.shape, strata, folded));
+        let (strata, compacted) = (self.strata.all().len(), self.clusters.compacted());
+        self.clusters = Arc::new(Clusters::of_strata(&self.shape, strata, compacted));
         self.marks = Marks::restore(self.marks.all().to_vec(), []);
         self.series = Series::default();
         self.monitor = Monitor::default();
@@ -306,7 +306,7 @@ impl Ledger {
         let strata = Arc::make_mut(&mut self.strata);
         let clusters = Arc::make_mut(&mut self.clusters);
         clusters.follow(&change(strata));
-        if clusters.folded() {
+        if clusters.compacted() {
             clusters.write(&self.shape, strata);
         }
     }
@@ -404,7 +404,7 @@ impl Ledger {
                 let value = if counts { 1 } else { value };
                 let verdict = if kind.is_capped() {
                     self.add_capped(row, unit, slot, value)
-                } else if self.clusters.folded() {
+                } else if self.clusters.compacted() {
                     self.add_to_cluster(row, unit, slot, value)
                 } else {
                     self.add(row, unit, slot, table, value)

@@ -22,18 +22,18 @@ pub fn served_arm(row: Row) -> Option<u16> {
 
 impl Ledger {
     /// Keeps the context of a user's first exposure that has one.
-    pub(crate) fn log_context(&mut self, fact: &ExposureFact) {
-        let Some(context) = fact.context.as_ref().filter(|_| self.sample.keeps_contexts()) else { return };
-        let Some(row) = self.row(fact.unit_hash).filter(|row| served_arm(*row).is_none()) else { return };
-        let Some(shard) = self.shards.get_mut(shard_of(fact.unit_hash)) else { return };
+    pub(crate) fn log_context(&mut self, event: &ExposureFact) {
+        let Some(context) = event.context.as_ref().filter(|_| self.sample.keeps_contexts()) else { return };
+        let Some(row) = self.row(event.unit_hash).filter(|row| served_arm(*row).is_none()) else { return };
+        let Some(shard) = self.shards.get_mut(shard_of(event.unit_hash)) else { return };
         if context.served as usize >= self.shape.arms.saturating_sub(1) {
             return;
         }
         let seen = row.seen | ((context.served as u16 + 1) << MAX_PROPORTIONS);
         Arc::make_mut(shard).rows.put(Row { seen, ..row });
         if context.encoded_len() <= MAX_CONTEXT_BYTES {
-            let propensity = fact.propensity_basis_points.min(BUCKETS) as u16;
-            self.sample.set_context(fact.unit_hash, propensity, context.encode_to_vec().into());
+            let propensity = event.propensity_basis_points.min(BUCKETS) as u16;
+            self.sample.set_context(event.unit_hash, propensity, context.encode_to_vec().into());
         }
     }
 }

@@ -34,7 +34,7 @@ impl State {
             dirty: ledger.dirty,
             released: ledger.released,
             frozen: self.frozen.get(&number).into_iter().flatten().map(frozen_record).collect(),
-            folded: ledger.clusters.folded(),
+            folded: ledger.clusters.compacted(),
             kept_parts: kept_parts(ledger.kept),
             thinned: ledger.thinned,
             covariates_missing: ledger.missing.clone(),
@@ -117,17 +117,17 @@ impl State {
     pub(super) fn restore_clusters(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         let most = self.budgets().experiment_sums;
         for (number, ledger) in &mut self.ledgers {
-            let folded = ledger.clusters.folded();
-            ledger.recount(folded);
+            let compacted = ledger.clusters.compacted();
+            ledger.recount(compacted);
             self.entries += ledger.entries;
             if ledger.entries > most {
                 self.heavy.insert(*number);
             }
         }
-        let mut folded: BTreeSet<u32> = self
+        let mut compacted: BTreeSet<u32> = self
             .ledgers
             .iter()
-            .filter(|(_, ledger)| ledger.clusters.folded() && !ledger.released)
+            .filter(|(_, ledger)| ledger.clusters.compacted() && !ledger.released)
             .map(|(number, _)| *number)
             .collect();
         for section in sections.iter().filter(|section| section.name.starts_with("clusters/")) {
@@ -135,9 +135,9 @@ impl State {
                 let ledger = self
                     .ledgers
                     .get_mut(&record.experiment)
-                    .filter(|ledger| ledger.clusters.folded())
+                    .filter(|ledger| ledger.clusters.compacted())
                     .ok_or_else(|| error(&section.name, "no such folded ledger"))?;
-                folded.remove(&record.experiment);
+                compacted.remove(&record.experiment);
                 if record.sums.len() != ledger.strata.all().len() {
                     return Err(error(&section.name, "sums of other strata than the ledger's"));
                 }
@@ -151,7 +151,7 @@ impl State {
         }
         // The moments say that the ledger is compacted. Without its cluster sums, later updates would start
         // from zero.
-        match folded.first() {
+        match compacted.first() {
             None => Ok(()),
             Some(number) => {
                 Err(error(&format!("clusters/{number:010}"), "missing, and the ledger's sums are folded"))
@@ -179,11 +179,11 @@ fn frozen_record(frozen: &Frozen) -> FrozenRecord {
 }
 
 fn frozen_of(record: &FrozenRecord, shape: &Shape) -> Option<Frozen> {
-    let folded = record.strata.iter().flat_map(|s| &s.arms).any(|arm| arm.clusters > 0);
+    let compacted = record.strata.iter().flat_map(|s| &s.arms).any(|arm| arm.clusters > 0);
     Some(Frozen {
         position: record.position,
         log_time_ms: record.log_time_ms,
-        strata: Arc::new(strata_of(&record.strata, shape, folded)),
+        strata: Arc::new(strata_of(&record.strata, shape, compacted)),
         marked: record.marked.clone(),
         crossed: record.crossed,
         lost: record.lost,
@@ -219,7 +219,7 @@ fn in_range(base_minute: u32, stratum: &v1::Stratum) -> bool {
     end.and_then(|end| end.checked_add(base_minute)).is_some() && u8::try_from(stratum.generation).is_ok()
 }
 
-fn strata_of(messages: &[v1::Stratum], shape: &Shape, folded: bool) -> Strata {
+fn strata_of(messages: &[v1::Stratum], shape: &Shape, compacted: bool) -> Strata {
     let all = messages
         .iter()
         .map(|s| Stratum {
@@ -228,7 +228,7 @@ fn strata_of(messages: &[v1::Stratum], shape: &Shape, folded: bool) -> Strata {
             minutes: s.minutes,
             part: s.part as u8,
             confirming: s.confirming,
-            cells: s.arms.iter().map(|arm| Cell::restore(arm, folded)).collect(),
+            cells: s.arms.iter().map(|arm| Cell::restore(arm, compacted)).collect(),
         })
         .collect();
     Strata::restore(all, shape.arms, shape.slots.len(), shape.pairs.len())

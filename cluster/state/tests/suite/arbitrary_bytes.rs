@@ -1,4 +1,4 @@
-//! Whatever bytes a log or a snapshot holds, the fold answers: a reply, a violation, or why it cannot be read.
+//! Whatever bytes a log or a snapshot holds, the state machine answers: a reply, a violation, or why it cannot be read.
 
 use crate::driver;
 
@@ -51,7 +51,7 @@ static LIVED: LazyLock<Lived> = LazyLock::new(|| {
     Lived { state: driver.state, entries }
 });
 
-/// Applies entries one after another, as a log would, until the fold stops.
+/// Applies entries one after another, as a log would, until the state machine stops.
 fn applied<'a>(state: &State, entries: impl IntoIterator<Item = &'a [u8]>) {
     let mut state = state.clone();
     let mut effects = Vec::new();

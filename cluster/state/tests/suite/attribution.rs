@@ -7,15 +7,15 @@ use featureops_proto::log::{self, ExposureFact, OutcomeFact, ReceiptFact, entry}
 use featureops_proto::v1::{AutonomyLevel, Verdict};
 
 fn expose(driver: &mut Driver, sequence: u64, experiment: u32, unit: u64, arm: u32, minute: u32) -> Verdict {
-    let mut facts = batch("x", sequence);
-    facts.exposures.push(ExposureFact {
+    let mut events = batch("x", sequence);
+    events.exposures.push(ExposureFact {
         experiment,
         arm,
         unit_hash: unit,
         minute,
         ..ExposureFact::default()
     });
-    verdict(&driver.ingest(vec![facts])[0])
+    verdict(&driver.ingest(vec![events])[0])
 }
 
 fn outcome(
@@ -25,9 +25,9 @@ fn outcome(
     minute: u32,
     receipt: Option<ReceiptFact>,
 ) -> Verdict {
-    let mut facts = batch("y", sequence);
+    let mut events = batch("y", sequence);
     let metric = driver.metric("conversion");
-    facts.outcomes.push(OutcomeFact {
+    events.outcomes.push(OutcomeFact {
         metric,
         unit_hash: unit,
         value: 1,
@@ -35,7 +35,7 @@ fn outcome(
         receipt,
         ..OutcomeFact::default()
     });
-    verdict(&driver.ingest(vec![facts])[0])
+    verdict(&driver.ingest(vec![events])[0])
 }
 
 fn verdict(reply: &log::BatchReply) -> Verdict {
@@ -205,16 +205,16 @@ fn other_bytes_wrong_keys_and_foreign_environments_are_refused() {
     let foreign = log::Batch { unit_key_id: 8, ..batch("p", 2) };
     assert_eq!(d.ingest(vec![foreign])[0].refusal.as_ref().unwrap().code, "WRONG_UNIT_KEY");
     // The same batch twice in one entry counts once and is answered twice alike.
-    let mut facts = batch("p", 3);
+    let mut events = batch("p", 3);
     let metric = d.metric("conversion");
-    facts.outcomes.push(OutcomeFact {
+    events.outcomes.push(OutcomeFact {
         metric,
         unit_hash: 1,
         minute: d.minute(),
         value: 1,
         ..OutcomeFact::default()
     });
-    let replies = d.ingest(vec![facts.clone(), facts]);
+    let replies = d.ingest(vec![events.clone(), events]);
     assert_eq!(replies[0].verdicts, replies[1].verdicts);
     assert!(replies[1].duplicate && !replies[0].duplicate);
 }

@@ -5,7 +5,7 @@ use featureops_proto::log::{self, BatchReply, ExposureFact, OutcomeFact, Receipt
 use featureops_proto::v1::Verdict;
 use featureops_state::State;
 
-/// The largest value at a metric's scale that the door lets in.
+/// The largest value at a metric's scale that validation accepts.
 const EDGE: i64 = 1 << 53;
 
 fn exposure(experiment: u32, unit_hash: u64) -> ExposureFact {
@@ -22,10 +22,10 @@ fn first(reply: &BatchReply) -> Verdict {
 
 /// Sends one outcome by unit, or by a receipt.
 fn revenue(d: &mut Driver, sequence: u64, unit_hash: u64, value: i64, minute: u32) -> Verdict {
-    let mut facts = batch("r", sequence);
+    let mut events = batch("r", sequence);
     let metric = d.metric("revenue");
-    facts.outcomes.push(OutcomeFact { metric, unit_hash, value, minute, ..OutcomeFact::default() });
-    first(&d.ingest(vec![facts])[0])
+    events.outcomes.push(OutcomeFact { metric, unit_hash, value, minute, ..OutcomeFact::default() });
+    first(&d.ingest(vec![events])[0])
 }
 
 #[test]
@@ -51,10 +51,10 @@ fn a_producer_that_skips_rewinds_and_reuses_sequences_counts_each_unit_once() {
         (0, 9, "INVALID_ARGUMENT"),
         (4_001, 8, "again"),
     ] {
-        let mut facts = batch("p", sequence);
-        facts.content_hash = content;
-        facts.exposures.push(exposure(e, content));
-        let reply = d.ingest(vec![facts]).remove(0);
+        let mut events = batch("p", sequence);
+        events.content_hash = content;
+        events.exposures.push(exposure(e, content));
+        let reply = d.ingest(vec![events]).remove(0);
         match expected {
             "" => {
                 assert_eq!((reply.counted, reply.duplicate), (1, false), "{sequence}");
@@ -72,10 +72,10 @@ fn the_65_537th_producer_is_refused_and_nobody_is_evicted() {
     let mut d = Driver::new();
     let e = d.running();
     let of = |n: u64| {
-        let mut facts = batch(&format!("p{n}"), 1);
+        let mut events = batch(&format!("p{n}"), 1);
         // Spread like real hashes: consecutive values all collide in the ledger's table.
-        facts.exposures.push(exposure(e, n.wrapping_mul(0x9E37_79B9_7F4A_7C15)));
-        facts
+        events.exposures.push(exposure(e, n.wrapping_mul(0x9E37_79B9_7F4A_7C15)));
+        events
     };
     let mut refused = 0;
     for chunk in (0..65_537u64).collect::<Vec<_>>().chunks(4_096) {
@@ -94,9 +94,9 @@ fn values_at_the_scales_edge_are_summed_exactly_and_no_further_than_2_57() {
     for sign in [1, -1] {
         let mut d = Driver::new();
         let e = d.running();
-        let mut facts = batch("x", 1);
-        facts.exposures = vec![exposure(e, 1), exposure(e, 2)];
-        d.ingest(vec![facts]);
+        let mut events = batch("x", 1);
+        events.exposures = vec![exposure(e, 1), exposure(e, 2)];
+        d.ingest(vec![events]);
         let minute = d.minute();
         // 2^57 is sixteen times the largest value.
         for n in 0..16 {
@@ -122,9 +122,9 @@ fn events_out_of_time_get_their_verdict_and_are_counted_nowhere() {
     // Exposed three days ago, as far back as an event may lie; the metric's window is an hour.
     let now = d.minute();
     let at = |d: &mut Driver, sequence, minute| {
-        let mut facts = batch("x", sequence);
-        facts.exposures.push(ExposureFact { minute, ..exposure(e, sequence) });
-        first(&d.ingest(vec![facts])[0])
+        let mut events = batch("x", sequence);
+        events.exposures.push(ExposureFact { minute, ..exposure(e, sequence) });
+        first(&d.ingest(vec![events])[0])
     };
     let (oldest, newest) = (now - 72 * 60, now + 5);
     for (sequence, (minute, expected)) in (1..).zip([
@@ -170,7 +170,7 @@ fn a_receipt_that_proves_nothing_here_records_nobody() {
         ..OutcomeFact::default()
     };
     let good = ReceiptFact { experiment: e, arm: 0, generation: 1, minute };
-    for (sequence, (fact, expected)) in (1..).zip([
+    for (sequence, (event, expected)) in (1..).zip([
         (with(ReceiptFact { experiment: 99, ..good }, metric), Verdict::UnknownExperiment),
         (with(ReceiptFact { arm: 2, ..good }, metric), Verdict::UnknownVariant),
         (with(ReceiptFact { arm: u32::MAX, ..good }, metric), Verdict::UnknownVariant),
@@ -181,20 +181,20 @@ fn a_receipt_that_proves_nothing_here_records_nobody() {
         // After the event; and long before it, out of the window.
         (with(ReceiptFact { minute: minute + 1, ..good }, metric), Verdict::BeforeExposure),
     ]) {
-        let mut facts = batch("r", sequence);
-        facts.outcomes.push(fact);
-        let reply = d.ingest(vec![facts]).remove(0);
-        assert_eq!((reply.counted, first(&reply)), (0, expected), "{fact:?}");
+        let mut events = batch("r", sequence);
+        events.outcomes.push(event);
+        let reply = d.ingest(vec![events]).remove(0);
+        assert_eq!((reply.counted, first(&reply)), (0, expected), "{event:?}");
         let rows = u64::from(expected == Verdict::BeforeExposure);
-        assert_eq!(d.state.experiment_view("production", "e").unwrap().rows, rows, "{fact:?}");
+        assert_eq!(d.state.experiment_view("production", "e").unwrap().rows, rows, "{event:?}");
     }
-    // Forged: the door could not verify it, says so, and the outcome joins by its unit.
-    let mut facts = batch("r", 99);
-    facts.exposures.push(exposure(e, 7));
+    // Forged: validation could not verify it, says so, and the outcome joins by its unit.
+    let mut events = batch("r", 99);
+    events.exposures.push(exposure(e, 7));
     let forged =
         OutcomeFact { metric, unit_hash: 7, value: 5, minute, bad_receipt: true, ..OutcomeFact::default() };
-    facts.outcomes.push(OutcomeFact { index: 1, ..forged });
-    let reply = d.ingest(vec![facts]).remove(0);
+    events.outcomes.push(OutcomeFact { index: 1, ..forged });
+    let reply = d.ingest(vec![events]).remove(0);
     assert_eq!((reply.counted, first(&reply)), (2, Verdict::BadReceipt));
     let view = d.state.experiment_view("production", "e").unwrap();
     assert_eq!((view.arms[0].sums[1], view.marked), (5, 1));
@@ -214,8 +214,8 @@ fn an_expired_receipt_is_of_no_use_a_window_after_its_generation() {
     }));
     d.done(log::entry::Command::ResumeFlag(log::ResumeFlag { name: flag(), reason: "y".to_owned() }));
     let by_receipt = |d: &mut Driver, sequence, unit_hash, minute_of_event| {
-        let mut facts = batch("r", sequence);
-        facts.outcomes.push(OutcomeFact {
+        let mut events = batch("r", sequence);
+        events.outcomes.push(OutcomeFact {
             metric,
             unit_hash,
             value: 5,
@@ -223,7 +223,7 @@ fn an_expired_receipt_is_of_no_use_a_window_after_its_generation() {
             receipt: Some(ReceiptFact { experiment: e, arm: 0, generation: 1, minute }),
             ..OutcomeFact::default()
         });
-        first(&d.ingest(vec![facts])[0])
+        first(&d.ingest(vec![events])[0])
     };
     d.tick(61 * 60_000);
     assert_eq!(by_receipt(&mut d, 1, 1, minute + 60), Verdict::Counted);
@@ -237,9 +237,9 @@ fn took(hash: impl Fn(u64) -> u64) -> std::time::Duration {
     let e = d.running();
     let begin = std::time::Instant::now();
     for sequence in 1..=40_u64 {
-        let mut facts = batch("p", sequence);
-        facts.exposures = (sequence * 4_096..(sequence + 1) * 4_096).map(|u| exposure(e, hash(u))).collect();
-        assert_eq!(d.ingest(vec![facts])[0].counted, 4_096);
+        let mut events = batch("p", sequence);
+        events.exposures = (sequence * 4_096..(sequence + 1) * 4_096).map(|u| exposure(e, hash(u))).collect();
+        assert_eq!(d.ingest(vec![events])[0].counted, 4_096);
         d.log.iter_mut().for_each(Vec::clear);
     }
     begin.elapsed()
@@ -263,10 +263,10 @@ fn a_million_units_in_one_shard_are_counted_as_any() {
     let hash = |unit: u64| (171 << 56) | ((unit + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 8);
     let all: Vec<u64> = (0..UNITS).collect();
     for (sequence, chunk) in (1..).zip(all.chunks(4_096)) {
-        let mut facts = batch("p", sequence);
+        let mut events = batch("p", sequence);
         let of = |unit: &u64| ExposureFact { arm: (*unit % 2) as u32, ..exposure(e, hash(*unit)) };
-        facts.exposures = chunk.iter().map(of).collect();
-        assert_eq!(d.ingest(vec![facts])[0].counted as usize, chunk.len());
+        events.exposures = chunk.iter().map(of).collect();
+        assert_eq!(d.ingest(vec![events])[0].counted as usize, chunk.len());
         // What it took is not kept for a replay.
         d.log.iter_mut().for_each(Vec::clear);
     }

@@ -20,9 +20,9 @@ fn expose(driver: &mut Driver, experiment: u32, units: std::ops::Range<u64>, seq
     let all: Vec<u64> = units.collect();
     let mut verdicts = Vec::new();
     for units in all.chunks(4_000) {
-        let mut facts = batch("p", *sequence);
+        let mut events = batch("p", *sequence);
         *sequence += 1;
-        facts.exposures = (0..)
+        events.exposures = (0..)
             .zip(units)
             .map(|(index, unit)| ExposureFact {
                 index,
@@ -33,7 +33,7 @@ fn expose(driver: &mut Driver, experiment: u32, units: std::ops::Range<u64>, seq
                 ..ExposureFact::default()
             })
             .collect();
-        verdicts.extend(driver.ingest(vec![facts]).remove(0).verdicts.iter().map(|v| v.verdict));
+        verdicts.extend(driver.ingest(vec![events]).remove(0).verdicts.iter().map(|v| v.verdict));
     }
     verdicts
 }
@@ -118,8 +118,8 @@ fn a_full_experiment_refuses_no_unit_and_evicts_none_by_age() {
 
     // Outcomes: of kept ones as ever, of the others a verdict, at once: they do not wait for an exposure.
     let (revenue, minute) = (driver.metric("revenue"), driver.minute());
-    let mut facts = batch("p", sequence);
-    facts.outcomes = (0..400_u32)
+    let mut events = batch("p", sequence);
+    events.outcomes = (0..400_u32)
         .map(|index| OutcomeFact {
             index,
             metric: revenue,
@@ -129,16 +129,16 @@ fn a_full_experiment_refuses_no_unit_and_evicts_none_by_age() {
             ..OutcomeFact::default()
         })
         .collect();
-    let reply = driver.ingest(vec![facts]).remove(0);
+    let reply = driver.ingest(vec![events]).remove(0);
     let kept = (0..400).filter(|unit| hash(*unit) >> 56 < parts).count();
     assert_eq!(reply.counted as usize, kept);
     assert!(reply.verdicts.iter().all(|verdict| verdict.verdict == Verdict::Thinned as i32));
     driver.state.check().unwrap();
 
     // A loss is of units that mostly would not count.
-    let mut facts = batch("p", sequence + 1);
-    facts.lost = vec![featureops_proto::log::LostExposures { experiment: number, count: 80 }];
-    driver.ingest(vec![facts]);
+    let mut events = batch("p", sequence + 1);
+    events.lost = vec![featureops_proto::log::LostExposures { experiment: number, count: 80 }];
+    driver.ingest(vec![events]);
     assert_eq!(driver.state.experiment_view("production", "e").unwrap().lost, 20);
 }
 
@@ -184,7 +184,7 @@ fn what_is_left_has_the_same_means_and_the_same_effect() {
         let activity = |unit: u64| 8 - unit / 500;
         let units = || (0..4_000_u64).map(|unit| (unit, hash(unit + 10_000 * run)));
         for (sequence, chunk) in (1..).zip(units().collect::<Vec<_>>().chunks(1_000)) {
-            let mut facts = batch("p", sequence);
+            let mut events = batch("p", sequence);
             for (index, (unit, unit_hash)) in (0_u32..).zip(chunk) {
                 let (arm, minute) = ((unit % 2) as u32, driver.minute());
                 let exposure = ExposureFact {
@@ -195,9 +195,9 @@ fn what_is_left_has_the_same_means_and_the_same_effect() {
                     minute,
                     ..ExposureFact::default()
                 };
-                facts.exposures.push(exposure);
+                events.exposures.push(exposure);
                 let value = (activity(*unit) * if arm == 1 { 110 } else { 100 }) as i64;
-                facts.outcomes.push(OutcomeFact {
+                events.outcomes.push(OutcomeFact {
                     index,
                     metric: revenue,
                     unit_hash: *unit_hash,
@@ -206,7 +206,7 @@ fn what_is_left_has_the_same_means_and_the_same_effect() {
                     ..OutcomeFact::default()
                 });
             }
-            driver.ingest(vec![facts]);
+            driver.ingest(vec![events]);
         }
         let view = driver.state.experiment_view("production", "e").unwrap();
         assert!(view.kept < 0.5);
@@ -223,20 +223,20 @@ fn what_is_left_has_the_same_means_and_the_same_effect() {
     assert!((difference - 0.1).abs() < 0.02, "{difference}");
 }
 
-/// Over all, the experiment with most sums folds first; and one an entry, so that no entry waits for many.
+/// Over all, the experiment with most sums is compacted first; and one an entry, so that no entry waits for many.
 #[test]
-fn over_all_the_largest_sums_fold_one_experiment_an_entry() {
+fn the_cluster_budget_compacts_the_largest_experiment_one_per_entry() {
     let mut driver = Driver::new();
     let first = driver.running();
     let mut sequence = 1;
     expose(&mut driver, first, 0..50, &mut sequence);
     let (revenue, minute) = (driver.metric("revenue"), driver.minute());
     let outcomes = |driver: &mut Driver, units: std::ops::Range<u64>, sequence: &mut u64| {
-        let mut facts = batch("p", *sequence);
+        let mut events = batch("p", *sequence);
         *sequence += 1;
         for (index, unit) in (0_u32..).zip(units) {
             let unit_hash = hash(unit);
-            facts.outcomes.push(OutcomeFact {
+            events.outcomes.push(OutcomeFact {
                 index,
                 metric: revenue,
                 unit_hash,
@@ -245,7 +245,7 @@ fn over_all_the_largest_sums_fold_one_experiment_an_entry() {
                 ..OutcomeFact::default()
             });
         }
-        driver.ingest(vec![facts]).remove(0).counted
+        driver.ingest(vec![events]).remove(0).counted
     };
     assert_eq!(outcomes(&mut driver, 0..30, &mut sequence), 30);
     done(driver.command(entry::Command::StopExperiment(featureops_proto::log::StopExperiment {
@@ -258,17 +258,17 @@ fn over_all_the_largest_sums_fold_one_experiment_an_entry() {
     expose(&mut driver, second, 100..150, &mut sequence);
     assert_eq!(outcomes(&mut driver, 100..120, &mut sequence), 20);
     assert_eq!(driver.state.budgets_status().sums, 50);
-    let folded = |driver: &Driver| {
+    let compacted = |driver: &Driver| {
         ["e", "f"].map(|name| driver.state.experiment_view("production", name).unwrap().folded)
     };
     done(driver.command(set(Budgets { sums: 40, ..Budgets::default() }, false)));
     driver.tick(500);
-    assert_eq!((folded(&driver), driver.state.budgets_status().sums), ([true, false], 20));
+    assert_eq!((compacted(&driver), driver.state.budgets_status().sums), ([true, false], 20));
     // Both over their own budget: one an entry.
     done(driver.command(set(Budgets { experiment_sums: 10, ..Budgets::default() }, false)));
-    assert_eq!(folded(&driver), [true, false]);
+    assert_eq!(compacted(&driver), [true, false]);
     driver.tick(500);
-    assert_eq!((folded(&driver), driver.state.budgets_status().sums), ([true, true], 0));
+    assert_eq!((compacted(&driver), driver.state.budgets_status().sums), ([true, true], 0));
     let audit = driver.state.audit(0, 20);
     assert_eq!(audit.iter().filter(|record| record.action == "experiment.fold").count(), 2);
     // Sums go on, in clusters, and what each unit had counts as before.
@@ -285,7 +285,7 @@ fn over_all_the_largest_sums_fold_one_experiment_an_entry() {
         120
     );
     driver.state.check().unwrap();
-    // A snapshot that lost what the fold made is damage, not a ledger without sums.
+    // A snapshot that lost what compaction made is damage, not a ledger without sums.
     let sections = driver.state.sections();
     assert_eq!(State::from_sections(&sections).unwrap().digest(), driver.state.digest());
     for number in [first, second] {

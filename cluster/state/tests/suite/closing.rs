@@ -27,14 +27,14 @@ fn only_users_from_before_the_close_enroll_and_their_events_count() {
     d.tick(5_000);
     let now_ms = d.now_ms;
     let signed_in = ExposureFact { anonymous_hash: user(1), ..exposure(experiment, 1, user(5), now_ms) };
-    for (fact, verdicts) in [
+    for (event, verdicts) in [
         (exposure(experiment, 1, user(1), now_ms), &[Verdict::Repeated][..]),
         (exposure(experiment, 0, user(2), before_ms), &[]),
         (exposure(experiment, 0, user(3), now_ms), &[Verdict::EnrollmentClosed]),
         (exposure(experiment, 0, user(4), 0), &[Verdict::EnrollmentClosed]),
         (signed_in, &[Verdict::Repeated]),
     ] {
-        assert_eq!(d.send(|batch| batch.exposures.push(fact.clone())), verdicts, "{fact:?}");
+        assert_eq!(d.send(|batch| batch.exposures.push(event.clone())), verdicts, "{event:?}");
     }
     for number in 2..=5 {
         d.send(|batch| batch.outcomes.push(outcome(metric, user(number), 1, now_ms)));
@@ -63,8 +63,8 @@ fn the_weights_of_a_closed_experiment_stay() {
 fn nodes_know_the_enrolled_accounts_once_enrollment_closes() {
     let mut d = Driver::at_level(6);
     let experiment = d.run("e", |own| own.unit_attribute = "accountId".to_owned());
-    let fact = ExposureFact { user_hash: user(9), ..exposure(experiment, 1, user(1), d.now_ms) };
-    d.send(|batch| batch.exposures.push(fact));
+    let event = ExposureFact { user_hash: user(9), ..exposure(experiment, 1, user(1), d.now_ms) };
+    d.send(|batch| batch.exposures.push(event));
     d.done(close());
     let mut identities = Identities::default();
     identities.refresh(&d.state);

@@ -1,5 +1,5 @@
 //! Covariates and capped metrics against a naive model that keeps every unit with its whole story: their moments and products
-//! before and after folds, halvings and erasures, and what may be declared.
+//! before and after compactions, halvings and erasures, and what may be declared.
 
 use crate::driver;
 
@@ -95,7 +95,7 @@ struct Unit {
     twice: bool,
 }
 
-/// What a cluster keeps of a unit that was erased after the fold.
+/// What a cluster keeps of a unit that was erased after compaction.
 struct Ghost {
     unit: u64,
     arm: u32,
@@ -116,7 +116,7 @@ impl Model {
         unit: u64,
         (arm, minute): (u32, u32),
         told: [Option<i64>; 2],
-        folded: bool,
+        compacted: bool,
         now_ms: i64,
     ) {
         let known = self.units.entry(unit).or_default();
@@ -153,7 +153,7 @@ impl Model {
             [.., last] if last.arm == arm => {}
             [only] => {
                 let first = only.covariates;
-                known.stays.push(stay(if folded { values } else { first }, None));
+                known.stays.push(stay(if compacted { values } else { first }, None));
             }
             [first, last, ..] => known.twice |= !(first.arm == arm && minute <= last.minute),
         }
@@ -227,7 +227,7 @@ struct Small {
 struct End {
     driver: Driver,
     kept: u64,
-    folded: bool,
+    compacted: bool,
     ghosts: usize,
 }
 
@@ -245,10 +245,10 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
     let numbers = METRICS.map(|name| d.metric(name));
     let mut model = Model::default();
     let mut kept = 256;
-    let folded = |d: &Driver| d.state.experiment_view("production", "e").unwrap().folded;
+    let compacted = |d: &Driver| d.state.experiment_view("production", "e").unwrap().folded;
     for (at, step) in steps.iter().enumerate() {
-        let mut facts = batch("p", at as u64 + 1);
-        let was_folded = folded(&d);
+        let mut events = batch("p", at as u64 + 1);
+        let was_compacted = compacted(&d);
         let halve = |model: &mut Model, kept: &mut u64| {
             *kept /= 2;
             model.units.retain(|unit, _| !is_out(*unit, *kept));
@@ -276,7 +276,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
             }
             Step::Expose { unit, arm, back, told: values } => {
                 let minute = d.minute() - back;
-                facts.exposures.push(ExposureFact {
+                events.exposures.push(ExposureFact {
                     experiment: number,
                     arm,
                     unit_hash: hash(unit),
@@ -284,9 +284,9 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
                     covariates: told(&values),
                     ..ExposureFact::default()
                 });
-                d.ingest(vec![facts]);
+                d.ingest(vec![events]);
                 if room(&mut model, &mut kept, unit) {
-                    model.expose(unit, (arm, minute), values, was_folded, d.now_ms);
+                    model.expose(unit, (arm, minute), values, was_compacted, d.now_ms);
                 }
             }
             Step::Outcome { unit, metric, value, receipt } => {
@@ -296,7 +296,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
                 if receipt.is_none() && !known(&model, unit) {
                     continue;
                 }
-                facts.outcomes.push(OutcomeFact {
+                events.outcomes.push(OutcomeFact {
                     metric: numbers[metric],
                     unit_hash: hash(unit),
                     value,
@@ -309,12 +309,12 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
                     }),
                     ..OutcomeFact::default()
                 });
-                d.ingest(vec![facts]);
+                d.ingest(vec![events]);
                 if let Some(arm) = receipt {
                     if !room(&mut model, &mut kept, unit) {
                         continue;
                     }
-                    model.expose(unit, (arm, minute), [None, None], was_folded, d.now_ms);
+                    model.expose(unit, (arm, minute), [None, None], was_compacted, d.now_ms);
                     model.units.get_mut(&unit).unwrap().stays[0].marked_ms = Some(d.now_ms);
                 }
                 if !model.counts(unit, minute) {
@@ -338,7 +338,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
                     unit_hash: hash(unit),
                 }));
                 for stay in model.units.remove(&unit).into_iter().flat_map(|known| known.stays) {
-                    if was_folded {
+                    if was_compacted {
                         let [_, revenue, _, clicks, first, second] = stay.values();
                         let values = [0, revenue, 0, clicks, first, second];
                         model.ghosts.push(Ghost { unit, arm: stay.arm, minute: stay.minute, values });
@@ -355,7 +355,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
     for stratum in &view.strata {
         let span = stratum.start_minute..stratum.start_minute + stratum.minutes;
         for (arm, cell) in (0u32..).zip(&stratum.arms) {
-            // By unit: each a cluster of its own, before the fold.
+            // By unit: each a cluster of its own, before compaction.
             let mut groups = BTreeMap::<u64, (i128, [i128; SLOTS])>::new();
             let mut own = [(0, 0); SLOTS];
             let mut units = 0;
@@ -412,7 +412,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
         }
     }
     prop_assert_eq!(again.digest(), d.state.digest());
-    Ok(End { kept, folded: view.folded, ghosts: model.ghosts.len(), driver: d })
+    Ok(End { kept, compacted: view.folded, ghosts: model.ghosts.len(), driver: d })
 }
 
 proptest! {
@@ -421,11 +421,11 @@ proptest! {
     #[test]
     fn products_equal_the_naive_model(steps in proptest::collection::vec(step(), 1..160)) {
         let end = run(&steps, Small::default())?;
-        prop_assert!(!end.folded && end.kept == 256);
+        prop_assert!(!end.compacted && end.kept == 256);
     }
 
     #[test]
-    fn after_folds_halvings_and_erasures_they_equal_a_recomputation(
+    fn after_compactions_halvings_and_erasures_they_equal_a_recomputation(
         steps in proptest::collection::vec(step(), 1..160),
         units in prop_oneof![Just(0u64), 6u64..20],
         sums in 1u64..40,
@@ -437,7 +437,7 @@ proptest! {
 
 /// All of it in one story, so that the tests above cannot be empty ones; and a snapshot at every place in its log.
 #[test]
-fn folded_halved_and_erased_with_a_snapshot_anywhere() {
+fn compacted_halved_and_erased_with_a_snapshot_anywhere() {
     let steps: Vec<Step> = (0..120u64)
         .map(|at| match at % 8 {
             0 | 3 => {
@@ -450,7 +450,13 @@ fn folded_halved_and_erased_with_a_snapshot_anywhere() {
         })
         .collect();
     let end = run(&steps, Small { units: 0, sums: 12, capped: 5 }).unwrap();
-    assert!(end.folded && end.kept < 256 && end.ghosts > 0, "{} {} {}", end.folded, end.kept, end.ghosts);
+    assert!(
+        end.compacted && end.kept < 256 && end.ghosts > 0,
+        "{} {} {}",
+        end.compacted,
+        end.kept,
+        end.ghosts
+    );
     for place in 0..end.driver.log.len() {
         let mut again = State::new();
         for (at, entry) in end.driver.log.iter().enumerate() {
@@ -466,19 +472,19 @@ fn folded_halved_and_erased_with_a_snapshot_anywhere() {
 #[test]
 fn missing_is_told_from_zero_and_absurd_values_are_missing() {
     let (mut d, number) = running(&["before", "visits"]);
-    let facts = [
+    let events = [
         told(&[Some(0), None]),
         Vec::new(),
         told(&[Some(1)]),
         told(&[Some(i64::MAX), Some(1 << 53)]),
         told(&[Some(-(1 << 53)), Some(i64::MIN)]),
     ];
-    for (unit, covariates) in (0u64..).zip(facts) {
-        let mut facts = batch("p", unit + 1);
-        let fact =
+    for (unit, covariates) in (0u64..).zip(events) {
+        let mut events = batch("p", unit + 1);
+        let event =
             ExposureFact { experiment: number, unit_hash: hash(unit), covariates, ..Default::default() };
-        facts.exposures.push(fact);
-        assert_eq!(d.ingest(vec![facts])[0].counted, 1);
+        events.exposures.push(event);
+        assert_eq!(d.ingest(vec![events])[0].counted, 1);
     }
     let view = d.state.experiment_view("production", "e").unwrap();
     let missing: Vec<_> =
@@ -565,10 +571,10 @@ fn full_of_capped_sums_units_leave_and_none_is_refused_before_the_last_part() {
     let metric = d.metric("spend");
     let mut verdicts = BTreeMap::<i32, u32>::new();
     for unit in 0..40u64 {
-        let (unit_hash, mut facts) = (unit << 58 | unit, batch("p", unit + 1));
-        facts.exposures.push(ExposureFact { experiment: number, unit_hash, ..ExposureFact::default() });
-        facts.outcomes.push(OutcomeFact { index: 1, metric, unit_hash, value: 5, ..OutcomeFact::default() });
-        for verdict in &d.ingest(vec![facts])[0].verdicts {
+        let (unit_hash, mut events) = (unit << 58 | unit, batch("p", unit + 1));
+        events.exposures.push(ExposureFact { experiment: number, unit_hash, ..ExposureFact::default() });
+        events.outcomes.push(OutcomeFact { index: 1, metric, unit_hash, value: 5, ..OutcomeFact::default() });
+        for verdict in &d.ingest(vec![events])[0].verdicts {
             *verdicts.entry(verdict.verdict).or_default() += 1;
         }
     }
@@ -576,10 +582,10 @@ fn full_of_capped_sums_units_leave_and_none_is_refused_before_the_last_part() {
     assert_eq!((view.capped, view.kept), (4, 16.0 / 256.0));
     assert_eq!(verdicts.keys().copied().collect::<Vec<_>>(), [Verdict::Thinned as i32]);
     for unit in 40..42u64 {
-        let (unit_hash, mut facts) = (unit, batch("p", unit + 1));
-        facts.exposures.push(ExposureFact { experiment: number, unit_hash, ..ExposureFact::default() });
-        facts.outcomes.push(OutcomeFact { index: 1, metric, unit_hash, value: 5, ..OutcomeFact::default() });
-        assert_eq!(d.ingest(vec![facts])[0].verdicts[0].verdict, Verdict::NoRoom as i32);
+        let (unit_hash, mut events) = (unit, batch("p", unit + 1));
+        events.exposures.push(ExposureFact { experiment: number, unit_hash, ..ExposureFact::default() });
+        events.outcomes.push(OutcomeFact { index: 1, metric, unit_hash, value: 5, ..OutcomeFact::default() });
+        assert_eq!(d.ingest(vec![events])[0].verdicts[0].verdict, Verdict::NoRoom as i32);
     }
     d.state.check().unwrap();
 }

@@ -329,7 +329,7 @@ fn a_command_compiled_against_what_has_moved_is_refused_without_a_trace_and_may_
     let seen = d.state.definitions("production");
     assert_eq!((d.state.environment("production").environment_version, seen), (0, 1));
 
-    // The flag first, the environment second: the environment's door has not seen the flag.
+    // The flag first, the environment second: the environment's validation has not seen the flag.
     done(d.propose(set_flag(0)));
     let (audited, changed) = (d.state.audit(0, 100).len(), d.state.digest());
     let refused = refusal(d.propose(set_environment(seen)));

@@ -63,7 +63,7 @@ fn walk(steps: &[Step], without: Option<u64>) -> (Driver, u32) {
     let experiment = d.running();
     let metrics = ["conversion", "revenue", "clicks"].map(|name| d.metric(name));
     for (at, step) in steps.iter().enumerate() {
-        let mut facts = batch("p", at as u64 + 1);
+        let mut events = batch("p", at as u64 + 1);
         let now = d.minute();
         match *step {
             Step::Tick { seconds } => {
@@ -71,14 +71,14 @@ fn walk(steps: &[Step], without: Option<u64>) -> (Driver, u32) {
                 continue;
             }
             Step::Expose { unit, .. } | Step::Outcome { unit, .. } if without == Some(unit) => continue,
-            Step::Expose { unit, arm, back } => facts.exposures.push(ExposureFact {
+            Step::Expose { unit, arm, back } => events.exposures.push(ExposureFact {
                 experiment,
                 arm,
                 unit_hash: hash(unit),
                 minute: now - back,
                 ..ExposureFact::default()
             }),
-            Step::Outcome { unit, metric, value, back, receipt } => facts.outcomes.push(OutcomeFact {
+            Step::Outcome { unit, metric, value, back, receipt } => events.outcomes.push(OutcomeFact {
                 metric: metrics[metric],
                 unit_hash: hash(unit),
                 value,
@@ -92,7 +92,7 @@ fn walk(steps: &[Step], without: Option<u64>) -> (Driver, u32) {
                 ..OutcomeFact::default()
             }),
         }
-        d.ingest(vec![facts]);
+        d.ingest(vec![events]);
     }
     (d, experiment)
 }
@@ -149,10 +149,10 @@ fn a_unit_goes_with_everything_that_names_it_and_begins_afresh() {
         |arm, unit_hash, minute| ExposureFact { experiment: e, arm, unit_hash, minute, ..Default::default() };
     let outcome =
         |metric, unit_hash, value| OutcomeFact { metric, unit_hash, value, minute, ..Default::default() };
-    let mut facts = batch("p", 1);
-    facts.exposures = vec![exposure(0, 5, minute - 1), exposure(1, 5, minute), exposure(0, 6, minute)];
-    facts.outcomes = vec![outcome(conversion, 5, 1), outcome(revenue, 5, 1_234), outcome(revenue, 6, 10)];
-    d.ingest(vec![facts.clone()]);
+    let mut events = batch("p", 1);
+    events.exposures = vec![exposure(0, 5, minute - 1), exposure(1, 5, minute), exposure(0, 6, minute)];
+    events.outcomes = vec![outcome(conversion, 5, 1), outcome(revenue, 5, 1_234), outcome(revenue, 6, 10)];
+    d.ingest(vec![events.clone()]);
     let mut waits = batch("p", 2);
     waits.outcomes = vec![outcome(revenue, 9, 1), outcome(revenue, 9, 2), outcome(revenue, 10, 3)];
     d.ingest(vec![waits]);
@@ -181,7 +181,7 @@ fn a_unit_goes_with_everything_that_names_it_and_begins_afresh() {
     assert_eq!((d.state.erasures().count, d.state.erasures().position), (2, position + 1));
 
     // The batch that was counted stays counted; a new one begins afresh, and what waited no longer joins.
-    assert!(d.ingest(vec![facts])[0].duplicate);
+    assert!(d.ingest(vec![events])[0].duplicate);
     let mut afresh = batch("p", 3);
     afresh.exposures = vec![exposure(1, 5, minute), exposure(0, 9, minute)];
     assert_eq!(d.ingest(vec![afresh])[0].counted, 2);
@@ -204,9 +204,9 @@ fn a_young_mark_goes_and_a_settled_one_stays_a_number() {
         receipt: Some(ReceiptFact { experiment: e, arm: 0, generation: 1, minute }),
         ..OutcomeFact::default()
     };
-    let mut facts = batch("p", 1);
-    facts.outcomes = vec![by_receipt(1), by_receipt(2)];
-    d.ingest(vec![facts]);
+    let mut events = batch("p", 1);
+    events.outcomes = vec![by_receipt(1), by_receipt(2)];
+    d.ingest(vec![events]);
     assert_eq!(erased(&mut d, ALL, 1).marks, 1);
     assert_eq!(d.state.experiment_view("production", "e").unwrap().marked, 1);
     d.tick(61_000);
@@ -221,9 +221,9 @@ fn only_a_person_erases_and_the_audit_does_not_tell_whom() {
     let unit = 0x0123_4567_89ab_cdef_u64;
     let mut d = Driver::new();
     let e = d.running();
-    let mut facts = batch("p", 1);
-    facts.exposures.push(ExposureFact { experiment: e, unit_hash: unit, ..ExposureFact::default() });
-    d.ingest(vec![facts]);
+    let mut events = batch("p", 1);
+    events.exposures.push(ExposureFact { experiment: e, unit_hash: unit, ..ExposureFact::default() });
+    d.ingest(vec![events]);
     for kind in [principal::Kind::Agent, principal::Kind::System] {
         let other = Principal { kind: kind as i32, id: "bot".to_owned(), verified: true };
         assert_eq!(refusal(d.command_as(other, erase(ALL, unit))).code, "NOT_PERMITTED");

@@ -58,7 +58,7 @@ fn a_command_of_a_later_level_waits_until_every_member_knows_it() {
     assert!(refused.message.contains("node 2 is a member and was not asked"), "{}", refused.message);
     assert_eq!(driver.refused(raise(2, &[])), "INVALID_ARGUMENT");
     assert_eq!(refusal(driver.command_as(agent(), raise(2, &[(1, 2), (2, 2)]))).code, "NOT_PERMITTED");
-    // Nobody that knows it said so: refused on every build alike, and no fold stops.
+    // Nobody that knows it said so: refused on every build alike, and no node halts.
     assert_eq!(driver.refused(raise(99, &[(1, 2), (2, 2)])), "WRONG_STATE");
     assert_eq!(driver.state.feature_level(), 1);
     assert!(driver.state.sections().len() == first.len() + 1, "a level of 1 is written down nowhere");

@@ -1,7 +1,7 @@
 //! Decisions of guarded flags: fencing, autonomy, their effect on shares, and reverting them.
 
+mod bypasses;
 mod holds;
-mod side_doors;
 
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, Reply, entry::Command};

@@ -270,9 +270,9 @@ fn an_outcome_joins_no_experiment_that_started_behind_it() {
     d.running();
     let metric = d.metric("conversion");
     let outcome = |sequence| {
-        let mut facts = batch("y", sequence);
-        facts.outcomes.push(log::OutcomeFact { metric, unit_hash: 9, value: 1, ..Default::default() });
-        facts
+        let mut events = batch("y", sequence);
+        events.outcomes.push(log::OutcomeFact { metric, unit_hash: 9, value: 1, ..Default::default() });
+        events
     };
     let reply = d.ingest(vec![outcome(1)]);
     assert_eq!(reply[0].verdicts[0].verdict, Verdict::Waiting as i32);
@@ -284,9 +284,14 @@ fn an_outcome_joins_no_experiment_that_started_behind_it() {
     assert_eq!(restored.digest(), d.state.digest());
     d.state = restored;
     d.ingest(vec![outcome(2)]);
-    let mut facts = batch("x", 1);
-    facts.exposures.push(log::ExposureFact { experiment: later, unit_hash: 9, arm: 1, ..Default::default() });
-    d.ingest(vec![facts]);
+    let mut events = batch("x", 1);
+    events.exposures.push(log::ExposureFact {
+        experiment: later,
+        unit_hash: 9,
+        arm: 1,
+        ..Default::default()
+    });
+    d.ingest(vec![events]);
     let view = d.state.experiment_view("production", "later").unwrap();
     assert_eq!(
         view.arms[1].sums[0], 1,

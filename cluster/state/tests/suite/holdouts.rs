@@ -133,8 +133,10 @@ fn a_users_first_slot_stands_and_passes_from_their_device_until_they_are_erased(
         identities.refresh(&d.state);
         [1, 2, 3].map(|number| identities.holdout_slot("production", "q1", user(number)))
     };
-    let fact = |number, slot| HoldoutSlotFact { holdout: "q1".to_owned(), user_hash: user(number), slot };
-    d.send(|batch| batch.holdout_slots = vec![fact(1, 7), fact(1, 9_000), fact(2, 10_000), fact(3, 8_000)]);
+    let event = |number, slot| HoldoutSlotFact { holdout: "q1".to_owned(), user_hash: user(number), slot };
+    d.send(|batch| {
+        batch.holdout_slots = vec![event(1, 7), event(1, 9_000), event(2, 10_000), event(3, 8_000)]
+    });
     let link = |number| LinkFact { anonymous_hash: user(1), user_hash: user(number) };
     d.send(|batch| batch.links = vec![link(2), link(3)]);
     d.restart();

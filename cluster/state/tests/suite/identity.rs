@@ -28,12 +28,12 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
     let draw = |purpose: u8, below: u64| xxh3_64_with_seed(&[purpose], seed << 32 | step) % below;
     let (unit_hash, other) = (hash(draw(0, IDS)), hash(draw(1, IDS)));
     let anonymous_hash = if draw(2, 3) == 0 && other != unit_hash { other } else { 0 };
-    let mut facts = log::Batch {
+    let mut events = log::Batch {
         from_browser: draw(3, 2) == 0,
         message_ids: vec![draw(4, 200)],
         ..batch("shop", step + 1)
     };
-    facts.links.extend((anonymous_hash != 0).then_some(LinkFact { anonymous_hash, user_hash: unit_hash }));
+    events.links.extend((anonymous_hash != 0).then_some(LinkFact { anonymous_hash, user_hash: unit_hash }));
     match draw(5, 20) {
         0 => {
             let parent = "environments/production".to_owned();
@@ -41,7 +41,7 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
         }
         1..8 => {
             let (arm, second) = (draw(6, 2) as u32, draw(7, 60) as u32 + 1);
-            facts.exposures.push(ExposureFact {
+            events.exposures.push(ExposureFact {
                 experiment,
                 arm,
                 unit_hash,
@@ -52,7 +52,7 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
         }
         _ => {
             let metric = driver.metric("revenue");
-            facts.outcomes.push(OutcomeFact {
+            events.outcomes.push(OutcomeFact {
                 metric,
                 unit_hash,
                 anonymous_hash,
@@ -61,7 +61,7 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
             });
         }
     }
-    Command::Ingest(log::Ingest { batches: vec![facts] })
+    Command::Ingest(log::Ingest { batches: vec![events] })
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn no_event_counts_twice_however_ids_are_linked() {
         let mut sent = std::collections::BTreeSet::new();
         for step in 0..150 {
             let Command::Ingest(ingest) = command(&driver, experiment, seed, step) else { continue };
-            let facts = &ingest.batches[0];
-            sent.extend(facts.outcomes.first().map(|_| match facts.message_ids[0] {
+            let events = &ingest.batches[0];
+            sent.extend(events.outcomes.first().map(|_| match events.message_ids[0] {
                 0 => (0, step),
                 id => (id, 0),
             }));

@@ -10,7 +10,7 @@ use prost::Message as _;
 const EXPERIMENTS: usize = 6;
 const UNITS: u64 = 1_500;
 
-/// A few numbers that look like chance.
+/// A small pseudo-random generator.
 struct Numbers(u64);
 
 impl Numbers {
@@ -57,18 +57,18 @@ fn shared() -> (Driver, Vec<u32>) {
         numbers.push(driver.state.experiment("production", &name).unwrap().number);
     }
     driver.tick(600_000);
-    let mut chance = Numbers(1);
+    let mut rng = Numbers(1);
     let mut sequence = 0;
     for (at, number) in numbers.iter().enumerate() {
         for turn in 0..2 {
-            let mut facts = batch("x", {
+            let mut events = batch("x", {
                 sequence += 1;
                 sequence
             });
             for unit in 0..UNITS {
                 // The second time a few cross, and fewer cross back.
-                if (turn == 0 && unit % 7 != at as u64) || (turn == 1 && chance.below(20) == 0) {
-                    facts.exposures.push(ExposureFact {
+                if (turn == 0 && unit % 7 != at as u64) || (turn == 1 && rng.below(20) == 0) {
+                    events.exposures.push(ExposureFact {
                         index: unit as u32,
                         experiment: *number,
                         arm: ((unit + turn) % 2) as u32,
@@ -84,22 +84,22 @@ fn shared() -> (Driver, Vec<u32>) {
                     });
                 }
             }
-            driver.ingest(vec![facts]);
+            driver.ingest(vec![events]);
         }
     }
     (driver, numbers)
 }
 
 /// Of three metrics, of units known and unknown, early and late, some of them nothing.
-fn outcomes(driver: &Driver, chance: &mut Numbers) -> Vec<OutcomeFact> {
+fn outcomes(driver: &Driver, rng: &mut Numbers) -> Vec<OutcomeFact> {
     let metrics = ["conversion", "revenue", "clicks"].map(|name| driver.metric(name));
     (0..1_200)
         .map(|index| OutcomeFact {
             index,
-            metric: metrics[chance.below(3) as usize],
-            unit_hash: hash(chance.below(UNITS + 200)),
-            value: chance.below(400) as i64 - 100,
-            minute: driver.minute() - chance.below(8) as u32,
+            metric: metrics[rng.below(3) as usize],
+            unit_hash: hash(rng.below(UNITS + 200)),
+            value: rng.below(400) as i64 - 100,
+            minute: driver.minute() - rng.below(8) as u32,
             ..OutcomeFact::default()
         })
         .collect()
@@ -107,9 +107,9 @@ fn outcomes(driver: &Driver, chance: &mut Numbers) -> Vec<OutcomeFact> {
 
 fn report(driver: &mut Driver, sequence: &mut u64, outcomes: &[OutcomeFact]) -> Vec<(u32, i32)> {
     *sequence += 1;
-    let mut facts = batch("y", *sequence);
-    facts.outcomes = outcomes.to_vec();
-    driver.ingest(vec![facts]).remove(0).verdicts.iter().map(|v| (v.index, v.verdict)).collect()
+    let mut events = batch("y", *sequence);
+    events.outcomes = outcomes.to_vec();
+    driver.ingest(vec![events]).remove(0).verdicts.iter().map(|v| (v.index, v.verdict)).collect()
 }
 
 /// Names and bytes; without the positions in the log at which moments were frozen.
@@ -133,10 +133,10 @@ fn ledgers(driver: &Driver) -> Vec<(String, Vec<u8>)> {
 #[test]
 fn a_run_in_the_order_of_the_tables_is_what_its_outcomes_are_one_by_one() {
     let ((mut together, numbers), (mut single, _)) = (shared(), shared());
-    let mut chance = Numbers(2);
+    let mut rng = Numbers(2);
     let (mut first, mut second) = (0, 0);
     for round in 0..3 {
-        let outcomes = outcomes(&together, &mut chance);
+        let outcomes = outcomes(&together, &mut rng);
         let all = report(&mut together, &mut first, &outcomes);
         // Too few at a time to be sorted.
         let parts: Vec<_> =
@@ -149,7 +149,7 @@ fn a_run_in_the_order_of_the_tables_is_what_its_outcomes_are_one_by_one() {
         }
         assert!(sections.iter().any(|section| section.0.starts_with("clusters/")) == (round > 0));
         assert!(sections.iter().any(|section| section.0.starts_with("sample/")));
-        // From the second round on their sums are folded, in the third a part of the units has left.
+        // From the second round on their sums are compacted, in the third a part of the units has left.
         let budgets = Budgets {
             experiment_sums: 1,
             experiment_units: if round == 1 { 800 } else { 0 },
@@ -161,7 +161,7 @@ fn a_run_in_the_order_of_the_tables_is_what_its_outcomes_are_one_by_one() {
                 thin: true,
                 etag: String::new(),
             }));
-            // One experiment folds an entry.
+            // One experiment is compacted per entry.
             for turn in 0..EXPERIMENTS as u64 {
                 let (metric, unit_hash) = (driver.metric("revenue"), hash(20));
                 let one = OutcomeFact { metric, unit_hash, value: 5, ..OutcomeFact::default() };

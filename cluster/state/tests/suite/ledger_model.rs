@@ -193,7 +193,7 @@ struct Small {
     sums: Option<u64>,
 }
 
-/// Runs the steps against the model; returns how many parts of the hash space are left, whether the sums are folded, and
+/// Runs the steps against the model; returns how many parts of the hash space are left, whether the sums are compacted, and
 /// the driver.
 fn run(steps: &[Step], small: Small, hash: fn(u64) -> u64) -> Result<(u64, bool, Driver), TestCaseError> {
     let mut driver = Driver::new();
@@ -238,28 +238,28 @@ fn run(steps: &[Step], small: Small, hash: fn(u64) -> u64) -> Result<(u64, bool,
             }
             Step::Expose { unit, arm, back } => {
                 let minute = driver.minute() - back;
-                let mut facts = batch("p", sequence);
-                facts.exposures.push(ExposureFact {
+                let mut events = batch("p", sequence);
+                events.exposures.push(ExposureFact {
                     experiment: number,
                     arm,
                     unit_hash: hash(unit),
                     minute,
                     ..ExposureFact::default()
                 });
-                let reply = driver.ingest(vec![facts.clone()]).remove(0);
+                let reply = driver.ingest(vec![events.clone()]).remove(0);
                 match way(&mut model, &mut kept, unit) {
                     None => prop_assert_eq!(reply.counted == 1, model.expose(unit, arm, minute)),
                     Some(verdict) => prop_assert_eq!(reply.verdicts[0].verdict, verdict as i32),
                 }
                 // A repeat of the batch changes nothing.
-                prop_assert!(driver.ingest(vec![facts]).remove(0).duplicate);
+                prop_assert!(driver.ingest(vec![events]).remove(0).duplicate);
             }
             Step::Outcome { unit, metric, value, back, receipt } => {
                 let minute = driver.minute() - back;
                 let name = METRICS[metric];
-                let mut facts = batch("p", sequence);
+                let mut events = batch("p", sequence);
                 let receipt = receipt.map(|(arm, back)| (arm, driver.minute() - back));
-                facts.outcomes.push(OutcomeFact {
+                events.outcomes.push(OutcomeFact {
                     metric: numbers[metric],
                     unit_hash: hash(unit),
                     value,
@@ -272,7 +272,7 @@ fn run(steps: &[Step], small: Small, hash: fn(u64) -> u64) -> Result<(u64, bool,
                     }),
                     ..OutcomeFact::default()
                 });
-                let reply = driver.ingest(vec![facts]).remove(0);
+                let reply = driver.ingest(vec![events]).remove(0);
                 let last = model.units.get(&unit).and_then(|u| u.stays.last().cloned());
                 let way = if receipt.is_some() {
                     way(&mut model, &mut kept, unit)
@@ -328,7 +328,7 @@ fn run(steps: &[Step], small: Small, hash: fn(u64) -> u64) -> Result<(u64, bool,
     prop_assert_eq!(view.kept, kept as f64 / 256.0);
     driver.state.check().unwrap();
 
-    // The log replays to the same digest, also over a snapshot at any place in it: before, at and after a fold.
+    // The log replays to the same digest, also over a snapshot at any place in it: before, at and after a compaction.
     let mut again = featureops_state::State::new();
     let snapshots = [driver.log.len() / 3, driver.log.len() / 2, driver.log.len() - 2];
     for (at, entry) in driver.log.iter().enumerate() {
@@ -346,12 +346,12 @@ proptest! {
 
     #[test]
     fn any_order_of_events_equals_the_naive_model(steps in proptest::collection::vec(step(), 1..160)) {
-        let (kept, folded, _) = run(&steps, Small { units: None, sums: None }, hash)?;
-        prop_assert_eq!((kept, folded), (256, false));
+        let (kept, compacted, _) = run(&steps, Small { units: None, sums: None }, hash)?;
+        prop_assert_eq!((kept, compacted), (256, false));
     }
 
     #[test]
-    fn after_the_fold_the_moments_of_clusters_equal_a_recomputation(
+    fn after_compaction_the_moments_of_clusters_equal_a_recomputation(
         steps in proptest::collection::vec(step(), 1..160),
         sums in 1u64..12,
     ) {
@@ -368,7 +368,7 @@ proptest! {
     }
 }
 
-/// A snapshot at every single entry around the fold and the thinning leads to the same state.
+/// A snapshot at every single entry around compaction and the thinning leads to the same state.
 #[test]
 fn a_snapshot_anywhere_leads_to_the_same_digest() {
     let steps: Vec<Step> = (0..60)
@@ -388,8 +388,8 @@ fn a_snapshot_anywhere_leads_to_the_same_digest() {
         })
         .collect();
     let small = Small { units: Some(9), sums: Some(3) };
-    let (kept, folded, driver) = run(&steps, small, clustered).unwrap();
-    assert!(folded && kept < 256, "nothing was folded or nobody left: {folded} {kept}");
+    let (kept, compacted, driver) = run(&steps, small, clustered).unwrap();
+    assert!(compacted && kept < 256, "nothing was compacted or nobody left: {compacted} {kept}");
     for place in 0..driver.log.len() {
         let mut again = featureops_state::State::new();
         for (at, entry) in driver.log.iter().enumerate() {

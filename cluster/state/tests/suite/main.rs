@@ -1,4 +1,4 @@
-//! The fold under every story that the log can tell it.
+//! Tests of the state machine, driven by log entries.
 
 #![allow(
     clippy::disallowed_methods,

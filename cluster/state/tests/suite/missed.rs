@@ -15,7 +15,7 @@ fn dropped(level: u32) -> (Driver, u32, i64) {
     let experiment = d.run("e", |own| own.secondary_metrics = vec!["clicks".to_owned()]);
     d.tick(7_200_000);
     let (conversion, clicks, at) = (d.metric("conversion"), d.metric("clicks"), d.now_ms);
-    for fact in [
+    for event in [
         outcome(conversion, user(1), 1, at - 5_000),
         outcome(conversion, user(1), 1, at),
         OutcomeFact { metric: conversion, unit_hash: user(2), value: 1, ..Default::default() },
@@ -24,7 +24,7 @@ fn dropped(level: u32) -> (Driver, u32, i64) {
         outcome(clicks, user(5), 1, at),
         outcome(conversion, user(6), 1, at),
     ] {
-        d.send(|batch| batch.outcomes.push(fact));
+        d.send(|batch| batch.outcomes.push(event));
     }
     d.tick(90_000);
     (d, experiment, at)

@@ -493,7 +493,7 @@ fn history_diffs_and_revert_to_a_version() {
 }
 
 #[test]
-fn a_broken_entry_stops_the_fold_and_changes_nothing() {
+fn a_broken_entry_stops_the_state_machine_and_changes_nothing() {
     let mut d = Driver::new();
     d.running();
     let digest = d.state.digest();

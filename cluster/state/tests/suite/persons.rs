@@ -394,12 +394,12 @@ fn an_ended_experiment_lets_its_rows_go_and_restores_alike() {
     let mut d = Driver::new();
     let e = d.running();
     let minute = d.minute();
-    let mut facts = driver::batch("p", 1);
+    let mut events = driver::batch("p", 1);
     for unit in 0..100u64 {
         let unit_hash = unit.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        facts.exposures.push(log::ExposureFact { experiment: e, unit_hash, minute, ..Default::default() });
+        events.exposures.push(log::ExposureFact { experiment: e, unit_hash, minute, ..Default::default() });
     }
-    d.ingest(vec![facts]);
+    d.ingest(vec![events]);
     let bytes = d.state.experiment_view("production", "e").unwrap().bytes;
     d.done(entry::Command::StopExperiment(log::StopExperiment {
         name: EXPERIMENT.to_owned(),
@@ -440,7 +440,7 @@ fn an_ended_experiment_lets_its_rows_go_and_restores_alike() {
 }
 
 #[test]
-fn an_owner_is_called_again_after_its_pace_without_a_new_fact() {
+fn an_owner_is_called_again_after_its_pace_without_a_new_event() {
     use featureops_state::Effect;
     let mut d = Driver::new();
     let e = d.running();

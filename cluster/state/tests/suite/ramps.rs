@@ -1,4 +1,4 @@
-//! Stepped ramps in the fold: one step at a time, none before its time, none that takes an approval without one.
+//! Stepped ramps in the state machine: one step at a time, none before its time, none that takes an approval without one.
 
 use crate::driver::{Driver, agent, done, human, refusal};
 use featureops_proto::log::{self, entry, resolve_decision::Resolution};
@@ -203,7 +203,7 @@ fn after_a_trip_it_begins_again_with_the_first_step() {
 }
 
 #[test]
-fn the_owner_looks_when_a_hold_ends_also_when_no_fact_comes() {
+fn the_owner_looks_when_a_hold_ends_also_when_no_event_comes() {
     let (mut d, number) = climbing();
     // The start and the owner's assignment are looked at.
     d.tick(500);
@@ -223,10 +223,11 @@ fn the_cap_is_the_highest_step_unless_one_is_stated() {
     assert_eq!(d.state.owner_view(number).unwrap().inputs.new_arm_cap_basis_points, 5_000);
     let mut d = Driver::new();
     d.furnish();
-    let patient = || Experiment { cool_down_seconds: None, ..definition() };
-    let refused = refusal(d.command_as(agent(), create(patient())));
+    let default_cool_down = || Experiment { cool_down_seconds: None, ..definition() };
+    let refused = refusal(d.command_as(agent(), create(default_cool_down())));
     assert!(refused.code == "NOT_PERMITTED" && refused.message.contains("2,000"), "{}", refused.message);
-    let small = Experiment { ramp_steps: vec![step(100, 1, false), step(2_000, 1, false)], ..patient() };
+    let small =
+        Experiment { ramp_steps: vec![step(100, 1, false), step(2_000, 1, false)], ..default_cool_down() };
     done(d.command_as(agent(), create(small)));
 }
 

@@ -45,7 +45,7 @@ fn sampled_units_have_their_values_and_their_own_sums_in_both_arms() {
     let mut model: BTreeMap<&str, [(u64, i128, i128); 2]> = BTreeMap::new();
     for unit in 0..300u64 {
         let country = ["DE", "FR", ""][unit as usize % 3];
-        let mut facts = batch("p", unit + 1);
+        let mut events = batch("p", unit + 1);
         let exposure = |arm| ExposureFact {
             experiment,
             arm,
@@ -56,10 +56,10 @@ fn sampled_units_have_their_values_and_their_own_sums_in_both_arms() {
         let outcome =
             |metric, value| OutcomeFact { metric, unit_hash: hash(unit), value, ..OutcomeFact::default() };
         let arm = (unit % 2) as u32;
-        facts.exposures.push(exposure(arm));
+        events.exposures.push(exposure(arm));
         let value = unit as i64 - 150;
-        facts.outcomes = vec![outcome(conversion, 1), outcome(conversion, 1), outcome(revenue, value)];
-        d.ingest(vec![facts]);
+        events.outcomes = vec![outcome(conversion, 1), outcome(conversion, 1), outcome(revenue, value)];
+        d.ingest(vec![events]);
         let arms = model.entry(country).or_default();
         arms[arm as usize].0 += 1;
         arms[arm as usize].1 += 1;
@@ -102,8 +102,8 @@ fn a_unit_known_by_its_receipt_gets_its_values_with_its_exposure() {
     let mut d = Driver::new();
     let experiment = running(&mut d);
     let minute = d.minute();
-    let mut facts = batch("p", 1);
-    facts.outcomes.push(OutcomeFact {
+    let mut events = batch("p", 1);
+    events.outcomes.push(OutcomeFact {
         metric: d.metric("revenue"),
         unit_hash: 1,
         value: 5,
@@ -111,7 +111,7 @@ fn a_unit_known_by_its_receipt_gets_its_values_with_its_exposure() {
         receipt: Some(log::ReceiptFact { experiment, arm: 1, generation: 1, minute }),
         ..OutcomeFact::default()
     });
-    d.ingest(vec![facts]);
+    d.ingest(vec![events]);
     let groups = d.state.sample("production", "e", 9).unwrap().groups;
     assert!(groups[0].unknown && groups[0].values.is_none() && groups[0].arms[1] == (1, vec![0, 5]));
     let mut exposed = batch("p", 2);
@@ -188,10 +188,10 @@ fn what_may_be_declared_is_bounded_and_so_are_samples() {
 fn a_state_without_dimensions_has_no_section_of_them() {
     let mut d = Driver::new();
     let experiment = d.running();
-    let mut facts = batch("p", 1);
+    let mut events = batch("p", 1);
     let dimensions = vec!["DE".to_owned()];
-    facts.exposures.push(ExposureFact { experiment, unit_hash: 1, dimensions, ..ExposureFact::default() });
-    d.ingest(vec![facts]);
+    events.exposures.push(ExposureFact { experiment, unit_hash: 1, dimensions, ..ExposureFact::default() });
+    d.ingest(vec![events]);
     assert!(!d.state.sections().iter().any(|section| section.name.starts_with("sample/")));
     assert!(d.state.experiment_view("production", "e").unwrap().sample.is_none());
 }

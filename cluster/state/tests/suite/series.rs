@@ -109,15 +109,15 @@ proptest! {
         for (at, step) in steps.iter().enumerate() {
             let now = driver.minute();
             let minute_of = |minute: i64| (i64::from(now) + minute) as u32;
-            let mut facts = batch("p", at as u64 + 1);
+            let mut events = batch("p", at as u64 + 1);
             match *step {
                 Step::Tick { seconds } => driver.tick(seconds * 1_000),
                 Step::Expose { unit, arm, minute } => {
                     let minute = minute_of(minute);
-                    facts.exposures.push(ExposureFact {
+                    events.exposures.push(ExposureFact {
                         experiment: number, arm, unit_hash: hash(unit), minute, ..ExposureFact::default()
                     });
-                    if driver.ingest(vec![facts]).remove(0).counted == 1 {
+                    if driver.ingest(vec![events]).remove(0).counted == 1 {
                         arms.insert(unit, arm);
                         minutes.unit(arm, now, minute);
                         hours.unit(arm, now, minute);
@@ -127,10 +127,10 @@ proptest! {
                     // Without a row it would wait, and join with the exposure.
                     let Some(arm) = arms.get(&unit).copied() else { continue };
                     let minute = minute_of(minute);
-                    facts.outcomes.push(OutcomeFact {
+                    events.outcomes.push(OutcomeFact {
                         metric: numbers[metric], unit_hash: hash(unit), value, minute, ..OutcomeFact::default()
                     });
-                    if driver.ingest(vec![facts]).remove(0).counted == 1 {
+                    if driver.ingest(vec![events]).remove(0).counted == 1 {
                         let (value, converts) = match metric {
                             0 => {
                                 let seen = converted.entry((unit, arm)).or_default();
@@ -168,12 +168,12 @@ fn what_is_sealed_never_changes_and_late_events_are_in_the_totals_only() {
     let mut d = Driver::new();
     let e = d.running();
     let (revenue, begin) = (d.metric("revenue"), d.minute());
-    let mut facts = batch("p", 1);
-    facts.exposures.push(ExposureFact { experiment: e, unit_hash: 1, minute: begin, ..Default::default() });
+    let mut events = batch("p", 1);
+    events.exposures.push(ExposureFact { experiment: e, unit_hash: 1, minute: begin, ..Default::default() });
     let outcome =
         |value, minute| OutcomeFact { metric: revenue, unit_hash: 1, value, minute, ..Default::default() };
-    facts.outcomes = vec![outcome(700, begin)];
-    d.ingest(vec![facts]);
+    events.outcomes = vec![outcome(700, begin)];
+    d.ingest(vec![events]);
     assert!(d.state.series("production", "e", false).unwrap().periods.is_empty(), "nothing is sealed yet");
     d.tick(60_000);
     let sealed = d.state.series("production", "e", false).unwrap();
@@ -195,16 +195,16 @@ fn the_series_is_bounded_and_goes_with_the_rows() {
     let mut d = Driver::new();
     let e = d.running();
     for n in 0..200u64 {
-        let mut facts = batch("p", n + 1);
-        facts.exposures.push(ExposureFact { experiment: e, unit_hash: n, ..ExposureFact::default() });
-        d.ingest(vec![facts]);
+        let mut events = batch("p", n + 1);
+        events.exposures.push(ExposureFact { experiment: e, unit_hash: n, ..ExposureFact::default() });
+        d.ingest(vec![events]);
         d.tick(60_000);
     }
     assert_eq!(d.state.series("production", "e", false).unwrap().periods.len(), 64);
     for n in 0..200u64 {
-        let mut facts = batch("p", n + 201);
-        facts.exposures.push(ExposureFact { experiment: e, unit_hash: n + 900, ..ExposureFact::default() });
-        d.ingest(vec![facts]);
+        let mut events = batch("p", n + 201);
+        events.exposures.push(ExposureFact { experiment: e, unit_hash: n + 900, ..ExposureFact::default() });
+        d.ingest(vec![events]);
         d.tick(3_600_000);
     }
     assert_eq!(d.state.series("production", "e", true).unwrap().periods.len(), SERIES_HOURS as usize);
@@ -225,9 +225,9 @@ fn the_series_is_bounded_and_goes_with_the_rows() {
 fn a_malformed_series_is_refused() {
     let mut d = Driver::new();
     let e = d.running();
-    let mut facts = batch("p", 1);
-    facts.exposures.push(ExposureFact { experiment: e, unit_hash: 1, ..ExposureFact::default() });
-    d.ingest(vec![facts]);
+    let mut events = batch("p", 1);
+    events.exposures.push(ExposureFact { experiment: e, unit_hash: 1, ..ExposureFact::default() });
+    d.ingest(vec![events]);
     d.tick(60_000);
     let sections = d.state.sections();
     let read = |record: featureops_proto::log::SeriesRecord| {

@@ -7,10 +7,10 @@ use featureops_state::State;
 
 /// Exposures of units numbered from `first`, in an arm, now.
 fn expose(d: &mut Driver, sequence: u64, experiment: u32, first: u64, count: u64, arm: u32) {
-    let mut facts = batch("x", sequence);
+    let mut events = batch("x", sequence);
     for (index, unit) in (first..first + count).enumerate() {
         let index = index as u32;
-        facts.exposures.push(ExposureFact {
+        events.exposures.push(ExposureFact {
             index,
             experiment,
             arm,
@@ -18,7 +18,7 @@ fn expose(d: &mut Driver, sequence: u64, experiment: u32, first: u64, count: u64
             ..ExposureFact::default()
         });
     }
-    d.ingest(vec![facts]);
+    d.ingest(vec![events]);
 }
 
 fn allocate(d: &mut Driver, weights: [u32; 2]) {

@@ -1,4 +1,4 @@
-//! Tokens in the fold: the first is an admin, who may make which, what expires, and that nobody acts without one once there are.
+//! Tokens in the state machine: the first is an admin, who may make which, what expires, and that nobody acts without one once there are.
 
 use crate::driver::{Driver, agent, done, human, refusal, system};
 use featureops_proto::log::{self, CreateToken, RevokeToken, entry};

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 #[derive(Default)]
 struct Wires {
-    doors: BTreeMap<String, mpsc::UnboundedSender<(BoxStream, SocketAddr)>>,
+    listeners: BTreeMap<String, mpsc::UnboundedSender<(BoxStream, SocketAddr)>>,
     /// The directions that are cut.
     cut: BTreeSet<(u64, u64)>,
     wakers: Vec<Waker>,
@@ -69,8 +69,8 @@ impl Net {
     /// Another name of a node's address.
     pub fn alias(&self, name: &str, node: u64) {
         let mut wires = self.0.lock();
-        let door = wires.doors[&address_of(node).to_string()].clone();
-        wires.doors.insert(name.to_owned(), door);
+        let listener = wires.listeners[&address_of(node).to_string()].clone();
+        wires.listeners.insert(name.to_owned(), listener);
     }
 
     /// Every stream of a node breaks, and new ones are taken.
@@ -173,12 +173,12 @@ pub struct Card {
     node: u64,
 }
 
-struct Door {
+struct MemoryListener {
     incoming: tokio::sync::Mutex<mpsc::UnboundedReceiver<(BoxStream, SocketAddr)>>,
     address: SocketAddr,
 }
 
-impl Listener for Door {
+impl Listener for MemoryListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         Box::pin(async move {
             let taken = self.incoming.lock().await.recv().await;
@@ -194,9 +194,9 @@ impl Transport for Card {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let (sender, receiver) = mpsc::unbounded_channel();
-            self.net.0.lock().doors.insert(address.to_string(), sender);
+            self.net.0.lock().listeners.insert(address.to_string(), sender);
             let incoming = tokio::sync::Mutex::new(receiver);
-            Ok(Box::new(Door { incoming, address }) as Box<dyn Listener>)
+            Ok(Box::new(MemoryListener { incoming, address }) as Box<dyn Listener>)
         })
     }
 
@@ -218,8 +218,8 @@ impl Transport for Card {
             let there = End { net: net.clone(), from: self.node, own: to, epoch, stream: there };
             let here = End { net: net.clone(), from: to, own: self.node, epoch, stream: here };
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let door = self.net.0.lock().doors.get(&address).cloned().ok_or_else(refused)?;
-            door.send((Box::new(there), address_of(self.node))).map_err(|_| refused())?;
+            let listener = self.net.0.lock().listeners.get(&address).cloned().ok_or_else(refused)?;
+            listener.send((Box::new(there), address_of(self.node))).map_err(|_| refused())?;
             Ok(Box::new(here) as BoxStream)
         })
     }

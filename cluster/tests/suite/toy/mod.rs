@@ -11,7 +11,7 @@ pub struct Toy {
     pub entries: Arc<Vec<(u64, Vec<u8>)>>,
     pub ticks: Vec<(i64, bool)>,
     /// Ticks that had been applied when the first events arrived.
-    pub ticks_before_facts: Option<usize>,
+    pub ticks_before_events: Option<usize>,
 }
 
 impl Fold for Toy {
@@ -32,7 +32,7 @@ impl Fold for Toy {
                 counted: batch.sequence as u32,
                 ..BatchReply::default()
             };
-            self.ticks_before_facts.get_or_insert(self.ticks.len());
+            self.ticks_before_events.get_or_insert(self.ticks.len());
             let batches = ingest.batches.iter().map(reply).collect();
             return Ok(Reply { result: Some(reply::Result::Ingested(Ingested { batches })) });
         }

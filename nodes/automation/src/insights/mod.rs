@@ -55,8 +55,8 @@ pub fn inside(field: &str, value: f64, absent: f64, most: f64) -> Result<f64, St
     } else if value > 0.0 && value < most {
         Ok(value)
     } else {
-        let way_out = format!("must be above 0 and below {most}; 0 means {absent}");
-        Err(refusal::invalid(field, value, way_out))
+        let hint = format!("must be above 0 and below {most}; 0 means {absent}");
+        Err(refusal::invalid(field, value, hint))
     }
 }
 
@@ -66,12 +66,12 @@ pub fn inside(field: &str, value: f64, absent: f64, most: f64) -> Result<f64, St
 /// Fields outside their range, by name.
 pub fn question(request: &AnalyzeExperimentRequest) -> Result<Question, Status> {
     let Ok(method) = Asked::try_from(request.method) else {
-        let way_out = "is not a valid method; send FIXED, SEQUENTIAL, OBRIEN_FLEMING or BAYESIAN";
-        return Err(refusal::invalid("method", request.method, way_out));
+        let hint = "is not a valid method; send FIXED, SEQUENTIAL, OBRIEN_FLEMING or BAYESIAN";
+        return Err(refusal::invalid("method", request.method, hint));
     };
     if request.earlier_looks.len() > LOOKS_MAX {
-        let way_out = format!("looks; name at most {LOOKS_MAX}");
-        return Err(refusal::invalid("earlier_looks", request.earlier_looks.len(), way_out));
+        let hint = format!("looks; name at most {LOOKS_MAX}");
+        return Err(refusal::invalid("earlier_looks", request.earlier_looks.len(), hint));
     }
     if request.earlier_looks.contains(&0) {
         return Err(refusal::invalid(
@@ -293,7 +293,7 @@ fn analyze(
         ..question.clone()
     };
     let variants = view.experiment.arms.iter().zip(&view.arms);
-    let blocks = outcome.hygiene.iter().filter(|own| own.blocks && own.id != "sample_ratio");
+    let blocks = outcome.quality.iter().filter(|own| own.blocks && own.id != "sample_ratio");
     let seen = Seen {
         arms: variants.map(|(arm, totals)| (arm.variant.clone(), totals.units)).collect(),
         srm: sample_ratio::of_inputs(&view.inputs),
@@ -321,10 +321,10 @@ fn analyze(
     }
     if is_default {
         outcome.restate(&mut answer.results);
-        answer.hygiene.clone_from(&outcome.hygiene);
+        answer.hygiene.clone_from(&outcome.quality);
     } else {
         answer.hygiene.retain(|own| !own.id.is_empty());
-        answer.hygiene.extend(outcome.hygiene.iter().filter(|own| own.id != "sample_ratio").cloned());
+        answer.hygiene.extend(outcome.quality.iter().filter(|own| own.id != "sample_ratio").cloned());
         answer.hygiene.sort_by_key(|own| !own.blocks);
     }
     answer.follow_up = outcome.found.follow_up();

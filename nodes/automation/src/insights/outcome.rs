@@ -30,7 +30,7 @@ const EVENTS_MIN: u64 = 100;
 /// One phase's result, and its findings as the older fields list them.
 pub(super) struct Outcome {
     pub found: Judgement,
-    pub hygiene: Vec<HygieneFinding>,
+    pub quality: Vec<HygieneFinding>,
     /// With all generations of an experiment that has no phases.
     pub inputs: DecisionInputs,
 }
@@ -43,12 +43,12 @@ impl Outcome {
         context.block = findings.iter().find(|own| own.blocks).cloned().map(ResultNote::from);
         let mut found = judge_in(&inputs, &context)
             .map_err(|error| featureops_core::refusal::not_now(error.to_string()))?;
-        let mut hygiene: Vec<HygieneFinding> = Vec::new();
+        let mut quality: Vec<HygieneFinding> = Vec::new();
         for finding in
             findings.into_iter().filter(|own| applies(own, view, &found.result)).collect::<Vec<_>>()
         {
             // Returning users always have events after their window.
-            hygiene.extend((finding.id != "outside_window").then(|| super::hygiene::message(&finding)));
+            quality.extend((finding.id != "outside_window").then(|| super::hygiene::message(&finding)));
             let is_note = NOTES.contains(&finding.id) || (finding.id == "no_traffic" && view.rows > 0);
             let list = if is_note { &mut found.result.notes } else { &mut found.result.warnings };
             if list.iter().all(|own| (own.id.as_str(), own.blocks) != (finding.id, finding.blocks)) {
@@ -63,17 +63,17 @@ impl Outcome {
         result.warnings.sort_by_key(|own| !own.blocks);
         result.notes.extend(winners_curse(result).into_iter().chain(events_of_others(view)));
         let is_listed = |own: &&ResultNote| {
-            hygiene.iter().any(|other| (&other.id, other.blocks) == (&own.id, own.blocks))
+            quality.iter().any(|other| (&other.id, other.blocks) == (&own.id, own.blocks))
         };
         let missing: Vec<ResultNote> =
             result.warnings.iter().filter(|own| !is_listed(own)).cloned().collect();
-        hygiene.extend(missing.into_iter().map(|ResultNote { id, text, blocks }| HygieneFinding {
+        quality.extend(missing.into_iter().map(|ResultNote { id, text, blocks }| HygieneFinding {
             id,
             text,
             blocks,
         }));
-        hygiene.sort_by_key(|own| !own.blocks);
-        Ok(Self { found, hygiene, inputs })
+        quality.sort_by_key(|own| !own.blocks);
+        Ok(Self { found, quality, inputs })
     }
 }
 

@@ -31,8 +31,8 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         Some((material, safe_variant, policy_state))
     })?;
     let outcome = material.outcome().ok();
-    let hygiene = match &outcome {
-        Some(outcome) => outcome.hygiene.clone(),
+    let findings = match &outcome {
+        Some(outcome) => outcome.quality.clone(),
         None => material.findings().iter().map(hygiene::message).collect(),
     };
     let earlier_phases = phases::results(&material.view, &material.phases);
@@ -79,7 +79,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         kept: view.kept,
         thinned_units: view.thinned,
         folded: view.folded,
-        hygiene,
+        hygiene: findings,
         experiment: Some(view.experiment),
         result: outcome.map(|own| own.found.result),
     })

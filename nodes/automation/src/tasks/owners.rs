@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   apply ── effects ──> bell ──> reconcile: State's assignments for this node  ──> actors start and stop
-//!        └── Frozen ──────────> owner looks ──> mind ──> Proposer ──> SubmitDecision, stamped ──> log
+//!        └── Frozen ──────────> owner looks ──> logic ──> Proposer ──> SubmitDecision, stamped ──> log
 //!   leader of several ── marks, moves ──> AssignOwners (`placement.rs`)
 //!   a node that is alone ── unassigned experiments, and all of its own after a restart ──> one AssignOwners
 //! ```
@@ -84,7 +84,7 @@ impl Owners {
             .await
             .map_err(|error| error.to_string())?;
         let actors = Arc::new_cyclic(|owners| {
-            let minds = TrainingOwners {
+            let factory = TrainingOwners {
                 replica: replica.clone(),
                 owners: Weak::clone(owners),
                 pool: Arc::new(Pool(Arc::clone(&environment.compute))),
@@ -94,7 +94,7 @@ impl Owners {
                 views: Arc::new(StateViews(replica.clone())),
                 clock: Arc::new(NodeClock(Arc::clone(&environment.clock))),
                 compute: Arc::new(Beside(Arc::clone(&environment.compute))),
-                minds: Arc::new(minds),
+                minds: Arc::new(factory),
             };
             featureops_actors::Owners::under(supervisor, ports)
         });
@@ -269,7 +269,7 @@ impl Views for StateViews {
     }
 }
 
-/// State's view in the mind's terms. `decisions` are the flag's, newest first.
+/// State's view in the decision logic's terms. `decisions` are the flag's, newest first.
 pub fn frozen_view<'d>(
     view: featureops_state::OwnerView,
     definition: &v1::Experiment,
@@ -321,7 +321,7 @@ impl Clock for NodeClock {
     }
 }
 
-/// Minds think where the environment puts heavy work.
+/// Decision logic runs where the environment puts heavy work.
 struct Beside(Arc<dyn featureops_cluster::environment::Compute>);
 
 impl Compute for Beside {

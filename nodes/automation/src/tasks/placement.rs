@@ -42,7 +42,7 @@ const PLAN_MS: u64 = 1_000;
 /// Between two attempts of a draining leader to hand over, in milliseconds.
 const HAND_OVER_MS: u64 = 1_000;
 /// Longest wait of a node that ends for its owners to be elsewhere.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const LEAVE_LOOK: Duration = Duration::from_millis(20);
 
 /// The entries that make these moves.
@@ -250,7 +250,7 @@ pub async fn leave(replica: &Replica) {
     if !others {
         return;
     }
-    let until = Instant::now() + LEAVE_PATIENCE;
+    let until = Instant::now() + LEAVE_TIMEOUT;
     let left = LivenessMark {
         node,
         incarnation,

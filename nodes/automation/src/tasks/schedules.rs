@@ -5,7 +5,7 @@
 //!                                                                        └─ cannot be ──────────────────> ... with why
 //! ```
 //!
-//! What is true stays in the log: the fold executes each once, not before its time, in its author's name. A proposal
+//! What is true stays in the log: the state machine executes each once, not before its time, in its author's name. A proposal
 //! that came to nothing, or of which nobody knows, is looked at again with the next tick.
 
 use std::sync::Arc;
@@ -102,7 +102,7 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
         environment_etag: environment_etag.clone(),
         ..ExecuteSchedule::default()
     };
-    // What the fold refuses of an archived flag it says itself.
+    // What the state machine refuses of an archived flag it says itself.
     let Some(Action::Change(change)) = schedule.action.as_ref().filter(|_| !held.archived) else {
         return empty();
     };

@@ -224,7 +224,7 @@ impl Definitions {
     }
 }
 
-/// The way out for whoever asks about a segment that a file does not hold.
+/// The hint for whoever asks about a segment that a file does not hold.
 pub const WITH_SEGMENTS: &str = "pass them with --segments FILE, in the format of `segment list -o yaml`; list members with `units: \
  [user-1]`";
 

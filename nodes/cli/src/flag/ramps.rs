@@ -16,7 +16,7 @@ pub fn over(flags: &[v1::Flag], now_ms: i64) -> Vec<Finding> {
         let Some(rule::Serve::Ramp(ramp)) = &rule.serve else { return None };
         let end = ramp.end_time.as_ref().filter(|end| end.seconds.saturating_mul(1_000) <= now_ms)?;
         let (share, variant) = (ramp.end_basis_points.unwrap_or(10_000), &ramp.variant);
-        let way_out = if share == 10_000 {
+        let hint = if share == 10_000 {
             format!("serve {variant} instead")
         } else {
             format!(
@@ -24,7 +24,7 @@ pub fn over(flags: &[v1::Flag], now_ms: i64) -> Vec<Finding> {
                  continues from there"
             )
         };
-        let message = format!("ended at {}: {way_out}", moment_text(Some(end)));
+        let message = format!("ended at {}: {hint}", moment_text(Some(end)));
         let flag = key_of(&flag.name).to_owned();
         Some(Finding { flag, code: "ramp-over", path: format!("rules[{at}].ramp"), message })
     };

@@ -36,7 +36,7 @@ pub struct Grant {
     /// The rate limiter for writes.
     pub(super) writes: Mutex<Bucket>,
     /// The rate limiter for requests with events.
-    pub(super) facts: Mutex<Bucket>,
+    pub(super) events: Mutex<Bucket>,
 }
 
 /// Prints only a summary, and never a secret.
@@ -75,7 +75,7 @@ impl Grant {
             key_id: record.key_id.clone(),
             last_use_ms: AtomicI64::new(0),
             writes: Mutex::default(),
-            facts: Mutex::default(),
+            events: Mutex::default(),
         })
     }
 
@@ -93,7 +93,7 @@ impl Grant {
             key_id: String::new(),
             last_use_ms: AtomicI64::new(0),
             writes: Mutex::default(),
-            facts: Mutex::default(),
+            events: Mutex::default(),
         }
     }
 

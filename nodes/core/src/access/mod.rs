@@ -89,7 +89,7 @@ pub struct Access {
     /// What anonymous callers may evaluate; `None` for everything.
     strangers: Option<Arc<Grant>>,
     writes: Rate,
-    facts: Rate,
+    events: Rate,
     /// Rate limits for invalid tokens, by source address.
     wrong: Mutex<Peers>,
 }
@@ -109,7 +109,7 @@ impl Access {
             loopback,
             strangers: strangers.map(|environments| Arc::new(Grant::stranger(environments))),
             writes: Rate::per_second(limits.writes_per_second),
-            facts: Rate::per_second(limits.fact_requests_per_second),
+            events: Rate::per_second(limits.fact_requests_per_second),
             wrong: Mutex::new(Peers::default()),
         }
     }
@@ -223,7 +223,7 @@ impl Access {
         let (bucket, rate, what): (&Mutex<Bucket>, _, _) = match rule.kind() {
             Kind::Read => return Ok(()),
             Kind::Write => (&grant.writes, self.writes, "writes"),
-            Kind::Fact => (&grant.facts, self.facts, "event requests"),
+            Kind::Fact => (&grant.events, self.events, "event requests"),
         };
         match bucket.lock().take(rate, now.monotonic_ms) {
             Ok(()) => Ok(()),

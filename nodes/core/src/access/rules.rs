@@ -71,7 +71,7 @@ pub enum Kind {
     Read,
     /// A command.
     Write,
-    /// Facts.
+    /// Reporting events.
     Fact,
 }
 

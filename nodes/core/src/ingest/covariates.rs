@@ -25,7 +25,7 @@ pub fn of<'v>(
     look: impl Fn(&str) -> Option<&'v Value>,
     unusable: &AtomicU64,
 ) -> Vec<CovariateFact> {
-    let fact = |covariate: &CovariateEntry| {
+    let record = |covariate: &CovariateEntry| {
         let value = match look(&covariate.attribute).and_then(|value| value.kind.as_ref()) {
             // Null means missing.
             None | Some(Kind::NullValue(_)) => None,
@@ -43,7 +43,7 @@ pub fn of<'v>(
         }
         CovariateFact { value: value.flatten() }
     };
-    covariates.iter().map(fact).collect()
+    covariates.iter().map(record).collect()
 }
 
 #[cfg(test)]
@@ -71,8 +71,8 @@ mod tests {
             (Some(Value::from("007")), Some(700), 5),
             (Some(Value::from(" ")), None, 5),
         ] {
-            let facts = of(&covariates, |_| value.as_ref(), &unusable);
-            assert_eq!(facts, [CovariateFact { value: expected }], "{value:?}");
+            let records = of(&covariates, |_| value.as_ref(), &unusable);
+            assert_eq!(records, [CovariateFact { value: expected }], "{value:?}");
             assert_eq!(unusable.load(Ordering::Relaxed), counted);
         }
         assert!(of(&[], |_| None, &unusable).is_empty());

@@ -71,7 +71,7 @@ fn set<T: Copy>(column: &mut Vec<T>, (at, len): (usize, usize), value: Option<T>
 }
 
 struct Builder<'a> {
-    door: &'a Door<'a>,
+    validator: &'a Door<'a>,
     environment: &'a str,
     definitions: Option<&'a Definitions>,
     envelope: &'a Envelope,
@@ -94,7 +94,7 @@ impl Door<'_> {
         }
         let (environment, batch) = self.begin(sent, !envelope.is_empty())?;
         let mut builder = Builder {
-            door: self,
+            validator: self,
             environment,
             definitions: intake.definitions(environment),
             envelope,
@@ -143,7 +143,8 @@ impl<'a> Builder<'a> {
         if anonymous == user || [anonymous, user].iter().any(|id| !(1..=UNIT_BYTES_MAX).contains(&id.len())) {
             return 0;
         }
-        let [anonymous_hash, user_hash] = [anonymous, user].map(|id| self.door.unit_key.hash(id.as_bytes()));
+        let [anonymous_hash, user_hash] =
+            [anonymous, user].map(|id| self.validator.unit_key.hash(id.as_bytes()));
         if self.links.insert((anonymous_hash, user_hash)) {
             self.batch.links.push(LinkFact { anonymous_hash, user_hash });
         }
@@ -155,38 +156,39 @@ impl<'a> Builder<'a> {
     }
 
     fn exposure(&mut self, event: &'a Exposure) {
-        let (index, door) = (self.name(EXPOSURE_PREFIX, &event.experiment), self.door);
-        let mut fact = match door.exposure(self.environment, index, event) {
-            Ok(fact) => fact,
+        let (index, validator) = (self.name(EXPOSURE_PREFIX, &event.experiment), self.validator);
+        let mut record = match validator.exposure(self.environment, index, event) {
+            Ok(record) => record,
             Err(verdict) => return self.reject(index, verdict),
         };
-        let registry = &door.published.registry;
-        if let Some(attribute) = registry.intake().unit_attribute(fact.experiment) {
+        let registry = &validator.published.registry;
+        if let Some(attribute) = registry.intake().unit_attribute(record.experiment) {
             let Some(id) = Id::of(event.attributes.get(attribute)) else {
                 return self.reject(index, Verdict::MissingUnit);
             };
-            let unit = door.unit_key.hash_attribute(attribute, id.as_str());
-            fact.user_hash = std::mem::replace(&mut fact.unit_hash, unit);
+            let unit = validator.unit_key.hash_attribute(attribute, id.as_str());
+            record.user_hash = std::mem::replace(&mut record.unit_hash, unit);
         }
-        fact.anonymous_hash = self.link_in(&event.attributes, &event.unit);
-        fact.second = 1 + event.event_time.as_ref().map_or(0, |time| time.seconds.rem_euclid(60) as u32);
+        record.anonymous_hash = self.link_in(&event.attributes, &event.unit);
+        record.second = 1 + event.event_time.as_ref().map_or(0, |time| time.seconds.rem_euclid(60) as u32);
         if registry.intake().records_history()
             && !event.attributes.is_empty()
-            && let Some(experiment) = registry.experiment_by_number(fact.experiment)
+            && let Some(experiment) = registry.experiment_by_number(record.experiment)
         {
             let attributes = Struct { fields: event.attributes.clone() };
             let context =
-                Context::new(&attributes).with_targeting_key(&event.unit).with_unit_key(door.unit_key);
-            fact.attributes = door.published.history_attributes(experiment, &context);
+                Context::new(&attributes).with_targeting_key(&event.unit).with_unit_key(validator.unit_key);
+            record.attributes = validator.published.history_attributes(experiment, &context);
         }
-        self.batch.exposures.push(fact);
+        self.batch.exposures.push(record);
     }
 
     fn outcome(&mut self, event: &'a Outcome) {
-        let (index, door) = (self.name("", &event.metric), self.door);
+        let (index, validator) = (self.name("", &event.metric), self.validator);
         let readers = self.definitions.map(|own| own.readers(&event.metric)).unwrap_or_default();
-        let checked = check_outcome(event).and_then(|()| door.unmeasured(self.environment, index, event));
-        let mut fact = match checked {
+        let checked =
+            check_outcome(event).and_then(|()| validator.unmeasured(self.environment, index, event));
+        let mut record = match checked {
             Err(verdict) => return self.reject(index, verdict),
             Ok(_) if event.value.is_some_and(|value| !value.is_finite()) => {
                 return self.reject(
@@ -194,10 +196,10 @@ impl<'a> Builder<'a> {
                     if readers.is_empty() { Verdict::UnknownMetric } else { Verdict::NonFinite },
                 );
             }
-            Ok(fact) => fact,
+            Ok(record) => record,
         };
-        let groups = self.identify(event, &mut fact);
-        self.keep(event, &fact, &groups);
+        let groups = self.identify(event, &mut record);
+        self.keep(event, &record, &groups);
         self.note_id(event, index as usize, !readers.is_empty());
         let mut own_index = Some(index);
         for metric in readers {
@@ -218,7 +220,7 @@ impl<'a> Builder<'a> {
                     index,
                     metric: metric.entry.number,
                     value,
-                    ..fact
+                    ..record
                 }),
                 Err(verdict) => self.reject(index, verdict),
             }
@@ -233,7 +235,7 @@ impl<'a> Builder<'a> {
 
     /// Hands a valid event's id to the state machine, which drops repeats, and to the history.
     fn note_id(&mut self, event: &Outcome, at: usize, is_read: bool) {
-        let intake = self.door.published.registry.intake();
+        let intake = self.validator.published.registry.intake();
         let is_kept = intake.records_history() && !event.metric.is_empty();
         let message = match self.envelope.message_ids.get(at) {
             Some(&message) if message != 0 => message,
@@ -241,44 +243,48 @@ impl<'a> Builder<'a> {
             _ if event.id.is_empty() || !(is_read || is_kept) => return,
             _ => xxh3_64(event.id.as_bytes()),
         };
-        let id = keyed_id(self.door.unit_key, named_id(&event.metric, message));
+        let id = keyed_id(self.validator.unit_key, named_id(&event.metric, message));
         set(&mut self.batch.message_ids, (at, self.events), Some(id), 0);
         set(&mut self.log.ids, (at, self.events), (is_kept && intake.keeps_ids).then_some(id), 0);
     }
 
     /// Completes who the event belongs to, and returns the hashes of its randomization attributes.
-    fn identify(&mut self, event: &Outcome, fact: &mut OutcomeFact) -> Vec<(&'a str, u64)> {
-        let (door, intake) = (self.door, self.door.published.registry.intake());
-        fact.anonymous_hash = self.link_in(&event.attributes, &event.unit);
-        if fact.bad_receipt
+    fn identify(&mut self, event: &Outcome, record: &mut OutcomeFact) -> Vec<(&'a str, u64)> {
+        let (validator, intake) = (self.validator, self.validator.published.registry.intake());
+        record.anonymous_hash = self.link_in(&event.attributes, &event.unit);
+        if record.bad_receipt
             && let Some(id) = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE))
-            && let Some(receipt) = door.open(&event.receipt, id.as_str())
+            && let Some(receipt) = validator.open(&event.receipt, id.as_str())
         {
             // The receipt was issued before the sign-in.
-            (fact.unit_hash, fact.receipt) = (fact.anonymous_hash, Some(door.receipt_fact(receipt)));
-            (fact.bad_receipt, fact.unverified_receipt) = (false, None);
+            (record.unit_hash, record.receipt) =
+                (record.anonymous_hash, Some(validator.receipt_record(receipt)));
+            (record.bad_receipt, record.unverified_receipt) = (false, None);
         }
         // A receipt names a user, which does not tell the account that they acted for.
-        fact.receipt.take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
-        fact.unverified_receipt.take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
+        record.receipt.take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
+        record.unverified_receipt.take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
         let group = |name: &'a str| {
-            Some((name, door.unit_key.hash_attribute(name, Id::of(event.attributes.get(name))?.as_str())))
+            Some((
+                name,
+                validator.unit_key.hash_attribute(name, Id::of(event.attributes.get(name))?.as_str()),
+            ))
         };
         self.definitions.iter().flat_map(|own| own.unit_attributes()).filter_map(group).collect()
     }
 
     /// Adds the event's row for the history.
-    fn keep(&mut self, event: &Outcome, fact: &OutcomeFact, groups: &[(&str, u64)]) {
-        let (intake, log) = (self.door.published.registry.intake(), &mut self.log);
+    fn keep(&mut self, event: &Outcome, record: &OutcomeFact, groups: &[(&str, u64)]) {
+        let (intake, log) = (self.validator.published.registry.intake(), &mut self.log);
         if !intake.records_history() || event.metric.is_empty() {
             return;
         }
-        let at = (fact.index as usize, self.events);
-        set(&mut log.users, at, Some(fact.unit_hash), 0);
-        set(&mut log.anonymous, at, Some(fact.anonymous_hash).filter(|hash| *hash != 0), 0);
+        let at = (record.index as usize, self.events);
+        set(&mut log.users, at, Some(record.unit_hash), 0);
+        set(&mut log.anonymous, at, Some(record.anonymous_hash).filter(|hash| *hash != 0), 0);
         set(&mut log.times_ms, at, event.event_time.as_ref().map(unix_ms), 0);
         set(&mut log.values, at, event.value, f64::NAN);
-        set(&mut log.receipts, at, fact.receipt.map(|receipt| receipt.experiment), 0);
+        set(&mut log.receipts, at, record.receipt.map(|receipt| receipt.experiment), 0);
         let seen = log.name_of.last().and_then(|number| log.names.get_mut(*number as usize));
         let Some(seen) = seen.filter(|_| !event.attributes.is_empty()) else { return };
         let start = log.properties.len();

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The cache is exact: an entry says (experiment, generation, arm, unit) was committed, so a repeat may be dropped
-//! without a fact ever being missed. It is entered only then; what merely waits stands in `pending`, so that a burst of
-//! evaluations of one unit sends one fact. A batch without an answer is sent again under the same sequence, which the log
+//! without an event ever being missed. It is entered only then; what merely waits stands in `pending`, so that a burst of
+//! evaluations of one unit sends one event. A batch without an answer is sent again under the same sequence, which the log
 //! answers once. Nothing here ever makes an evaluation wait: a full queue loses the exposure and says so, to the doctor and,
 //! with the next batch, to the log, where the experiment's owner must know how much its denominators lack.
 
@@ -171,7 +171,7 @@ pub struct Told {
 }
 
 impl Told {
-    pub(crate) fn fact(self, exposed: Exposed, minute: u32) -> ExposureFact {
+    pub(crate) fn record(self, exposed: Exposed, minute: u32) -> ExposureFact {
         ExposureFact {
             experiment: exposed.experiment,
             arm: u32::from(exposed.arm),
@@ -193,7 +193,7 @@ pub trait FactLog: Send + Sync + 'static {
     fn record(&self, batch: Batch) -> BoxFuture<'static, Result<BatchReply, Failure>>;
 }
 
-/// The door for evaluations.
+/// The queue that evaluations put their exposures in.
 pub struct Exposures {
     shards: Vec<Shard>,
     half: usize,
@@ -238,7 +238,7 @@ pub struct Sender {
 }
 
 impl Exposures {
-    /// A door with room for `cache_max` known and `queue_max` waiting exposures.
+    /// A queue with room for `cache_max` known and `queue_max` waiting exposures.
     #[must_use]
     pub fn new(
         cache_max: usize,
@@ -281,7 +281,7 @@ impl Exposures {
 
     /// Says that the unit was shown the arm, and its values of the experiment's dimensions and covariates. Never waits.
     pub fn imply(&self, environment: &str, exposed: Exposed, minute: u32, told: impl FnOnce() -> Told) {
-        self.imply_with(environment, exposed, 0, || Implied::Exposure(told().fact(exposed, minute)));
+        self.imply_with(environment, exposed, 0, || Implied::Exposure(told().record(exposed, minute)));
     }
 
     /// The same once for each `other`, a hash of the further ids. Generation 0 marks what is no exposure.
@@ -315,7 +315,7 @@ impl Exposures {
         }
     }
 
-    /// A snapshot took the place of entries that were not seen here; erasures may be among them. Repeats cost a fact each.
+    /// A snapshot took the place of entries that were not seen here; erasures may be among them. Repeats cost an event each.
     pub fn forget_all(&self) {
         self.forgotten.fetch_add(1, Ordering::AcqRel);
         for shard in &self.shards {
@@ -338,10 +338,10 @@ impl Exposures {
     }
 
     /// Waits until nothing waits any more, or the time is over; says whether nothing does.
-    pub async fn flush(&self, patience: Duration) -> bool {
+    pub async fn flush(&self, timeout: Duration) -> bool {
         let mut idle = self.idle.subscribe();
         let drained = async { while self.waiting() > 0 && idle.changed().await.is_ok() {} };
-        tokio::time::timeout(patience, drained).await.is_ok()
+        tokio::time::timeout(timeout, drained).await.is_ok()
     }
 
     fn owe(&self, experiment: u32, count: u64) {
@@ -376,7 +376,7 @@ impl Exposures {
 }
 
 impl Sender {
-    /// Sends until every door is dropped.
+    /// Sends until every queue handle is dropped.
     pub async fn run(mut self) {
         self.resume().await;
     }
@@ -436,12 +436,13 @@ impl Sender {
         };
         for (index, waiting) in (0u32..).zip(chunk) {
             match &waiting.implied {
-                Implied::Exposure(fact) => {
-                    if fact.anonymous_hash != 0 {
-                        let user_hash = if fact.user_hash == 0 { fact.unit_hash } else { fact.user_hash };
-                        batch.links.push(LinkFact { anonymous_hash: fact.anonymous_hash, user_hash });
+                Implied::Exposure(record) => {
+                    if record.anonymous_hash != 0 {
+                        let user_hash =
+                            if record.user_hash == 0 { record.unit_hash } else { record.user_hash };
+                        batch.links.push(LinkFact { anonymous_hash: record.anonymous_hash, user_hash });
                     }
-                    batch.exposures.push(ExposureFact { index, ..fact.clone() });
+                    batch.exposures.push(ExposureFact { index, ..record.clone() });
                 }
                 Implied::Link(link) => batch.links.push(*link),
                 Implied::HeldOut(held) => batch.held_out.push(held.clone()),

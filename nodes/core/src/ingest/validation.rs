@@ -1,11 +1,11 @@
-//! The door of facts: what a client sends becomes what the log holds, event by event.
+//! Ingest validation: what a client sends becomes what the log holds, event by event.
 //!
 //! ```text
 //!   FactBatch ── bounds ──> refused as a whole: nothing was counted, the field is named
 //!       │
 //!       └─ each event: keys -> numbers, unit -> keyed hash, time -> minute, value -> fixed point, receipt -> verified
 //!              ├─ admitted   ExposureFact | OutcomeFact
-//!              └─ turned off DoorVerdict; the rest of the batch stands
+//!              └─ rejected   DoorVerdict; the rest of the batch stands
 //! ```
 //!
 //! Refused events go into the log by index, so that a repeated batch is answered the same. A batch of nothing else, of a
@@ -39,7 +39,7 @@ pub const UNIT_BYTES_MAX: usize = featureops_evaluation::limits::MAX_UNIT_BYTES;
 /// Bytes of any other key (metric, experiment, variant).
 pub const KEY_BYTES_MAX: usize = 1_024;
 
-/// What the door knows while it looks at a batch.
+/// What validation knows while it looks at a batch.
 pub struct Door<'a> {
     /// Keys, numbers, scales, receipt keys.
     pub published: &'a Published,
@@ -61,14 +61,14 @@ impl Door<'_> {
         let mut index = 0u32;
         for exposure in &batch.exposures {
             match self.exposure(environment, index, exposure) {
-                Ok(fact) => admitted.exposures.push(fact),
+                Ok(record) => admitted.exposures.push(record),
                 Err(verdict) => admitted.door.push(DoorVerdict { index, verdict: verdict.into() }),
             }
             index += 1;
         }
         for outcome in &batch.outcomes {
             match self.outcome(environment, index, outcome) {
-                Ok(fact) => admitted.outcomes.push(fact),
+                Ok(record) => admitted.outcomes.push(record),
                 Err(verdict) => admitted.door.push(DoorVerdict { index, verdict: verdict.into() }),
             }
             index += 1;
@@ -178,7 +178,7 @@ impl Door<'_> {
         Ok(OutcomeFact { metric: metric.number, value, ..self.unmeasured(environment, index, event)? })
     }
 
-    pub(super) fn receipt_fact(&self, receipt: Receipt) -> ReceiptFact {
+    pub(super) fn receipt_record(&self, receipt: Receipt) -> ReceiptFact {
         ReceiptFact {
             experiment: receipt.experiment,
             arm: u32::from(receipt.arm),
@@ -196,7 +196,7 @@ impl Door<'_> {
     ) -> Result<OutcomeFact, Verdict> {
         let receipt = self.open(&event.receipt, &event.unit);
         let bad_receipt = receipt.is_none() && !event.receipt.is_empty();
-        let fact = |receipt| self.receipt_fact(receipt);
+        let record = |receipt| self.receipt_record(receipt);
         // A receipt from another environment must not block this one's experiments.
         let unverified = bad_receipt.then(|| Receipt::unverified(event.receipt.as_bytes())).flatten();
         let unverified = unverified.filter(|receipt| {
@@ -212,8 +212,8 @@ impl Door<'_> {
                 .as_ref()
                 .map_or(0, |time| featureops_proto::unix_ms(time).rem_euclid(60_000) as u32),
             bad_receipt,
-            receipt: receipt.map(fact),
-            unverified_receipt: unverified.map(fact),
+            receipt: receipt.map(record),
+            unverified_receipt: unverified.map(record),
             ..OutcomeFact::default()
         })
     }
@@ -227,8 +227,8 @@ impl Door<'_> {
     }
 }
 
-/// The client's answer to a batch of `events`: apply's reply alone, which holds what the door turned off when the batch
-/// was taken first. What the door thinks of a repeated batch today (a metric known since then) is no part of its answer.
+/// The client's answer to a batch of `events`: apply's reply alone, which holds what validation rejected when the batch
+/// was taken first. What validation says of a repeated batch today (a metric known since then) is no part of its answer.
 #[must_use]
 pub fn answer(events: usize, reply: BatchReply) -> ReportFactsResponse {
     let mut verdicts = BTreeMap::new();
@@ -358,7 +358,7 @@ pub fn unix_minute(unix_ms: i64) -> u32 {
     u32::try_from(unix_ms.div_euclid(60_000)).unwrap_or(0)
 }
 
-/// What a verdict means to whoever sent the event, with the way out where there is one.
+/// What a verdict means to whoever sent the event, with the fix where there is one.
 #[must_use]
 pub fn detail(verdict: i32) -> &'static str {
     match Verdict::try_from(verdict).unwrap_or_default() {
@@ -466,11 +466,12 @@ mod tests {
         ]))
         .unwrap();
         let values: Vec<_> =
-            admitted.outcomes.iter().map(|fact| (fact.index, fact.metric, fact.value)).collect();
+            admitted.outcomes.iter().map(|record| (record.index, record.metric, record.value)).collect();
         assert_eq!(values, [(0, 9, 1_999), (6, 9, 0)]);
-        let door: Vec<_> = admitted.door.iter().map(|door| (door.index, door.verdict())).collect();
+        let rejected: Vec<_> =
+            admitted.door.iter().map(|rejected| (rejected.index, rejected.verdict())).collect();
         assert_eq!(
-            door,
+            rejected,
             [
                 (1, Verdict::MissingUnit),
                 (2, Verdict::Oversized),
@@ -556,9 +557,9 @@ mod tests {
         let of = |unit: &str| Outcome { receipt: text.clone(), ..outcome("revenue", unit, 1.0) };
         let admitted = admit(&batch(vec![of("ada"), of("bob")])).unwrap();
         let (ada, bob) = (&admitted.outcomes[0], &admitted.outcomes[1]);
-        let fact = ada.receipt.as_ref().unwrap();
-        assert_eq!((fact.experiment, fact.arm, fact.generation), (4, 1, 2));
-        assert_eq!(fact.minute, unix_minute(1_799_999_000_000));
+        let record = ada.receipt.as_ref().unwrap();
+        assert_eq!((record.experiment, record.arm, record.generation), (4, 1, 2));
+        assert_eq!(record.minute, unix_minute(1_799_999_000_000));
         assert!(!ada.bad_receipt && bob.bad_receipt && bob.receipt.is_none());
         assert_ne!(ada.unit_hash, bob.unit_hash);
     }
@@ -575,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exposure_of_an_unknown_variant_or_by_force_is_turned_off() {
+    fn an_exposure_of_an_unknown_or_forced_variant_is_rejected() {
         let exposure = |variant: &str, forced| Exposure {
             experiment: "checkout".into(),
             unit: "ada".into(),
@@ -586,7 +587,7 @@ mod tests {
         let exposures = vec![exposure("on", false), exposure("neither", false), exposure("on", true)];
         let admitted = admit(&FactBatch { exposures, ..batch(vec![]) }).unwrap();
         assert_eq!((admitted.exposures[0].experiment, admitted.exposures[0].arm), (4, 1));
-        let door: Vec<_> = admitted.door.iter().map(DoorVerdict::verdict).collect();
-        assert_eq!(door, [Verdict::UnknownVariant, Verdict::Forced]);
+        let rejected: Vec<_> = admitted.door.iter().map(DoorVerdict::verdict).collect();
+        assert_eq!(rejected, [Verdict::UnknownVariant, Verdict::Forced]);
     }
 }

@@ -86,16 +86,16 @@ pub fn of_segment(segment: Segment, units_version: u64) -> u64 {
 /// A flag's fingerprint and last change time, including its dependencies.
 #[derive(Debug, Clone, Copy)]
 struct Settled {
-    face: u64,
+    fingerprint: u64,
     update_ms: i64,
 }
 
 /// Combines a flag's values with those of all segments that it references, directly or indirectly.
 fn with_segments(flag: &CompiledFlag, snapshot: &Snapshot) -> Settled {
     let mut bytes = flag.face().to_le_bytes().to_vec();
-    let (face, mut update_ms) = (flag.face(), flag.update_ms());
-    if face == 0 || flag.segments().next().is_none() {
-        return Settled { face, update_ms };
+    let (fingerprint, mut update_ms) = (flag.face(), flag.update_ms());
+    if fingerprint == 0 || flag.segments().next().is_none() {
+        return Settled { fingerprint, update_ms };
     }
     let (mut seen, mut waiting) = (BTreeSet::new(), flag.segments().collect::<Vec<_>>());
     while let Some(id) = waiting.pop() {
@@ -107,7 +107,7 @@ fn with_segments(flag: &CompiledFlag, snapshot: &Snapshot) -> Settled {
         update_ms = update_ms.max(segment.map_or(0, CompiledSegment::update_ms));
         waiting.extend(segment.into_iter().flat_map(CompiledSegment::segments));
     }
-    Settled { face: xxh3_64(&bytes).max(1), update_ms }
+    Settled { fingerprint: xxh3_64(&bytes).max(1), update_ms }
 }
 
 /// Mixes each flag's dependencies into its fingerprint, so that changing one changes the flag: locally
@@ -117,7 +117,7 @@ fn with_segments(flag: &CompiledFlag, snapshot: &Snapshot) -> Settled {
 ///
 /// `position` is recorded for the flags whose fingerprint changed.
 pub fn settle(flags: &mut [CompiledFlag], before: &Snapshot, position: u64) {
-    settle_faces(flags, before);
+    settle_fingerprints(flags, before);
     for flag in flags {
         let held = before.get(flag.environment(), flag.key());
         flag.set_update_ms(flag.update_ms().max(held.map_or(0, CompiledFlag::update_ms)));
@@ -126,10 +126,10 @@ pub fn settle(flags: &mut [CompiledFlag], before: &Snapshot, position: u64) {
     }
 }
 
-fn settle_faces(flags: &mut [CompiledFlag], before: &Snapshot) {
+fn settle_fingerprints(flags: &mut [CompiledFlag], before: &Snapshot) {
     for flag in flags.iter_mut() {
         let settled = with_segments(flag, before);
-        flag.set_face(settled.face);
+        flag.set_face(settled.fingerprint);
         flag.set_update_ms(settled.update_ms);
     }
     if flags.iter().all(|flag| flag.prerequisites().next().is_none()) {
@@ -143,14 +143,14 @@ fn settle_faces(flags: &mut [CompiledFlag], before: &Snapshot) {
     }
     let all = settling.all;
     for (flag, settled) in flags.iter_mut().zip(all) {
-        flag.set_face(settled.face);
+        flag.set_face(settled.fingerprint);
         flag.set_update_ms(settled.update_ms);
     }
 }
 
 impl Settled {
     fn of(flag: &CompiledFlag) -> Self {
-        Self { face: flag.face(), update_ms: flag.update_ms() }
+        Self { fingerprint: flag.face(), update_ms: flag.update_ms() }
     }
 }
 
@@ -167,12 +167,12 @@ impl Settling<'_> {
     /// began.
     fn settle(&mut self, at: usize) -> Settled {
         let (Some(flag), Some(own)) = (self.flags.get(at), self.all.get(at).copied()) else {
-            return Settled { face: 0, update_ms: 0 };
+            return Settled { fingerprint: 0, update_ms: 0 };
         };
-        if own.face == 0 || std::mem::replace(self.done.get_mut(at).unwrap_or(&mut true), true) {
+        if own.fingerprint == 0 || std::mem::replace(self.done.get_mut(at).unwrap_or(&mut true), true) {
             return own;
         }
-        let mut bytes = own.face.to_le_bytes().to_vec();
+        let mut bytes = own.fingerprint.to_le_bytes().to_vec();
         let mut update_ms = own.update_ms;
         for other in flag.prerequisites() {
             let below = match self.places.get(&(flag.environment(), other)) {
@@ -180,13 +180,14 @@ impl Settling<'_> {
                 None => self
                     .before
                     .get(flag.environment(), other)
-                    .map_or(Settled { face: 0, update_ms: 0 }, Settled::of),
+                    .map_or(Settled { fingerprint: 0, update_ms: 0 }, Settled::of),
             };
-            bytes.extend_from_slice(&below.face.to_le_bytes());
+            bytes.extend_from_slice(&below.fingerprint.to_le_bytes());
             update_ms = update_ms.max(below.update_ms);
         }
-        let face = if bytes.len() > size_of::<u64>() { xxh3_64(&bytes).max(1) } else { own.face };
-        let settled = Settled { face, update_ms };
+        let fingerprint =
+            if bytes.len() > size_of::<u64>() { xxh3_64(&bytes).max(1) } else { own.fingerprint };
+        let settled = Settled { fingerprint, update_ms };
         if let Some(place) = self.all.get_mut(at) {
             *place = settled;
         }

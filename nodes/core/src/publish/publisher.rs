@@ -186,7 +186,7 @@ impl Publisher {
     }
 
     /// Waits until `position` is published or the timeout passes, and returns whether it was.
-    pub async fn reach(&self, position: u64, patience: Duration) -> bool {
+    pub async fn reach(&self, position: u64, timeout: Duration) -> bool {
         let mut positions = self.position.subscribe();
         if *positions.borrow() >= position {
             return true;
@@ -194,7 +194,7 @@ impl Publisher {
         let _waiting = Waiting::new(self);
         self.bell.notify_one();
         let reached = positions.wait_for(|published| *published >= position);
-        tokio::time::timeout(patience, reached).await.is_ok_and(|outcome| outcome.is_ok())
+        tokio::time::timeout(timeout, reached).await.is_ok_and(|outcome| outcome.is_ok())
     }
 
     /// The published position, to be watched.

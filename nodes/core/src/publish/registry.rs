@@ -1,7 +1,7 @@
-//! What fronts and the door of facts must know beside the flags: what an environment's flags share; numbers, scales and
+//! What protocol adapters and ingest validation must know beside the flags: what an environment's flags share; numbers, scales and
 //! arms by key, as of the published position.
 //!
-//! Published together with the evaluation snapshot and never changed once made, so that a fact is admitted without a
+//! Published together with the evaluation snapshot and never changed once made, so that an event is admitted without a
 //! lock on State. A change copies the map of one environment's pointers; entries are shared.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::publish::fingerprint::Shared;
 /// Decimal places of a metric that names none.
 pub const DECIMAL_SCALE_DEFAULT: u32 = 6;
 
-/// A metric as facts see it.
+/// A metric as events see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricEntry {
     /// Number in the cluster.
@@ -31,7 +31,7 @@ pub struct MetricEntry {
     pub decimal_scale: u32,
 }
 
-/// An experiment as facts and evaluations see it.
+/// An experiment as events and evaluations see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExperimentEntry {
     /// Its environment.
@@ -70,7 +70,7 @@ impl ExperimentEntry {
 }
 
 impl MetricEntry {
-    /// An event's value as the fold takes it: for a count the event itself, for a proportion whether it converted, else the
+    /// An event's value as the state machine takes it: for a count the event itself, for a proportion whether it converted, else the
     /// value at the metric's decimal scale. Absent is 1.
     ///
     /// # Errors
@@ -89,7 +89,7 @@ impl MetricEntry {
 type ByKey<T> = BTreeMap<Box<str>, T>;
 type ByEnvironment<T> = BTreeMap<Box<str>, Arc<ByKey<T>>>;
 
-/// An environment as fronts see it.
+/// An environment as protocol adapters see it.
 #[derive(Debug)]
 struct EnvironmentEntry {
     environment: Arc<Environment>,

@@ -18,7 +18,7 @@ use crate::publish::publisher::Published;
 /// A user's side of a holdout in an experiment: the experiment's number, and the holdout if it holds them.
 type Side<'f> = (u32, Option<&'f str>);
 
-fn slot_fact((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact {
+fn slot_record((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact {
     HoldoutSlotFact { holdout: holdout.to_owned(), user_hash, slot: slot.into() }
 }
 
@@ -170,16 +170,16 @@ impl<'a> View<'a> {
             }
         };
         let implied = || {
-            let fact = values().fact(exposed, unix_minute(self.stamp_ms));
+            let record = values().record(exposed, unix_minute(self.stamp_ms));
             if !intake.is_available() {
-                return Implied::Exposure(fact);
+                return Implied::Exposure(record);
             }
             if anonymous_hash == 0 {
                 intake.note_served(exposed.experiment, exposed.generation, unit_hash);
             }
             let (second, attributes) =
                 (1 + (self.stamp_ms / 1_000 % 60) as u32, self.kept(exposed.experiment, context));
-            Implied::Exposure(ExposureFact { second, anonymous_hash, user_hash, attributes, ..fact })
+            Implied::Exposure(ExposureFact { second, anonymous_hash, user_hash, attributes, ..record })
         };
         // Erasure clears the cache by the hash in this key, and it is users who are erased.
         let (cached, other) = if user_hash == 0 { (unit_hash, 0) } else { (user_hash, unit_hash) };
@@ -254,7 +254,7 @@ impl<'a> View<'a> {
         out: &mut Envelope,
     ) {
         let Some(user_hash) = self.user_hash(context) else { return };
-        out.holdout_slots.extend(slots_to_remember(flag, context).map(|slot| slot_fact(slot, user_hash)));
+        out.holdout_slots.extend(slots_to_remember(flag, context).map(|slot| slot_record(slot, user_hash)));
         let mut sides: Vec<Side<'_>> = self.sides_after_ship(flag, context).collect();
         sides.dedup();
         for side in sides.into_iter().chain(self.side_in_experiment(flag, context)) {
@@ -319,8 +319,8 @@ impl<'a> View<'a> {
             let Some(unit_hash) = self.user_hash(context) else { return };
             let exposed = Exposed { experiment: 0, generation: 0, arm: 1, unit_hash };
             let other = xxh3_64(self.environment.as_bytes()).rotate_left(1) ^ xxh3_64(slot.0.as_bytes());
-            let fact = || Implied::HoldoutSlot(slot_fact(slot, unit_hash));
-            self.core.exposures.imply_with(self.environment, exposed, other, fact);
+            let record = || Implied::HoldoutSlot(slot_record(slot, unit_hash));
+            self.core.exposures.imply_with(self.environment, exposed, other, record);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::refusal::Failure;
 pub const STALE: (HeaderName, HeaderValue) =
     (HeaderName::from_static("featureops-stale"), HeaderValue::from_static("true"));
 /// Timeout of the read barrier.
-const PATIENCE: Duration = Duration::from_secs(2);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 const OURS: &str = "/featureops.v1.";
 /// Methods that are about this node, which serves them also before it has the cluster's state.
 pub const ABOUT_NODE: &[&str] = &[
@@ -36,7 +36,7 @@ pub const ABOUT_NODE: &[&str] = &[
 ];
 /// Services and methods that skip this barrier. Evaluation never waits, and the others use their own where
 /// needed.
-const OWN_DOOR: &[&str] =
+const WITHOUT_BARRIER: &[&str] =
     &["BackupService/StreamBackup", "EvaluationService/", "FactService/", "TrackingService/"];
 
 /// Coalesces concurrent barriers: one request asks the leader, and those that arrived before it started share
@@ -62,14 +62,14 @@ pub async fn publish(core: &Core) -> Result<bool, Failure> {
         if *served < own {
             let upto = came.load(Ordering::Acquire);
             core.replica.current().await?;
-            if !core.publisher.reach(core.replica.read(State::position), PATIENCE).await {
+            if !core.publisher.reach(core.replica.read(State::position), BARRIER_TIMEOUT).await {
                 return Err(late());
             }
             *served = upto;
         }
         Ok(true)
     };
-    tokio::time::timeout(PATIENCE, published).await.unwrap_or_else(|_| Err(late()))
+    tokio::time::timeout(BARRIER_TIMEOUT, published).await.unwrap_or_else(|_| Err(late()))
 }
 
 fn late() -> Failure {
@@ -79,10 +79,11 @@ fn late() -> Failure {
 /// Waits until the local state is as current as the method requires, and returns whether it is.
 pub async fn reach(core: &Core, path: &str) -> bool {
     let Some(method) = path.strip_prefix(OURS) else { return true };
-    let rests_on_now = !ABOUT_NODE.contains(&method) && !OWN_DOOR.iter().any(|own| method.starts_with(own));
+    let rests_on_now =
+        !ABOUT_NODE.contains(&method) && !WITHOUT_BARRIER.iter().any(|own| method.starts_with(own));
     if !rests_on_now || core.replica.member().is_alone() {
         return true;
     }
-    let reached = tokio::time::timeout(PATIENCE, core.replica.current()).await;
+    let reached = tokio::time::timeout(BARRIER_TIMEOUT, core.replica.current()).await;
     matches!(reached, Ok(Ok(())))
 }

@@ -23,7 +23,7 @@ use crate::replication::replica::Replica;
 use crate::replication::unit_key::{KEY_BYTES, UnitKeyStore};
 
 /// How long the first start waits for log time.
-const FIRST_TICK_PATIENCE: Duration = Duration::from_secs(5);
+const FIRST_TICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Attempts to give a new cluster its identity.
 const IDENTITY_ATTEMPTS: usize = 5;
 /// How often a node without a key looks for one.
@@ -99,30 +99,30 @@ pub async fn give_identity(
     if health.waits.is_some() {
         // This node never had any state, so there is nothing to serve read-only.
         let why = health.disk_error.unwrap_or_default();
-        let way_out = way_out(&why);
+        let hint = way_out(&why);
         return Err(StartError::new(format!(
-            "no space to initialize the data folder: {why}; {way_out} and start again"
+            "no space to initialize the data folder: {why}; {hint} and start again"
         )));
     }
     if !health.leads {
         return Ok(());
     }
     let kept = keys.read().map_err(|error| StartError::new(format!("unit key: {error}")))?;
-    let no_chance =
+    let no_entropy =
         |error| StartError::new(format!("no entropy for the cluster's keys: {error}; start again later"));
     let unit_key = match kept {
         // An earlier start was interrupted between storing the key and logging it.
         Some(key) => key,
         None => {
             let mut bytes = [0; KEY_BYTES];
-            entropy.fill_secret(&mut bytes).map_err(no_chance)?;
+            entropy.fill_secret(&mut bytes).map_err(no_entropy)?;
             // Store the key before logging its id. Otherwise a crash could leave a cluster without its key.
             keys.keep(bytes).map_err(|error| StartError::new(format!("unit key: {error}")))?;
             UnitKey::new(bytes)
         }
     };
     let mut receipt_key = vec![0; 16];
-    entropy.fill_secret(&mut receipt_key).map_err(no_chance)?;
+    entropy.fill_secret(&mut receipt_key).map_err(no_entropy)?;
     let initialize = Initialize {
         cluster: format!("{:016x}", health.cluster),
         unit_key_id: unit_key.id(),
@@ -162,7 +162,7 @@ pub async fn give_identity(
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    if tokio::time::timeout(FIRST_TICK_PATIENCE, ticked).await.is_err() {
+    if tokio::time::timeout(FIRST_TICK_TIMEOUT, ticked).await.is_err() {
         tracing::warn!("cluster time is not set yet; see 'leader' in featureops doctor");
     }
     Ok(())

@@ -267,7 +267,7 @@ fn own_rule(flag: &v1::Flag, form: &SyncForm<'_>) -> Option<Json> {
     })
 }
 
-/// A rule's JSON. Text that is none, which no door lets in, is written as a string: no client serves a variant for it.
+/// A rule's JSON. Text that is none, which validation rejects, is written as a string: no client serves a variant for it.
 pub(super) fn parsed(text: &str) -> Json {
     serde_json::from_str(text).unwrap_or_else(|_| Json::from(text))
 }

@@ -201,8 +201,8 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
     let path = flags.key(key);
     let name = Name::format(environment, Collection::Flags, key);
     if Name::parse(&name, Collection::Flags).is_err() {
-        let way_out = "a flag's key must have 1 to 128 letters, digits or . _ - : (rename the flag)";
-        return refused(path, key, way_out);
+        let hint = "a flag's key must have 1 to 128 letters, digits or . _ - : (rename the flag)";
+        return refused(path, key, hint);
     }
     let Json::Object(fields) = given else {
         return refused(path, kind_of(&given), "a flag must be an object");
@@ -345,9 +345,9 @@ fn evaluators(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<B
     };
     within(path, fields.len(), limits::MAX_EVALUATORS, "shared rules")?;
     if fields.contains_key("$evaluators") {
-        let way_out =
+        let hint =
             "shared rules are nested one level too deep; expected {\"$evaluators\": {\"NAME\": {...}}}";
-        return refused(path.key("$evaluators"), "$evaluators", way_out);
+        return refused(path.key("$evaluators"), "$evaluators", hint);
     }
     fields
         .into_iter()

@@ -68,7 +68,7 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
                     if ramp.otherwise.is_empty() { default } else { Some(ramp.otherwise.as_str()) };
                 json!({ "fractional": ramp_stretches(&shares, ramp.variant.as_str().into(), otherwise.into()) })
             }
-            // No door lets it in; the flag answers GENERAL here, and an error there.
+            // Validation rejects it; the flag answers GENERAL here, and an error there.
             None => return Some(broken()),
         };
         let served = unless_held(flag, Some(&rule.id), |variant| variant.into(), served);

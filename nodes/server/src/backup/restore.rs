@@ -76,11 +76,11 @@ pub async fn restore_with(
     let (mut state, key) = judged(&manifest, &bytes, kept_key, order.unit_key.as_deref())?;
     drop(bytes);
     let incarnation = environment.entropy.next_u64().max(1);
-    let no_chance =
+    let no_entropy =
         |error| format!("no entropy for the new cluster's key: {error}; nothing was written: try again");
     let mut secret = vec![0; RECEIPT_KEY_BYTES];
-    environment.entropy.fill_secret(&mut secret).map_err(no_chance)?;
-    let peer_key = PeerKey::draw(environment.entropy.as_ref()).map_err(no_chance)?;
+    environment.entropy.fill_secret(&mut secret).map_err(no_entropy)?;
+    let peer_key = PeerKey::draw(environment.entropy.as_ref()).map_err(no_entropy)?;
     let cluster = format!("{incarnation:016x}");
     let position = state.position().saturating_add(1);
     let head = manifest.head.clone().unwrap_or_default();

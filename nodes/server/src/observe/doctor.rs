@@ -620,7 +620,7 @@ mod tests {
             ..Health::default()
         };
         let called = Some("node 2 calls");
-        for (members, restored, needed, way_out) in [
+        for (members, restored, needed, hint) in [
             (1, false, true, "empty it again"),
             (1, true, false, "restored from a backup"),
             (3, true, false, "restored from a backup"),
@@ -628,7 +628,7 @@ mod tests {
         ] {
             let found = membership_finding(&health(members, called), restored);
             assert_eq!((found.fault.as_deref(), found.needed), (called, needed));
-            assert!(found.remedy.contains(way_out), "{}", found.remedy);
+            assert!(found.remedy.contains(hint), "{}", found.remedy);
             assert_eq!(needed, found.remedy.contains("empty it again"));
             assert_eq!(ready(&[found]), !needed);
             assert!(membership_finding(&health(members, None), restored).fault.is_none());

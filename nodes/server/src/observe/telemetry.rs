@@ -34,7 +34,7 @@ const TRACED: &str = "off,featureops=debug,featureops_cluster=debug,featureops_a
 
 /// How long shutdown waits for a collector. A hung one would otherwise add ten seconds to the drain, and
 /// process supervisors kill slow processes.
-const END_PATIENCE: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The exporters, if there are any. They live as long as the process; [`Telemetry::end`] sends what they still hold.
 #[derive(Default)]
@@ -52,9 +52,9 @@ impl Telemetry {
     pub async fn end(self) {
         let Some(Exporters { traces, metrics }) = self.exporters else { return };
         // Both block while sending, so run them concurrently to wait for a silent collector only once.
-        let traces = tokio::task::spawn_blocking(move || traces.shutdown_with_timeout(END_PATIENCE));
-        let metrics = tokio::task::spawn_blocking(move || metrics.shutdown_with_timeout(END_PATIENCE));
-        let sent = tokio::time::timeout(END_PATIENCE, async { (traces.await, metrics.await) }).await;
+        let traces = tokio::task::spawn_blocking(move || traces.shutdown_with_timeout(SHUTDOWN_TIMEOUT));
+        let metrics = tokio::task::spawn_blocking(move || metrics.shutdown_with_timeout(SHUTDOWN_TIMEOUT));
+        let sent = tokio::time::timeout(SHUTDOWN_TIMEOUT, async { (traces.await, metrics.await) }).await;
         if !matches!(sent, Ok((Ok(Ok(())), Ok(Ok(()))))) {
             tracing::warn!("the collector did not accept the last traces and metrics; they are lost");
         }

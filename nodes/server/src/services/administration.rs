@@ -118,8 +118,8 @@ impl AdministrationService for Administration {
         }
         if oversight.freezes.len() > FREEZES_MAX {
             let count = oversight.freezes.len();
-            let way_out = format!("freeze windows; keep at most {FREEZES_MAX}");
-            return Err(refusal::invalid("oversight.freezes", count, way_out));
+            let hint = format!("freeze windows; keep at most {FREEZES_MAX}");
+            return Err(refusal::invalid("oversight.freezes", count, hint));
         }
         let oversight = Oversight {
             name: format!("environments/{environment}/oversight"),

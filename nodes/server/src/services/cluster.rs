@@ -235,15 +235,13 @@ impl Clusters {
             self.note_rest().await;
         }
         let Some(incarnation) = known() else {
-            let way_out = match self.0.replica.member().is_alone()
-                && self.0.replica.health().node == mark.node
-            {
+            let hint = match self.0.replica.member().is_alone() && self.0.replica.health().node == mark.node {
                 true => {
                     format!("node {} is the only one, so no other node can take over its work", mark.node)
                 }
                 false => format!("node {} is not a member; featureops cluster members lists them", mark.node),
             };
-            return Err(refusal::not_now(way_out));
+            return Err(refusal::not_now(hint));
         };
         let mark = LivenessMark { incarnation, ..mark };
         let command = entry::Command::NoteLiveness(NoteLiveness { marks: vec![mark] });

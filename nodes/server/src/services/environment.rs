@@ -504,8 +504,8 @@ fn for_each_flag(replica: &Replica, environment: &str, take: impl FnMut(Flag)) {
 
 fn stops(flag: &str, error: &CompileError) -> Status {
     let field = format!("flags.{}.{}", id_of(flag, Collection::Flags), error.path);
-    let way_out = format!("would no longer compile ({}); change or archive that flag first", error.message);
-    refusal::invalid(&field, &error.value, way_out)
+    let hint = format!("would no longer compile ({}); change or archive that flag first", error.message);
+    refusal::invalid(&field, &error.value, hint)
 }
 
 /// Protocol adapters send metadata to clients as flat key-value pairs.
@@ -532,15 +532,15 @@ fn check_evaluators(environment: &Environment) -> Result<(), Status> {
         let field = format!("environment.evaluators.{}", refusal::clip(name));
         let wraps = |rule: &serde_json::Value| rule.get(EVALUATORS).is_some();
         if name == EVALUATORS || serde_json::from_str(rule).is_ok_and(|rule| wraps(&rule)) {
-            let way_out = "is flagd's wrapper for shared rules; pass the rules inside it, keyed by name";
-            return Err(refusal::invalid(&field, EVALUATORS, way_out));
+            let hint = "is flagd's wrapper for shared rules; pass the rules inside it, keyed by name";
+            return Err(refusal::invalid(&field, EVALUATORS, hint));
         }
         if name.is_empty() {
             return Err(refusal::invalid(&field, "", "a shared rule needs a name for $ref to refer to"));
         }
         if let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(rule) {
-            let way_out = format!("is not JSON ({error}); a shared rule is JsonLogic as JSON text");
-            return Err(refusal::invalid(&field, rule, way_out));
+            let hint = format!("is not JSON ({error}); a shared rule is JsonLogic as JSON text");
+            return Err(refusal::invalid(&field, rule, hint));
         }
     }
     Ok(())

@@ -190,8 +190,8 @@ impl Flags {
             return Ok(against);
         };
         featureops_evaluation::check(&definition, &environment).map_err(|error| {
-            let way_out = format!("of version {to_version} no longer compiles: {}", error.message);
-            refusal::invalid(&format!("flag.{}", error.path), &error.value, way_out)
+            let hint = format!("of version {to_version} no longer compiles: {}", error.message);
+            refusal::invalid(&format!("flag.{}", error.path), &error.value, hint)
         })?;
         Ok(against)
     }

@@ -30,7 +30,7 @@ use featureops_automation::internal::{freshen, refresh_for_analysis};
 
 /// Shortest time between two answers of one watch.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
-/// What the front asks the cluster for, too, before the first answer.
+/// What the middleware asks the cluster for, too, before the first answer.
 const PATH: &str = "/featureops.v1.Insights/AnalyzeExperiment";
 
 /// The service.

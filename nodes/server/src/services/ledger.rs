@@ -40,8 +40,8 @@ impl LedgerService for Ledgers {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         let Ok(resolution) = Resolution::try_from(request.resolution) else {
-            let way_out = "is not a valid resolution; send MINUTES or HOURS";
-            return Err(refusal::invalid("resolution", request.resolution, way_out));
+            let hint = "is not a valid resolution; send MINUTES or HOURS";
+            return Err(refusal::invalid("resolution", request.resolution, hint));
         };
         let hours = resolution == Resolution::Hours;
         let (view, log_time_ms) = self
@@ -67,8 +67,8 @@ impl LedgerService for Ledgers {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         if request.groups > GROUPS_MAX {
-            let way_out = format!("groups, at most {GROUPS_MAX}: ask for fewer");
-            return Err(refusal::invalid("groups", request.groups, way_out));
+            let hint = format!("groups, at most {GROUPS_MAX}: ask for fewer");
+            return Err(refusal::invalid("groups", request.groups, hint));
         }
         let most = if request.groups == 0 { GROUPS_DEFAULT } else { request.groups } as usize;
         // This scans tens of thousands of units, so do it outside the lock that apply needs.
@@ -77,9 +77,8 @@ impl LedgerService for Ledgers {
         let view = self.0.beside(move || replica.copy().sample(&environment, &id, most)).await?;
         let view = view.ok_or_else(|| refusal::not_found("name", &request.name))?;
         if view.dimensions.is_empty() {
-            let way_out =
-                "declares no dimensions, so it has no sample; set them when an experiment is created";
-            return Err(refusal::invalid("name", &request.name, way_out));
+            let hint = "declares no dimensions, so it has no sample; set them when an experiment is created";
+            return Err(refusal::invalid("name", &request.name, hint));
         }
         let scales: Vec<u32> = view.slots.iter().map(|(_, scale)| *scale).collect();
         Ok(Response::new(ExperimentSample {
@@ -102,8 +101,8 @@ impl LedgerService for Ledgers {
         }
         // Do not echo the value, because unit keys are personal data.
         if request.unit.is_empty() || request.unit.len() > MAX_UNIT_BYTES {
-            let way_out = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
-            return Err(refusal::invalid("unit", request.unit.len(), way_out));
+            let hint = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
+            return Err(refusal::invalid("unit", request.unit.len(), hint));
         }
         let key = self.0.unit_key()?;
         let erase = log::EraseUnit {
@@ -136,12 +135,12 @@ fn chosen<'v>(view: &'v SeriesView, asked: &str, hours: bool) -> Result<&'v Metr
     };
     let Some(metric) = view.metrics.iter().find(wanted) else {
         let keys: Vec<&str> = view.metrics.iter().map(|input| input.metric.as_str()).collect();
-        let way_out = format!("is not a metric of the experiment; it has {}", keys.join(", "));
-        return Err(refusal::invalid("metric", asked, way_out));
+        let hint = format!("is not a metric of the experiment; it has {}", keys.join(", "));
+        return Err(refusal::invalid("metric", asked, hint));
     };
     if hours && !matches!(metric.role(), Role::Primary | Role::Guardrail) {
-        let way_out = "is a secondary metric and has no hourly data; request minutes";
-        return Err(refusal::invalid("metric", asked, way_out));
+        let hint = "is a secondary metric and has no hourly data; request minutes";
+        return Err(refusal::invalid("metric", asked, hint));
     }
     Ok(metric)
 }

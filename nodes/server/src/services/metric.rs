@@ -71,8 +71,8 @@ impl MetricService for Metrics {
 fn check(metric: &Metric) -> Result<(), Status> {
     use featureops_proto::v1::metric::{Direction, Kind, LateRule};
     let mut faults: Vec<(String, String)> = Vec::new();
-    let mut fault = |field: &str, value: String, way_out: &str| {
-        faults.push((format!("metric.{field}"), format!("'{value}' {way_out}")));
+    let mut fault = |field: &str, value: String, hint: &str| {
+        faults.push((format!("metric.{field}"), format!("'{value}' {hint}")));
     };
     if !matches!(Kind::try_from(metric.kind), Ok(Kind::Proportion | Kind::Mean | Kind::Ratio | Kind::Count)) {
         fault("kind", metric.kind.to_string(), "must be PROPORTION, MEAN, RATIO or COUNT");

@@ -54,12 +54,12 @@ pub async fn promote(
         ));
     }
     if request.flags.len() > NAMED_MAX {
-        let way_out = format!("flags are too many; name at most {NAMED_MAX}, or none for all");
-        return Err(refusal::invalid("flags", request.flags.len(), way_out));
+        let hint = format!("flags are too many; name at most {NAMED_MAX}, or none for all");
+        return Err(refusal::invalid("flags", request.flags.len(), hint));
     }
     if request.prune && !request.flags.is_empty() {
-        let way_out = "applies to all flags: leave `flags` empty, or archive flags individually";
-        return Err(refusal::invalid("prune", "true", way_out));
+        let hint = "applies to all flags: leave `flags` empty, or archive flags individually";
+        return Err(refusal::invalid("prune", "true", hint));
     }
     let (replica, named) = (host.replica.clone(), request.flags.clone());
     let replaces = request.replace_segments;
@@ -76,11 +76,11 @@ pub async fn promote(
     };
     let bytes = command.encoded_len();
     if bytes > MAX_IMPORT_BYTES {
-        let way_out = format!(
+        let hint = format!(
             "of flags exceed the size limit of one change ({MAX_IMPORT_BYTES}); promote them in parts, by \
              name and without prune"
         );
-        return Err(refusal::invalid("flags", format!("{bytes} bytes"), way_out));
+        return Err(refusal::invalid("flags", format!("{bytes} bytes"), hint));
     }
     let write = Write {
         from: sent,
@@ -143,8 +143,8 @@ fn plan(state: &State, from: &str, to: &str, named: &[String], replaces: bool) -
             let there = state.flag(to, &needed.flag).is_some_and(|flag| !flag.archived);
             if !there && !coming.contains(needed.flag.as_str()) {
                 let field = format!("flags.{id}.prerequisites");
-                let way_out = format!("is not in {}; promote it too, or create it there", environment.name);
-                return Err(refusal::invalid(&field, &needed.flag, way_out));
+                let hint = format!("is not in {}; promote it too, or create it there", environment.name);
+                return Err(refusal::invalid(&field, &needed.flag, hint));
             }
         }
         // An import keeps invalid rules as flagd would, but a promoted flag must work in the target.
@@ -156,12 +156,12 @@ fn plan(state: &State, from: &str, to: &str, named: &[String], replaces: bool) -
                 .map(|(path, message)| (path, String::new(), message)),
         };
         if let Some((path, value, message)) = fault {
-            let way_out = format!(
+            let hint = format!(
                 "does not compile in {} ({message}); create its shared rules there, or change the flag \
                  first",
                 environment.name
             );
-            return Err(refusal::invalid(&format!("flags.{id}.{path}"), &value, way_out));
+            return Err(refusal::invalid(&format!("flags.{id}.{path}"), &value, hint));
         }
         let live = present.as_ref().filter(|flag| !flag.archived);
         let fields = differing(live.unwrap_or(&Flag::default()), &flag);

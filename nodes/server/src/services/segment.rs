@@ -143,10 +143,10 @@ fn bounded(context: &Struct) -> Result<(), Status> {
     if bytes <= MAX_CONTEXT_BYTES {
         return Ok(());
     }
-    let way_out = format!(
+    let hint = format!(
         "bytes encoded, over the limit of {MAX_CONTEXT_BYTES}: send only the attributes that clauses use"
     );
-    Err(refusal::invalid("context", bytes, way_out))
+    Err(refusal::invalid("context", bytes, hint))
 }
 
 /// The change with its units hashed. Errors do not echo them, because unit keys are personal data.
@@ -156,15 +156,15 @@ fn hashed(key: &UnitKey, request: &UpdateSegmentUnitsRequest) -> Result<log::Upd
         return Err(refusal::invalid("add", "", "is empty, and so is remove; give at least one unit"));
     }
     if count > MAX_SEGMENT_UNITS_CHANGED {
-        let way_out =
+        let hint =
             format!("units, at most {MAX_SEGMENT_UNITS_CHANGED} at once: send the rest in another request");
-        return Err(refusal::invalid("add", count, way_out));
+        return Err(refusal::invalid("add", count, hint));
     }
     let hashes = |field: &str, units: &[String]| {
         let one = |(at, unit): (usize, &String)| {
             if unit.is_empty() || unit.len() > MAX_UNIT_BYTES {
-                let way_out = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
-                return Err(refusal::invalid(&format!("{field}[{at}]"), unit.len(), way_out));
+                let hint = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
+                return Err(refusal::invalid(&format!("{field}[{at}]"), unit.len(), hint));
             }
             Ok(key.hash(unit.as_bytes()))
         };

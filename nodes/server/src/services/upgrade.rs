@@ -77,11 +77,11 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
     let mut steps = Vec::new();
     for member in members.iter().filter(|member| member.fault.is_some()) {
         let why = member.fault.as_deref().unwrap_or_default();
-        let way_out = match is_led {
+        let hint = match is_led {
             true => format!("start it, or remove it permanently (featureops cluster remove {})", member.node),
             false => "start it, or fix the network; nothing else is possible without a majority".to_owned(),
         };
-        steps.push(format!("node {} is unreachable ({why}): {way_out}", member.node));
+        steps.push(format!("node {} is unreachable ({why}): {hint}", member.node));
     }
     let next_leader = heard().find(|member| member.voter && !member.leads).map(|member| member.node);
     // Without a quorum, stopping another node would make things worse.

@@ -19,8 +19,8 @@ use serde_json::{Value as Json, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Request;
 
+use crate::fixture::{Fixture, channel, checkout, evaluate, reached, set};
 use crate::stale::train;
-use crate::world::{World, channel, checkout, evaluate, reached, set};
 
 const PARENT: &str = "environments/test";
 
@@ -37,7 +37,7 @@ impl Clock for SkippingClock {
 }
 
 struct Team {
-    world: World,
+    fixture: Fixture,
     clock: Arc<SkippingClock>,
 }
 
@@ -50,23 +50,23 @@ impl Team {
             NodeConfig { data: data.clone(), listen: "127.0.0.1:0".parse().unwrap(), ..Default::default() };
         let machine = Environment { clock: clock.clone(), ..Environment::production(data) };
         let node = Node::start(machine, config).await.unwrap();
-        Self { world: World { channel: channel(node.local_addr()).await, node, folder }, clock }
+        Self { fixture: Fixture { channel: channel(node.local_addr()).await, node, folder }, clock }
     }
 
     async fn skip(&self, days: i64) {
         self.clock.1.fetch_add(days * DAY_MS, SeqCst);
-        let (publisher, now_ms) = (&self.world.node.host().publisher, self.clock.unix_ms());
+        let (publisher, now_ms) = (&self.fixture.node.host().publisher, self.clock.unix_ms());
         reached("no tick", async || (publisher.load().snapshot.log_time_ms() >= now_ms).then_some(())).await;
     }
 
     fn stale(&self) -> StaleFlagServiceClient<tonic::transport::Channel> {
-        StaleFlagServiceClient::new(self.world.channel.clone())
+        StaleFlagServiceClient::new(self.fixture.channel.clone())
     }
 
     async fn import(&self, export: &Json) -> v1::ImportFlagsResponse {
         let document = featureops_flagfile::read(&export.to_string(), None).unwrap().document.to_string();
         let request = v1::ImportFlagsRequest { parent: PARENT.into(), document, ..Default::default() };
-        EnvironmentServiceClient::new(self.world.channel.clone())
+        EnvironmentServiceClient::new(self.fixture.channel.clone())
             .import_flags(request)
             .await
             .unwrap()
@@ -75,13 +75,13 @@ impl Team {
 
     async fn edit(&self, key: &str, edit: impl FnOnce(&mut v1::Flag)) {
         let mut flag =
-            self.world.flags().get_flag(v1::GetFlagRequest { name: name(key) }).await.unwrap().into_inner();
+            self.fixture.flags().get_flag(v1::GetFlagRequest { name: name(key) }).await.unwrap().into_inner();
         edit(&mut flag);
-        self.world.flags().set_flag(set(flag)).await.unwrap();
+        self.fixture.flags().set_flag(set(flag)).await.unwrap();
     }
 
     async fn evaluate(&self, keys: &[impl AsRef<str>]) {
-        let service = Evaluations(self.world.node.host().clone());
+        let service = Evaluations(self.fixture.node.host().clone());
         for key in keys {
             EvaluationService::evaluate(&service, Request::new(evaluate(key.as_ref(), "ada"))).await.unwrap();
         }
@@ -150,7 +150,7 @@ async fn imported_flags_are_listed_on_day_one_and_announced_weekly() {
 
     // A switch that was created here, and whose description is its only change.
     let native = v1::Flag { name: name("payouts"), default_variant: Some("on".into()), ..checkout() };
-    team.world.flags().set_flag(set(native)).await.unwrap();
+    team.fixture.flags().set_flag(set(native)).await.unwrap();
     for key in ["payouts", "refunds", "old-search"] {
         team.edit(key, |flag| flag.description = "Ask the payments team".into()).await;
     }
@@ -171,10 +171,10 @@ async fn imported_flags_are_listed_on_day_one_and_announced_weekly() {
         ..Default::default()
     };
     let request = v1::CreateWebhookRequest { webhook: Some(webhook), ..Default::default() };
-    WebhookServiceClient::new(team.world.channel.clone()).create_webhook(request).await.unwrap();
+    WebhookServiceClient::new(team.fixture.channel.clone()).create_webhook(request).await.unwrap();
     team.skip(8).await;
     team.evaluate(&keys).await;
-    train(&team.world.channel, "stale").await;
+    train(&team.fixture.channel, "stale").await;
     let delivery = async {
         let (mut stream, mut request) = (receiver.accept().await.unwrap().0, Vec::new());
         while !request.ends_with(b"}") {
@@ -201,14 +201,14 @@ async fn doubt_covers_only_the_keys_that_a_scan_cannot_rule_out() {
     let (team, keys) = (Team::start().await, ["gone", "promo-summer", "mentioned", "unsearched"]);
     let rules = vec![featureops_text::rule::parse_rule(r#"plan = "pro" -> on"#, "pro").unwrap()];
     for key in keys {
-        team.world
+        team.fixture
             .flags()
             .set_flag(set(v1::Flag { name: name(key), rules: rules.clone(), ..checkout() }))
             .await
             .unwrap();
     }
     team.skip(120).await;
-    featureops_core::usage::synced(team.world.node.host(), &["test".to_owned()]);
+    featureops_core::usage::synced(team.fixture.node.host(), &["test".to_owned()]);
     let dynamic_patterns = vec!["*".to_owned(), "promo-*".to_owned()];
     team.upload("web", v1::CodeScan { dynamic_keys: 2, dynamic_patterns, ..scan(&keys, &["mentioned"]) })
         .await;
@@ -242,7 +242,7 @@ async fn a_year_of_archives_leaves_the_launched_flags_listed() {
             assert_eq!(report[key], Category::SafeToRemove);
             // Switching it off now must not enter the example.
             team.edit(key, |flag| flag.disabled = true).await;
-            team.world
+            team.fixture
                 .flags()
                 .archive_flag(v1::ArchiveFlagRequest { name: name(key), ..Default::default() })
                 .await
@@ -253,7 +253,7 @@ async fn a_year_of_archives_leaves_the_launched_flags_listed() {
             .keep_flag(v1::KeepFlagRequest { name: name(kept.last().unwrap()), ..Default::default() })
             .await
             .unwrap();
-        let model = train(&team.world.channel, "stale").await;
+        let model = train(&team.fixture.channel, "stale").await;
         let report = team.report().await;
         let listed =
             |keys: &[String]| keys.iter().filter(|key| report[*key] == Category::SafeToRemove).count();
@@ -267,7 +267,7 @@ async fn a_year_of_archives_leaves_the_launched_flags_listed() {
         removed = launched.split_off(launched.len() - 7);
     }
     let examples: Vec<_> =
-        team.world.node.host().replica.read(|state| state.all_stored::<v1::CleanupDecision>().collect());
+        team.fixture.node.host().replica.read(|state| state.all_stored::<v1::CleanupDecision>().collect());
     // The eighth feature is `no_references`, and the fifteenth `never_rolled_out`.
     assert_eq!(
         examples.iter().filter(|own| own.value.features[7] + own.value.features[14] == 0.0).count(),

@@ -1,6 +1,6 @@
 //! flagd's evaluation over Connect JSON, and CORS, checked byte for byte over HTTP.
 
-use crate::world::{World, body, set};
+use crate::fixture::{Fixture, body, set};
 use featureops_proto::v1::{Flag, ValueType};
 use prost_types::{Struct, Value, value::Kind};
 use serde_json::{Value as Json, json};
@@ -15,9 +15,9 @@ fn flag(id: &str, value_type: ValueType, value: Value) -> Flag {
     }
 }
 
-async fn furnished(cors: &[&str]) -> World {
+async fn furnished(cors: &[&str]) -> Fixture {
     let origins = cors.iter().map(|origin| (*origin).to_owned()).collect();
-    let world = World::start_set(|config| config.fronts.cors_origins = origins).await;
+    let fixture = Fixture::start_set(|config| config.fronts.cors_origins = origins).await;
     let fields = [("a".to_owned(), Value::from(1.0))].into();
     let object = Value { kind: Some(Kind::StructValue(Struct { fields })) };
     for flag in [
@@ -34,20 +34,20 @@ async fn furnished(cors: &[&str]) -> World {
             ..flag("asks", ValueType::Boolean, true.into())
         },
     ] {
-        world.flags().set_flag(set(flag)).await.unwrap();
+        fixture.flags().set_flag(set(flag)).await.unwrap();
     }
-    world
+    fixture
 }
 
-async fn asked(world: &World, version: &str, method: &str, asked: Json) -> (u16, Json) {
+async fn asked(fixture: &Fixture, version: &str, method: &str, asked: Json) -> (u16, Json) {
     let path = format!("/flagd.evaluation.{version}.Service/{method}");
-    let (status, text) = world.post(&path, "application/json", asked.to_string().as_bytes()).await;
+    let (status, text) = fixture.post(&path, "application/json", asked.to_string().as_bytes()).await;
     (status, body(&text))
 }
 
 #[tokio::test]
 async fn every_method_answers_in_json_and_writes_what_is_not_set() {
-    let world = furnished(&[]).await;
+    let fixture = furnished(&[]).await;
     for version in ["v1", "v2"] {
         for (method, key, value) in [
             ("ResolveBoolean", "boolean", json!(false)),
@@ -61,31 +61,31 @@ async fn every_method_answers_in_json_and_writes_what_is_not_set() {
             // Both spellings, and what is not known.
             let camel = json!({ "flagKey": key, "context": {}, "unknown": [1] });
             assert_eq!(
-                asked(&world, version, method, camel).await,
+                asked(&fixture, version, method, camel).await,
                 (200, expected.clone()),
                 "{version} {key}"
             );
             let snake = json!({ "flag_key": key, "context": null });
-            assert_eq!(asked(&world, version, method, snake).await, (200, expected), "{version} {key}");
+            assert_eq!(asked(&fixture, version, method, snake).await, (200, expected), "{version} {key}");
         }
         let question = json!({ "flagKey": "asks", "context": { "plan": "pro" } });
-        let (_, answer) = asked(&world, version, "ResolveBoolean", question).await;
+        let (_, answer) = asked(&fixture, version, "ResolveBoolean", question).await;
         assert_eq!(answer["reason"], "TARGETING_MATCH", "{version}");
     }
     // What has no value: v1 says the type's zero, v2 leaves it unset.
     let off = json!({ "flagKey": "off" });
     let zero = json!({ "value": false, "reason": "DISABLED", "variant": "", "metadata": {} });
-    assert_eq!(asked(&world, "v1", "ResolveBoolean", off.clone()).await, (200, zero));
+    assert_eq!(asked(&fixture, "v1", "ResolveBoolean", off.clone()).await, (200, zero));
     let unset = json!({ "reason": "DISABLED", "metadata": {} });
-    assert_eq!(asked(&world, "v2", "ResolveBoolean", off).await, (200, unset));
+    assert_eq!(asked(&fixture, "v2", "ResolveBoolean", off).await, (200, unset));
     let bare = json!({ "flagKey": "bare" });
-    assert_eq!(asked(&world, "v1", "ResolveBoolean", bare.clone()).await.0, 404);
+    assert_eq!(asked(&fixture, "v1", "ResolveBoolean", bare.clone()).await.0, 404);
     assert_eq!(
-        asked(&world, "v2", "ResolveBoolean", bare).await.1,
+        asked(&fixture, "v2", "ResolveBoolean", bare).await.1,
         json!({ "reason": "DEFAULT", "metadata": {} })
     );
 
-    let (status, all) = asked(&world, "v1", "ResolveAll", json!({})).await;
+    let (status, all) = asked(&fixture, "v1", "ResolveAll", json!({})).await;
     assert_eq!((status, all["flags"].as_object().unwrap().len(), &all["metadata"]), (200, 6, &json!({})));
     let of = |key: &str, field: &str, value: Json| {
         let expected = json!({ "reason": "STATIC", "variant": "it", field: value, "metadata": {} });
@@ -95,33 +95,33 @@ async fn every_method_answers_in_json_and_writes_what_is_not_set() {
     of("text", "stringValue", json!("x"));
     of("whole", "doubleValue", json!(7));
     of("object", "objectValue", json!({ "a": 1 }));
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn errors_use_the_connect_format() {
-    let world = furnished(&[]).await;
+    let fixture = furnished(&[]).await;
     let fault = |code: &str, message: &str| json!({ "code": code, "message": message });
     let nothing = json!({ "flagKey": "nothing" });
-    let found = asked(&world, "v2", "ResolveBoolean", nothing).await;
+    let found = asked(&fixture, "v2", "ResolveBoolean", nothing).await;
     assert_eq!(found, (404, fault("not_found", "Flag not found")));
-    let found = asked(&world, "v1", "ResolveInt", json!({ "flagKey": "half" })).await;
+    let found = asked(&fixture, "v1", "ResolveInt", json!({ "flagKey": "half" })).await;
     assert_eq!(found, (400, fault("invalid_argument", "Type mismatch error")));
     for odd in [json!([]), json!({ "flagKey": 7 }), json!({ "flagKey": "text", "context": "x" })] {
-        let (status, told) = asked(&world, "v1", "ResolveString", odd).await;
+        let (status, told) = asked(&fixture, "v1", "ResolveString", odd).await;
         assert_eq!((status, &told["code"]), (400, &json!("invalid_argument")), "{told}");
     }
     for (version, method) in [("v2", "ResolveAll"), ("v1", "EventStream"), ("v1", "Nothing")] {
-        let (status, told) = asked(&world, version, method, json!({})).await;
+        let (status, told) = asked(&fixture, version, method, json!({})).await;
         assert_eq!((status, &told["code"]), (501, &json!("unimplemented")), "{told}");
     }
     let large = format!(r#"{{"flagKey":"text","context":{{"a":"{}"}}}}"#, "x".repeat(1_000_000));
     let path = "/flagd.evaluation.v1.Service/ResolveString";
-    let (status, text) = world.post(path, "application/json", large.as_bytes()).await;
+    let (status, text) = fixture.post(path, "application/json", large.as_bytes()).await;
     assert_eq!((status, &body(&text)["code"]), (429, &json!("resource_exhausted")));
     for broken in ["", "{", "x"] {
         assert_eq!(
-            world.post(path, "application/json; charset=utf-8", broken.as_bytes()).await.0,
+            fixture.post(path, "application/json; charset=utf-8", broken.as_bytes()).await.0,
             400,
             "{broken}"
         );
@@ -129,14 +129,14 @@ async fn errors_use_the_connect_format() {
     let packed = format!(
         "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-encoding: gzip\r\ncontent-length: 2\r\n\r\n{{}}"
     );
-    assert_eq!(world.http(packed).await.0, 501);
-    world.node.shutdown().await;
+    assert_eq!(fixture.http(packed).await.0, 501);
+    fixture.node.shutdown().await;
 }
 
 /// Sends a request from this origin, and returns the status and the response with its CORS headers.
-async fn from_page(world: &World, method: &str, path: &str, origin: &str, more: &str) -> (u16, String) {
+async fn from_page(fixture: &Fixture, method: &str, path: &str, origin: &str, more: &str) -> (u16, String) {
     let (length, content) = if method == "POST" { (2, "{}") } else { (0, "") };
-    world
+    fixture
         .http(format!(
             "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\norigin: {origin}\r\n{more}content-length: {length}\r\n\r\n{content}"
         ))
@@ -159,9 +159,9 @@ fn header<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 #[tokio::test]
 async fn cors_allows_only_listed_origins_and_paths() {
-    let world = furnished(&[SHOP]).await;
+    let fixture = furnished(&[SHOP]).await;
     for path in OPEN {
-        let (status, told) = from_page(&world, "OPTIONS", path, SHOP, PREFLIGHT).await;
+        let (status, told) = from_page(&fixture, "OPTIONS", path, SHOP, PREFLIGHT).await;
         assert_eq!((status, header(&told, "access-control-allow-origin")), (204, Some(SHOP)), "{told}");
         assert_eq!(
             (header(&told, "access-control-allow-methods"), header(&told, "vary")),
@@ -173,12 +173,12 @@ async fn cors_allows_only_listed_origins_and_paths() {
         {
             assert!(allowed.split(", ").any(|name| name == sent), "{sent}: {allowed}");
         }
-        let (_, told) = from_page(&world, "POST", path, SHOP, JSON).await;
+        let (_, told) = from_page(&fixture, "POST", path, SHOP, JSON).await;
         assert_eq!(header(&told, "access-control-allow-origin"), Some(SHOP), "{told}");
         assert!(header(&told, "access-control-expose-headers").unwrap().contains("etag"));
         for method in ["OPTIONS", "POST"] {
             let more = if method == "POST" { JSON } else { PREFLIGHT };
-            let (_, told) = from_page(&world, method, path, "https://other.example", more).await;
+            let (_, told) = from_page(&fixture, method, path, "https://other.example", more).await;
             assert_eq!(header(&told, "access-control-allow-origin"), None, "{told}");
             // A cache must not serve this response to the listed origin.
             assert_eq!(header(&told, "vary"), Some("origin"), "{told}");
@@ -186,11 +186,11 @@ async fn cors_allows_only_listed_origins_and_paths() {
     }
     // gRPC-web, whose answer is read with its headers.
     let web = "content-type: application/grpc-web+proto\r\n";
-    let (_, told) = from_page(&world, "POST", OPEN[1], SHOP, web).await;
+    let (_, told) = from_page(&fixture, "POST", OPEN[1], SHOP, web).await;
     assert_eq!(header(&told, "access-control-allow-origin"), Some(SHOP), "{told}");
     // Only evaluation is available cross-origin.
     for path in ["/featureops.v1.FlagService/SetFlag", "/metrics", "/v1/alarms"] {
-        let (status, told) = from_page(&world, "OPTIONS", path, SHOP, PREFLIGHT).await;
+        let (status, told) = from_page(&fixture, "OPTIONS", path, SHOP, PREFLIGHT).await;
         assert!(status >= 400 && header(&told, "access-control-allow-origin").is_none(), "{told}");
     }
     // A foreign host name is rejected for any origin.
@@ -198,44 +198,44 @@ async fn cors_allows_only_listed_origins_and_paths() {
         "OPTIONS {} HTTP/1.1\r\nhost: node.example\r\nconnection: close\r\norigin: {SHOP}\r\n{PREFLIGHT}\r\n",
         OPEN[0]
     );
-    assert_eq!(world.http(foreign).await.0, 403);
-    world.node.shutdown().await;
+    assert_eq!(fixture.http(foreign).await.0, 403);
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn cors_is_off_by_default_and_a_wildcard_allows_any_origin() {
-    let world = furnished(&[]).await;
+    let fixture = furnished(&[]).await;
     for path in OPEN {
-        let (status, told) = from_page(&world, "OPTIONS", path, SHOP, PREFLIGHT).await;
+        let (status, told) = from_page(&fixture, "OPTIONS", path, SHOP, PREFLIGHT).await;
         assert!(status == 405 && header(&told, "access-control-allow-origin").is_none(), "{told}");
     }
-    world.node.shutdown().await;
-    let world = furnished(&["*"]).await;
-    let (status, told) = from_page(&world, "OPTIONS", OPEN[0], SHOP, PREFLIGHT).await;
+    fixture.node.shutdown().await;
+    let fixture = furnished(&["*"]).await;
+    let (status, told) = from_page(&fixture, "OPTIONS", OPEN[0], SHOP, PREFLIGHT).await;
     assert_eq!((status, header(&told, "access-control-allow-origin")), (204, Some("*")), "{told}");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_wrong_content_type_error_names_the_right_one() {
-    let world = furnished(&[]).await;
+    let fixture = furnished(&[]).await;
     let path = "/flagd.evaluation.v1.Service/ResolveBoolean";
     let asked = json!({ "flagKey": "banner", "context": {} }).to_string();
     for kind in
         ["text/plain", "application/jsonx", "application/x-www-form-urlencoded", "application/connect+json"]
     {
-        let (status, told) = world.post(path, kind, asked.as_bytes()).await;
+        let (status, told) = fixture.post(path, kind, asked.as_bytes()).await;
         assert_eq!(status, 415, "{kind}: {told}");
         assert!(told.contains(r#""message":"send content-type: application/json""#), "{kind}: {told}");
         assert_eq!(header(&told, "content-type"), Some("application/json"), "{told}");
         for path in ["/ofrep/v1/evaluate/flags/banner", "/v1/alarms"] {
-            let (status, told) = world.post(path, kind, asked.as_bytes()).await;
+            let (status, told) = fixture.post(path, kind, asked.as_bytes()).await;
             assert_eq!(status, 415, "{path} {kind}: {told}");
         }
     }
     for kind in ["application/json", "Application/JSON; charset=utf-8"] {
-        assert_ne!(world.post(path, kind, asked.as_bytes()).await.0, 415, "{kind}");
-        assert_ne!(world.post("/v1/alarms", kind, b"{}").await.0, 415, "{kind}");
+        assert_ne!(fixture.post(path, kind, asked.as_bytes()).await.0, 415, "{kind}");
+        assert_ne!(fixture.post("/v1/alarms", kind, b"{}").await.0, 415, "{kind}");
     }
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::world::{World, checkout, evaluate, experiment, metric, outcome, outcomes, set};
+use crate::fixture::{Fixture, checkout, evaluate, experiment, metric, outcome, outcomes, set};
 use featureops_proto::v1::{
     Covariate, EvaluateRequest, Experiment, ExperimentStatus, Exposure, GetExperimentStatusRequest, Metric,
     ReportExposuresRequest, SetMetricRequest, metric,
@@ -12,19 +12,19 @@ use prost_types::{Struct, Value};
 
 const UNITS: u32 = 400;
 
-async fn status(world: &World) -> ExperimentStatus {
+async fn status(fixture: &Fixture) -> ExperimentStatus {
     let request = GetExperimentStatusRequest { name: "environments/test/experiments/button".into() };
-    world.experiments().get_experiment_status(request).await.unwrap().into_inner()
+    fixture.experiments().get_experiment_status(request).await.unwrap().into_inner()
 }
 
-async fn units_reach(world: &World, wanted: u64) -> ExperimentStatus {
+async fn units_reach(fixture: &Fixture, wanted: u64) -> ExperimentStatus {
     for _ in 0..1_000 {
-        if status(world).await.exposed_units == wanted {
+        if status(fixture).await.exposed_units == wanted {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let status = status(world).await;
+    let status = status(fixture).await;
     assert_eq!(status.exposed_units, wanted);
     status
 }
@@ -40,15 +40,15 @@ fn before(unit: u32) -> f64 {
 
 #[tokio::test]
 async fn an_evaluation_context_carries_the_covariate_and_the_status_shows_its_effect() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
     let covariates = vec![covariate("spent"), covariate("visits")];
-    world.create(Experiment { covariates, ..experiment("button", "checkout") }).await;
-    world.start_experiment("button").await;
+    fixture.create(Experiment { covariates, ..experiment("button", "checkout") }).await;
+    fixture.start_experiment("button").await;
 
     let mut arms = [0.0, 0.0];
-    let mut facts = Vec::new();
+    let mut events = Vec::new();
     for unit in 0..UNITS {
         let name = format!("unit-{unit}");
         let mut fields: std::collections::BTreeMap<String, Value> =
@@ -60,22 +60,22 @@ async fn an_evaluation_context_carries_the_covariate_and_the_status_shows_its_ef
         }
         let context = Some(Struct { fields });
         let asked = EvaluateRequest { context, ..evaluate("checkout", &name) };
-        let answer = world.evaluation().evaluate(asked).await.unwrap().into_inner();
+        let answer = fixture.evaluation().evaluate(asked).await.unwrap().into_inner();
         arms[usize::from(answer.variant() == "on")] += 1.0;
         let noise = f64::from(unit * 13 % 17) / 4.0;
-        facts.push(outcome(&name, if unit < UNITS * 9 / 10 { before(unit) } else { 9.0 } + noise));
+        events.push(outcome(&name, if unit < UNITS * 9 / 10 { before(unit) } else { 9.0 } + noise));
     }
     assert!(arms[0] > 100.0 && arms[1] > 100.0, "{arms:?}");
     let missing = u64::from(UNITS / 10);
-    let exposed = units_reach(&world, u64::from(UNITS)).await;
+    let exposed = units_reach(&fixture, u64::from(UNITS)).await;
     let told: Vec<(&str, u64)> =
         exposed.covariates.iter().map(|c| (c.attribute.as_str(), c.missing_units)).collect();
     let unusable = u64::from(UNITS * 9 / 10 / 20);
     assert_eq!(told, [("spent", missing), ("visits", missing + unusable)]);
-    assert_eq!(world.metric("featureops_covariates_unusable_total").await, unusable as usize);
-    world.facts().report_outcomes(outcomes("shop", 1, facts)).await.unwrap();
+    assert_eq!(fixture.metric("featureops_covariates_unusable_total").await, unusable as usize);
+    fixture.events().report_outcomes(outcomes("shop", 1, events)).await.unwrap();
 
-    let shown = status(&world).await;
+    let shown = status(&fixture).await;
     let contrast = &shown.contrasts[0];
     let plain = contrast.adjustment.as_ref().unwrap();
     assert_eq!((plain.decides.as_str(), plain.covariates.len()), ("adjusted", 2));
@@ -85,22 +85,22 @@ async fn an_evaluation_context_carries_the_covariate_and_the_status_shows_its_ef
     assert!(contrast.upper - contrast.lower < plain.upper - plain.lower);
 
     // The result is the same after a restart.
-    let world = world.restart().await;
-    assert_eq!(units_reach(&world, u64::from(UNITS)).await.contrasts, shown.contrasts);
+    let fixture = fixture.restart().await;
+    assert_eq!(units_reach(&fixture, u64::from(UNITS)).await.contrasts, shown.contrasts);
 }
 
 #[tokio::test]
 async fn reported_exposures_bring_covariates_too_and_a_cap_bounds_a_units_sum() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     let mut capped = metric("revenue", metric::Kind::Mean);
     let definition = capped.metric.as_mut().unwrap();
     definition.cap = Some(10.5);
-    world.metrics().set_metric(capped.clone()).await.unwrap();
-    world
+    fixture.metrics().set_metric(capped.clone()).await.unwrap();
+    fixture
         .create(Experiment { covariates: vec![covariate("spent")], ..experiment("button", "checkout") })
         .await;
-    world.start_experiment("button").await;
+    fixture.start_experiment("button").await;
 
     let exposure = |(unit, told): (&str, Option<f64>)| Exposure {
         experiment: "button".into(),
@@ -114,19 +114,19 @@ async fn reported_exposures_bring_covariates_too_and_a_cap_bounds_a_units_sum() 
         .to_vec();
     let report =
         ReportExposuresRequest { environment: "test".into(), producer: "app".into(), sequence: 1, exposures };
-    world.facts().report_exposures(report).await.unwrap();
+    fixture.events().report_exposures(report).await.unwrap();
     let spent = [outcome("ada", 8.0), outcome("ada", 8.0), outcome("bob", 4.0), outcome("eve", -20.0)];
-    world.facts().report_outcomes(outcomes("shop", 1, spent.to_vec())).await.unwrap();
-    let shown = units_reach(&world, 4).await;
+    fixture.events().report_outcomes(outcomes("shop", 1, spent.to_vec())).await.unwrap();
+    let shown = units_reach(&fixture, 4).await;
     assert_eq!(shown.covariates[0].missing_units, 2);
     assert_eq!(shown.arms[1].metrics[0].total, 10.5 + 4.0 - 10.5, "in both directions");
     assert_eq!(shown.capped_entries, 3);
-    assert_eq!(world.metric("featureops_covariates_unusable_total").await, 1);
+    assert_eq!(fixture.metric("featureops_covariates_unusable_total").await, 1);
 
     // As fixed as the scale while an experiment counts it.
     let moved = Metric { cap: Some(11.0), ..capped.metric.clone().unwrap() };
     let refused =
-        world.metrics().set_metric(SetMetricRequest { metric: Some(moved), ..capped.clone() }).await;
+        fixture.metrics().set_metric(SetMetricRequest { metric: Some(moved), ..capped.clone() }).await;
     assert!(refused.unwrap_err().message().contains("cap"));
     let ratio = Metric {
         kind: metric::Kind::Ratio.into(),
@@ -135,6 +135,6 @@ async fn reported_exposures_bring_covariates_too_and_a_cap_bounds_a_units_sum() 
         cap: None,
         ..metric("ratio", metric::Kind::Ratio).metric.unwrap()
     };
-    let refused = world.metrics().set_metric(SetMetricRequest { metric: Some(ratio), ..capped }).await;
+    let refused = fixture.metrics().set_metric(SetMetricRequest { metric: Some(ratio), ..capped }).await;
     assert!(refused.unwrap_err().message().contains("cap"));
 }

@@ -1,7 +1,7 @@
 //! The outcome-table rows that only an import can produce, in every protocol: invalid rules, missing
 //! variants, untyped values and hostile weights.
 
-use crate::world::{World, context, ofrep};
+use crate::fixture::{Fixture, context, ofrep};
 use featureops_api::flagd::evaluation::v1::service_client::ServiceClient as V1;
 use featureops_api::flagd::evaluation::v1::{ResolveAllRequest, ResolveIntRequest, ResolveObjectRequest};
 use featureops_api::flagd::evaluation::v2::service_client::ServiceClient as V2;
@@ -36,22 +36,22 @@ fn document() -> Json {
     })
 }
 
-async fn imported(strict: bool) -> World {
-    let world = World::start_set(|config| config.fronts.strict_errors = strict).await;
+async fn imported(strict: bool) -> Fixture {
+    let fixture = Fixture::start_set(|config| config.fronts.strict_errors = strict).await;
     let request = ImportFlagsRequest {
         parent: "environments/production".into(),
         document: document().to_string(),
         ..ImportFlagsRequest::default()
     };
-    EnvironmentServiceClient::new(world.channel.clone()).import_flags(request).await.unwrap();
-    world
+    EnvironmentServiceClient::new(fixture.channel.clone()).import_flags(request).await.unwrap();
+    fixture
 }
 
 #[tokio::test]
 async fn what_cannot_be_evaluated_says_so_as_each_protocol_does() {
     for strict in [false, true] {
-        let world = imported(strict).await;
-        let (mut old, mut new) = (V1::new(world.channel.clone()), V2::new(world.channel.clone()));
+        let fixture = imported(strict).await;
+        let (mut old, mut new) = (V1::new(fixture.channel.clone()), V2::new(fixture.channel.clone()));
         let general = if strict { Code::Unknown } else { Code::Internal };
         for (key, code, message) in [
             ("throws", Code::DataLoss, "Error parsing input or configuration"),
@@ -84,12 +84,12 @@ async fn what_cannot_be_evaluated_says_so_as_each_protocol_does() {
 
 #[tokio::test]
 async fn the_same_over_ofrep_and_all_at_once() {
-    let world = imported(false).await;
+    let fixture = imported(false).await;
     let fault = |key: &str| match key {
         "strays" => ("GENERAL", "error processing the flag for evaluation".to_owned()),
         key => ("PARSE_ERROR", format!("error parsing the flag `{key}`")),
     };
-    let (status, bulk) = ofrep(&world, "", json!({"targetingKey": "ada"})).await;
+    let (status, bulk) = ofrep(&fixture, "", json!({"targetingKey": "ada"})).await;
     assert_eq!((status, &bulk["metadata"]), (200, &json!({"flagSetId": "imported", "version": 7})));
     let bulk = bulk["flags"].as_array().unwrap();
     let keys: Vec<&str> = bulk.iter().map(|flag| flag["key"].as_str().unwrap()).collect();
@@ -97,18 +97,18 @@ async fn the_same_over_ofrep_and_all_at_once() {
     for key in ["throws", "dangles", "strays"] {
         let (code, details) = fault(key);
         let expected = json!({"key": key, "errorCode": code, "errorDetails": details});
-        assert_eq!(ofrep(&world, key, json!({})).await, (400, expected.clone()));
+        assert_eq!(ofrep(&fixture, key, json!({})).await, (400, expected.clone()));
         assert!(bulk.contains(&expected), "{key}: {bulk:?}");
     }
     // Null is no value.
-    let (status, said) = ofrep(&world, "mixed", json!({})).await;
+    let (status, said) = ofrep(&fixture, "mixed", json!({})).await;
     assert_eq!((status, &said["errorCode"]), (400, &json!("GENERAL")));
     for (wanted, value) in [("yes", json!(true)), ("no", json!("no")), ("many", json!([1]))] {
-        let (status, said) = ofrep(&world, "mixed", json!({"wanted": wanted})).await;
+        let (status, said) = ofrep(&fixture, "mixed", json!({"wanted": wanted})).await;
         assert_eq!((status, &said["value"], &said["variant"]), (200, &value, &json!(wanted)));
         assert_eq!(said["metadata"], json!({"flagSetId": "imported", "version": 7}));
     }
-    let mut client = V1::new(world.channel.clone());
+    let mut client = V1::new(fixture.channel.clone());
     let all = client.resolve_all(ResolveAllRequest { context: None }).await.unwrap().into_inner();
     let reasons: Vec<(&str, &str)> =
         all.flags.iter().map(|(key, flag)| (key.as_str(), flag.reason.as_str())).collect();
@@ -126,8 +126,8 @@ async fn the_same_over_ofrep_and_all_at_once() {
 
 #[tokio::test]
 async fn hostile_contexts_and_weights_change_nothing() {
-    let world = imported(false).await;
-    let mut client = V2::new(world.channel.clone());
+    let fixture = imported(false).await;
+    let mut client = V2::new(fixture.channel.clone());
     let own = context(&[("$flagd", "mine"), ("targetingKey", "ada")]);
     for (key, reason, variant) in
         [("spoofed", "TARGETING_MATCH", "off"), ("heavy", "DEFAULT", "on"), ("empty", "STATIC", "on")]
@@ -137,7 +137,7 @@ async fn hostile_contexts_and_weights_change_nothing() {
         assert_eq!((answer.reason.as_str(), answer.variant.as_deref()), (reason, Some(variant)), "{key}");
     }
     // A flag of several types is of the type of what it serves.
-    let mut old = V1::new(world.channel.clone());
+    let mut old = V1::new(fixture.channel.clone());
     for wanted in ["yes", "no", "nothing", "many"] {
         let context = Some(context(&[("wanted", wanted)]));
         let request = ResolveIntRequest { flag_key: "mixed".into(), context: context.clone() };
@@ -149,14 +149,14 @@ async fn hostile_contexts_and_weights_change_nothing() {
 
 #[tokio::test]
 async fn the_api_rejects_a_vendor_export_by_name() {
-    let world = imported(false).await;
+    let fixture = imported(false).await;
     let document = json!({"flags": {"empty": {"on": true, "variations": [true]}}}).to_string();
     let request =
         ImportFlagsRequest { parent: "environments/production".into(), document, ..Default::default() };
     let status =
-        EnvironmentServiceClient::new(world.channel.clone()).import_flags(request).await.unwrap_err();
+        EnvironmentServiceClient::new(fixture.channel.clone()).import_flags(request).await.unwrap_err();
     assert!(status.message().contains("LaunchDarkly"), "{status:?}");
-    assert_eq!(ofrep(&world, "empty", json!({})).await.1["value"], true);
+    assert_eq!(ofrep(&fixture, "empty", json!({})).await.1["value"], true);
 }
 
 #[tokio::test]
@@ -164,22 +164,22 @@ async fn syncing_a_flag_with_an_experiment_warns_until_the_client_leaves() {
     use featureops_api::flagd::sync::v1::{
         SyncFlagsRequest, flag_sync_service_client::FlagSyncServiceClient,
     };
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let warns = async || {
         let request = featureops_proto::v1::GetExperimentStatusRequest {
             name: "environments/test/experiments/button".into(),
         };
-        let status = world.experiments().get_experiment_status(request).await.unwrap().into_inner();
+        let status = fixture.experiments().get_experiment_status(request).await.unwrap().into_inner();
         status.hygiene.iter().any(|finding| finding.id == "in_process_clients")
     };
     assert!(!warns().await);
     let request = SyncFlagsRequest { selector: "test".into(), ..Default::default() };
     let mut stream =
-        FlagSyncServiceClient::new(world.channel.clone()).sync_flags(request).await.unwrap().into_inner();
+        FlagSyncServiceClient::new(fixture.channel.clone()).sync_flags(request).await.unwrap().into_inner();
     stream.message().await.unwrap();
     assert!(warns().await);
-    assert!(world.get("/readyz?verbose").await.1.contains("in-process clients: warning"));
+    assert!(fixture.get("/readyz?verbose").await.1.contains("in-process clients: warning"));
     drop(stream);
-    crate::world::reached("the warning stays", async || (!warns().await).then_some(())).await;
+    crate::fixture::reached("the warning stays", async || (!warns().await).then_some(())).await;
 }

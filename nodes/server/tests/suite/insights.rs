@@ -13,7 +13,9 @@ use featureops_proto::v1::{
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
-use crate::world::{self, World, checkout, context, evaluate, experiment, metric, outcome, outcomes, set};
+use crate::fixture::{
+    self, Fixture, checkout, context, evaluate, experiment, metric, outcome, outcomes, set,
+};
 
 const EXPERIMENT: &str = "environments/test/experiments/button";
 
@@ -22,15 +24,15 @@ fn request() -> AnalyzeExperimentRequest {
 }
 
 async fn analyze(
-    world: &World,
+    fixture: &Fixture,
     request: AnalyzeExperimentRequest,
 ) -> Result<Streaming<ExperimentAnalysis>, Status> {
-    let answer = InsightsClient::new(world.channel.clone()).analyze_experiment(request).await;
+    let answer = InsightsClient::new(fixture.channel.clone()).analyze_experiment(request).await;
     answer.map(tonic::Response::into_inner)
 }
 
-async fn once(world: &World, request: AnalyzeExperimentRequest) -> ExperimentAnalysis {
-    let mut stream = analyze(world, request).await.unwrap();
+async fn once(fixture: &Fixture, request: AnalyzeExperimentRequest) -> ExperimentAnalysis {
+    let mut stream = analyze(fixture, request).await.unwrap();
     let answer = stream.message().await.unwrap().unwrap();
     assert!(stream.message().await.unwrap().is_none(), "one answer without watch");
     answer
@@ -42,10 +44,10 @@ async fn next(stream: &mut Streaming<ExperimentAnalysis>) -> Option<ExperimentAn
 
 #[tokio::test]
 async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the_experiment() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let watch = AnalyzeExperimentRequest { watch: true, ..request() };
-    let mut stream = analyze(&world, watch).await.unwrap();
+    let mut stream = analyze(&fixture, watch).await.unwrap();
     let empty = next(&mut stream).await.unwrap();
     assert_eq!((empty.name.as_str(), empty.method(), empty.alpha), (EXPERIMENT, Method::Sequential, 0.05));
     assert_eq!(empty.horizon, 20_000);
@@ -54,10 +56,10 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
     assert!(!empty.stale && empty.segments.is_none());
 
     for unit in 0..40 {
-        world.evaluation().evaluate(evaluate("checkout", &format!("u{unit}"))).await.unwrap();
+        fixture.evaluation().evaluate(evaluate("checkout", &format!("u{unit}"))).await.unwrap();
     }
     let paid: Vec<Outcome> = (0..40).map(|unit| outcome(&format!("u{unit}"), f64::from(unit % 7))).collect();
-    world.facts().report_outcomes(outcomes("shop", 1, paid)).await.unwrap();
+    fixture.events().report_outcomes(outcomes("shop", 1, paid)).await.unwrap();
     // Latest wins: after any number of updates, one includes all units.
     let units = |analysis: &ExperimentAnalysis| analysis.arms.iter().map(|arm| arm.units).sum::<u64>();
     let mut seen = empty;
@@ -75,7 +77,7 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
     }
 
     let stop = StopExperimentRequest { name: EXPERIMENT.into(), ..StopExperimentRequest::default() };
-    world.experiments().stop_experiment(stop).await.unwrap();
+    fixture.experiments().stop_experiment(stop).await.unwrap();
     let mut last = seen;
     while let Some(answer) = next(&mut stream).await {
         last = answer;
@@ -90,11 +92,11 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
         planned_units: 10_000,
         ..experiment("next", "checkout")
     };
-    world.create(draft).await;
+    fixture.create(draft).await;
     let name = "environments/test/experiments/next".to_owned();
     let check = |minimum_effect| {
         let request = CheckExperimentRequest { name: name.clone(), minimum_effect };
-        let mut client = InsightsClient::new(world.channel.clone());
+        let mut client = InsightsClient::new(fixture.channel.clone());
         async move { client.check_experiment(request).await.map(tonic::Response::into_inner) }
     };
     let found = check(0.0).await.unwrap();
@@ -108,8 +110,8 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
 
 #[tokio::test]
 async fn an_invalid_request_names_its_field_and_watches_are_limited() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     for (wrong, field) in [
         (AnalyzeExperimentRequest { method: 9, ..request() }, "method"),
         (AnalyzeExperimentRequest { alpha: 0.5, ..request() }, "alpha"),
@@ -119,19 +121,19 @@ async fn an_invalid_request_names_its_field_and_watches_are_limited() {
         (AnalyzeExperimentRequest { prior: Some(LiftPrior::default()), ..request() }, "prior"),
         (AnalyzeExperimentRequest { name: "button".into(), ..request() }, "name"),
     ] {
-        let status = analyze(&world, wrong).await.unwrap_err();
+        let status = analyze(&fixture, wrong).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
         assert!(status.message().starts_with(field), "{field}: {status:?}");
     }
     let name = "environments/test/experiments/none".to_owned();
-    let none = analyze(&world, AnalyzeExperimentRequest { name, ..request() }).await.unwrap_err();
+    let none = analyze(&fixture, AnalyzeExperimentRequest { name, ..request() }).await.unwrap_err();
     assert_eq!(none.code(), Code::NotFound);
 
-    let (mut open, mut channel) = (Vec::new(), world.channel.clone());
+    let (mut open, mut channel) = (Vec::new(), fixture.channel.clone());
     let refused = loop {
         // One connection has a bound of its own.
         if open.len() % 64 == 63 {
-            channel = world::channel(world.node.local_addr()).await;
+            channel = fixture::channel(fixture.node.local_addr()).await;
         }
         let watch = AnalyzeExperimentRequest { watch: true, ..request() };
         match InsightsClient::new(channel.clone()).analyze_experiment(watch).await {
@@ -141,11 +143,11 @@ async fn an_invalid_request_names_its_field_and_watches_are_limited() {
         assert!(open.len() <= 512, "no bound");
     };
     assert_eq!((refused.code(), open.len()), (Code::ResourceExhausted, 512), "{refused:?}");
-    assert_eq!(once(&world, request()).await.name, EXPERIMENT, "who asks once is answered");
+    assert_eq!(once(&fixture, request()).await.name, EXPERIMENT, "who asks once is answered");
     // Closing a watch frees its slot.
     drop(open);
     for _ in 0..200 {
-        if analyze(&world, AnalyzeExperimentRequest { watch: true, ..request() }).await.is_ok() {
+        if analyze(&fixture, AnalyzeExperimentRequest { watch: true, ..request() }).await.is_ok() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -155,23 +157,23 @@ async fn an_invalid_request_names_its_field_and_watches_are_limited() {
 
 #[tokio::test]
 async fn segment_discovery_uses_the_sample_and_suggests_a_design() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
     let dimensions = vec!["country".into()];
-    world.create(Experiment { dimensions, ..experiment("button", "checkout") }).await;
-    world.start_experiment("button").await;
+    fixture.create(Experiment { dimensions, ..experiment("button", "checkout") }).await;
+    fixture.start_experiment("button").await;
     let mut paid = Vec::new();
     for at in 0..2_400_u32 {
         let (unit, country) = (format!("u{at}"), ["DE", "AT", "CH"][at as usize % 3]);
         let fields = [("targetingKey", unit.as_str()), ("country", country)];
         let asked = EvaluateRequest { context: Some(context(&fields)), ..evaluate("checkout", &unit) };
-        let served = world.evaluation().evaluate(asked).await.unwrap().into_inner();
+        let served = fixture.evaluation().evaluate(asked).await.unwrap().into_inner();
         let treated = served.variant.as_deref() == Some("on") && country == "DE";
         paid.push(outcome(&unit, f64::from(at % 5) + if treated { 2.0 } else { 0.0 }));
     }
-    world.facts().report_outcomes(outcomes("shop", 1, paid)).await.unwrap();
-    let answer = once(&world, AnalyzeExperimentRequest { segments: true, ..request() }).await;
+    fixture.events().report_outcomes(outcomes("shop", 1, paid)).await.unwrap();
+    let answer = once(&fixture, AnalyzeExperimentRequest { segments: true, ..request() }).await;
     let search = answer.segments.unwrap();
     assert_eq!((search.unavailable.as_str(), search.candidates, search.metric.as_str()), ("", 3, "revenue"));
     let finding = &search.findings[0];
@@ -185,5 +187,5 @@ async fn segment_discovery_uses_the_sample_and_suggests_a_design() {
     let experiment = design.experiment.unwrap();
     assert_eq!(experiment.planned_units, design.units);
     // Ready to create as it is.
-    world.create(experiment).await;
+    fixture.create(experiment).await;
 }

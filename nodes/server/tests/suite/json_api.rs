@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
+use crate::fixture::{Fixture, body, checkout, set};
 use crate::raw::framed;
-use crate::world::{World, body, checkout, set};
 
 const FLAG: &str = "environments/test/flags/checkout";
 const EXPERIMENT: &str = "environments/test/experiments/button";
@@ -22,22 +22,22 @@ fn request(path: &str, media_type: &str, headers: &str, content: &[u8]) -> Vec<u
     [head.as_bytes(), content].concat()
 }
 
-pub async fn call(world: &World, method: &str, headers: &str, message: impl ToString) -> (u16, Value) {
+pub async fn call(fixture: &Fixture, method: &str, headers: &str, message: impl ToString) -> (u16, Value) {
     let path = format!("/featureops.v1.{method}");
     let (status, text) =
-        world.http(request(&path, "application/json", headers, message.to_string().as_bytes())).await;
+        fixture.http(request(&path, "application/json", headers, message.to_string().as_bytes())).await;
     (status, body(&text))
 }
 
-pub async fn ok(world: &World, method: &str, message: Value) -> Value {
-    let (status, response) = call(world, method, "", message).await;
+pub async fn ok(fixture: &Fixture, method: &str, message: Value) -> Value {
+    let (status, response) = call(fixture, method, "", message).await;
     assert_eq!(status, 200, "{method}: {response}");
     response
 }
 
 /// Creates a token and returns its header line.
-pub async fn bearer(world: &World, admin: &str, token: Value) -> String {
-    let (status, created) = call(world, "TokenService/CreateToken", admin, json!({ "token": token })).await;
+pub async fn bearer(fixture: &Fixture, admin: &str, token: Value) -> String {
+    let (status, created) = call(fixture, "TokenService/CreateToken", admin, json!({ "token": token })).await;
     assert_eq!(status, 200, "{created}");
     format!("authorization: Bearer {}\r\n", created["secret"].as_str().unwrap())
 }
@@ -45,8 +45,8 @@ pub async fn bearer(world: &World, admin: &str, token: Value) -> String {
 struct ConnectStream(BufReader<TcpStream>);
 
 impl ConnectStream {
-    async fn open(world: &World, path: &str, headers: &str, content: &[u8]) -> Self {
-        let mut socket = BufReader::new(TcpStream::connect(world.node.local_addr()).await.unwrap());
+    async fn open(fixture: &Fixture, path: &str, headers: &str, content: &[u8]) -> Self {
+        let mut socket = BufReader::new(TcpStream::connect(fixture.node.local_addr()).await.unwrap());
         socket.write_all(&request(path, "application/connect+json", headers, content)).await.unwrap();
         let mut head = String::new();
         while socket.read_line(&mut head).await.unwrap() > 2 {}
@@ -78,27 +78,28 @@ fn purchase() -> Value {
 
 #[tokio::test]
 async fn a_conversion_needs_no_producer_and_is_deduplicated_with_one() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let exposures = json!([{ "experiment": "button", "unit": "u1", "variant": "on" }]);
-    ok(&world, "FactService/ReportExposures", json!({ "environment": "test", "exposures": exposures })).await;
+    ok(&fixture, "FactService/ReportExposures", json!({ "environment": "test", "exposures": exposures }))
+        .await;
     let mut numbered = purchase();
     (numbered["producer"], numbered["sequence"]) = (json!("shop"), json!(1));
     for (batch, duplicate) in
         [(purchase(), false), (purchase(), false), (numbered.clone(), false), (numbered, true)]
     {
-        let reply = ok(&world, REPORT, batch).await;
+        let reply = ok(&fixture, REPORT, batch).await;
         assert_eq!((&reply["counted"], &reply["duplicate"]), (&json!(1), &json!(duplicate)));
     }
-    let flag = ok(&world, "FlagService/GetFlag", json!({ "name": FLAG })).await;
-    let written = ok(&world, "FlagService/SetFlag", json!({ "flag": flag })).await;
+    let flag = ok(&fixture, "FlagService/GetFlag", json!({ "name": FLAG })).await;
+    let written = ok(&fixture, "FlagService/SetFlag", json!({ "flag": flag })).await;
     assert_eq!(written["variants"], json!({ "on": true, "off": false }));
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn bad_requests_get_errors_that_name_the_cause() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let context = |value: String| format!(r#"{{"context":{{"a":{value}}}}}"#);
     let (get, evaluate) = ("FlagService/GetFlag", "EvaluationService/Evaluate");
     let objects = vec![json!({ "": { "": { "": { "": 0 } } } }); 12_000];
@@ -116,21 +117,21 @@ async fn bad_requests_get_errors_that_name_the_cause() {
         ("FlagService/Guess", "{}".into(), 404, "openapi.json"),
         ("FactService/StreamFacts", "{}".into(), 501, "gRPC"),
     ] {
-        let (got, error) = call(&world, method, "", content).await;
+        let (got, error) = call(&fixture, method, "", content).await;
         assert!(
             got == status && error["message"].as_str().unwrap().contains(cause),
             "{cause}: {got} {error}"
         );
     }
-    assert_eq!(call(&world, get, "connect-timeout-ms: 0\r\n", "{}").await.1["code"], "deadline_exceeded");
-    world.node.shutdown().await;
+    assert_eq!(call(&fixture, get, "connect-timeout-ms: 0\r\n", "{}").await.1["code"], "deadline_exceeded");
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn every_documented_method_is_served_and_needs_a_token() {
-    let world = World::start().await;
-    let root = bearer(&world, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
-    let document = body(&world.get("/openapi.json").await.1);
+    let fixture = Fixture::start().await;
+    let root = bearer(&fixture, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
+    let document = body(&fixture.get("/openapi.json").await.1);
     for reference in document.to_string().split(r##""$ref":"#"##).skip(1) {
         let pointer = reference.split('"').next().unwrap();
         assert!(document.pointer(pointer).is_some_and(Value::is_object), "{pointer}");
@@ -144,79 +145,79 @@ async fn every_documented_method_is_served_and_needs_a_token() {
     for (path, item) in paths {
         let method = path.strip_prefix("/featureops.v1.").unwrap();
         if !method.starts_with("EvaluationService") {
-            let (status, error) = call(&world, method, "", "{}").await;
+            let (status, error) = call(&fixture, method, "", "{}").await;
             assert_eq!((status, &error["code"]), (401, &json!("unauthenticated")), "{method}");
         }
         if item["post"]["responses"]["200"]["content"]["application/json"].is_object() {
-            let (status, response) = call(&world, method, &root, "{}").await;
+            let (status, response) = call(&fixture, method, &root, "{}").await;
             assert!(status < 500 && response.is_object(), "{method}: {status} {response}");
         }
     }
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn roles_scopes_and_revocation_apply() {
-    let world = World::start().await;
-    world.run_experiment().await;
-    let root = bearer(&world, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    let root = bearer(&fixture, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
     let viewer =
-        bearer(&world, &root, json!({ "name": "tokens/v", "roles": ["VIEW"], "environments": ["test"] }))
+        bearer(&fixture, &root, json!({ "name": "tokens/v", "roles": ["VIEW"], "environments": ["test"] }))
             .await;
-    assert_eq!(call(&world, "FlagService/GetFlag", &viewer, json!({ "name": FLAG })).await.0, 200);
+    assert_eq!(call(&fixture, "FlagService/GetFlag", &viewer, json!({ "name": FLAG })).await.0, 200);
     for (method, name, reason) in [
         ("FlagService/GetFlag", "environments/other/flags/checkout", "OUT_OF_SCOPE"),
         ("FlagService/ArchiveFlag", FLAG, "ROLE_MISSING"),
     ] {
-        let (status, error) = call(&world, method, &viewer, json!({ "name": name })).await;
+        let (status, error) = call(&fixture, method, &viewer, json!({ "name": name })).await;
         assert_eq!((status, &error["reason"]), (403, &json!(reason)));
     }
     let watch = framed(json!({ "name": EXPERIMENT }).to_string().as_bytes());
     let path = "/featureops.v1.ExperimentService/WatchExperimentStatus";
-    let mut stream = ConnectStream::open(&world, path, &viewer, &watch).await;
+    let mut stream = ConnectStream::open(&fixture, path, &viewer, &watch).await;
     assert_eq!(stream.next().await.1["experiment"]["state"], "RUNNING");
-    call(&world, "TokenService/RevokeToken", &root, json!({ "name": "tokens/v" })).await;
+    call(&fixture, "TokenService/RevokeToken", &root, json!({ "name": "tokens/v" })).await;
     assert_eq!(stream.end().await["error"]["code"], "unauthenticated");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn flagd_event_streams_report_readiness_changes_and_shutdown() {
     for version in ["v1", "v2"] {
-        let world = World::start().await;
+        let fixture = Fixture::start().await;
         let path = format!("/flagd.evaluation.{version}.Service/EventStream");
-        let mut stream = ConnectStream::open(&world, &path, "", &framed(b"{}")).await;
+        let mut stream = ConnectStream::open(&fixture, &path, "", &framed(b"{}")).await;
         assert_eq!(stream.next().await.1["type"], "provider_ready");
         let flag =
             featureops_proto::v1::Flag { name: "environments/production/flags/new".into(), ..checkout() };
-        world.flags().set_flag(set(flag)).await.unwrap();
+        fixture.flags().set_flag(set(flag)).await.unwrap();
         assert_eq!(stream.next().await.1["data"]["flags"]["new"]["type"], "write");
-        let ((), end) = tokio::join!(world.node.shutdown(), stream.end());
+        let ((), end) = tokio::join!(fixture.node.shutdown(), stream.end());
         assert_eq!(end["error"]["code"], "unavailable");
     }
 }
 
 #[tokio::test]
 async fn a_finite_stream_is_served_as_envelopes_or_lines() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let (path, question) = ("/featureops.v1.Insights/AnalyzeExperiment", json!({ "name": EXPERIMENT }));
-    let mut stream = ConnectStream::open(&world, path, "", &framed(question.to_string().as_bytes())).await;
+    let mut stream = ConnectStream::open(&fixture, path, "", &framed(question.to_string().as_bytes())).await;
     assert_eq!(stream.next().await.1["name"], EXPERIMENT);
     assert_eq!(stream.end().await, json!({}));
-    let unframed = ConnectStream::open(&world, path, "", b"{}").await;
+    let unframed = ConnectStream::open(&fixture, path, "", b"{}").await;
     assert_eq!(unframed.end().await["error"]["code"], "invalid_argument");
-    assert_eq!(ok(&world, "Insights/AnalyzeExperiment", question).await["name"], EXPERIMENT);
-    world.node.shutdown().await;
+    assert_eq!(ok(&fixture, "Insights/AnalyzeExperiment", question).await["name"], EXPERIMENT);
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn only_listed_origins_report_events_and_no_other_origin_manages_flags() {
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         config.fronts.cors_origins = vec!["*".into(), "https://shop.example".into()]
     })
     .await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     let archive = json!({ "name": FLAG });
     for (origin, may_report) in
         [("https://shop.example", true), ("http://localhost:3000", false), ("null", false)]
@@ -225,18 +226,18 @@ async fn only_listed_origins_report_events_and_no_other_origin_manages_flags() {
         let preflight = format!(
             "OPTIONS /featureops.v1.{REPORT} HTTP/1.0\r\n{origin}access-control-request-method: POST\r\n\r\n"
         );
-        assert_eq!(world.http(preflight).await.1.contains("access-control-allow-origin"), may_report);
-        assert_eq!(call(&world, REPORT, &origin, purchase()).await.0, if may_report { 200 } else { 403 });
+        assert_eq!(fixture.http(preflight).await.1.contains("access-control-allow-origin"), may_report);
+        assert_eq!(call(&fixture, REPORT, &origin, purchase()).await.0, if may_report { 200 } else { 403 });
         assert_eq!(
-            call(&world, "FlagService/ArchiveFlag", &origin, &archive).await.1["reason"],
+            call(&fixture, "FlagService/ArchiveFlag", &origin, &archive).await.1["reason"],
             "FOREIGN_ORIGIN"
         );
     }
     for media_type in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data", ""] {
         let path = "/featureops.v1.FlagService/ArchiveFlag";
-        assert_eq!(world.post(path, media_type, archive.to_string().as_bytes()).await.0, 415);
+        assert_eq!(fixture.post(path, media_type, archive.to_string().as_bytes()).await.0, 415);
     }
-    let (_, flag) = call(&world, "FlagService/GetFlag", "origin: http://localhost\r\n", archive).await;
+    let (_, flag) = call(&fixture, "FlagService/GetFlag", "origin: http://localhost\r\n", archive).await;
     assert_eq!(flag["archived"], false);
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::world::{World, checkout, context, evaluate, experiment, metric, outcome, outcomes, set};
+use crate::fixture::{Fixture, checkout, context, evaluate, experiment, metric, outcome, outcomes, set};
 use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
 use featureops_proto::v1::get_experiment_series_request::Resolution;
 use featureops_proto::v1::{
@@ -16,23 +16,23 @@ use tonic::{Code, Request};
 
 const EXPERIMENT: &str = "environments/test/experiments/button";
 
-fn ledgers(world: &World) -> LedgerServiceClient<Channel> {
-    LedgerServiceClient::new(world.channel.clone())
+fn ledgers(fixture: &Fixture) -> LedgerServiceClient<Channel> {
+    LedgerServiceClient::new(fixture.channel.clone())
 }
 
-async fn status(world: &World) -> ExperimentStatus {
+async fn status(fixture: &Fixture) -> ExperimentStatus {
     let request = GetExperimentStatusRequest { name: EXPERIMENT.into() };
-    world.experiments().get_experiment_status(request).await.unwrap().into_inner()
+    fixture.experiments().get_experiment_status(request).await.unwrap().into_inner()
 }
 
-async fn units_reach(world: &World, wanted: u64) -> u64 {
+async fn units_reach(fixture: &Fixture, wanted: u64) -> u64 {
     for _ in 0..500 {
-        if status(world).await.exposed_units == wanted {
+        if status(fixture).await.exposed_units == wanted {
             break;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    status(world).await.exposed_units
+    status(fixture).await.exposed_units
 }
 
 fn erase(unit: &str) -> EraseUnitRequest {
@@ -41,40 +41,41 @@ fn erase(unit: &str) -> EraseUnitRequest {
 
 #[tokio::test]
 async fn an_erased_unit_is_gone_and_its_next_evaluation_is_an_exposure_again() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     for unit in ["ada", "bob"] {
-        world.evaluation().evaluate(evaluate("checkout", unit)).await.unwrap();
+        fixture.evaluation().evaluate(evaluate("checkout", unit)).await.unwrap();
     }
-    assert_eq!(units_reach(&world, 2).await, 2);
-    world.facts().report_outcomes(outcomes("shop", 1, vec![outcome("ada", 19.99)])).await.unwrap();
+    assert_eq!(units_reach(&fixture, 2).await, 2);
+    fixture.events().report_outcomes(outcomes("shop", 1, vec![outcome("ada", 19.99)])).await.unwrap();
 
     let rehearsed = EraseUnitRequest { validate_only: true, ..erase("ada") };
-    let would = ledgers(&world).erase_unit(rehearsed).await.unwrap().into_inner();
+    let would = ledgers(&fixture).erase_unit(rehearsed).await.unwrap().into_inner();
     assert_eq!((would.experiments, would.stays, would.sums), (1, 1, 1));
-    assert_eq!(status(&world).await.exposed_units, 2, "a rehearsal erases nobody");
+    assert_eq!(status(&fixture).await.exposed_units, 2, "a rehearsal erases nobody");
     let mut by_agent = Request::new(erase("ada"));
     by_agent.metadata_mut().insert("featureops-principal", "agent:bot".parse().unwrap());
-    let refused = ledgers(&world).erase_unit(by_agent).await.unwrap_err();
+    let refused = ledgers(&fixture).erase_unit(by_agent).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
 
-    let done = ledgers(&world).erase_unit(erase("ada")).await.unwrap().into_inner();
+    let done = ledgers(&fixture).erase_unit(erase("ada")).await.unwrap().into_inner();
     assert_eq!((done.experiments, done.stays, done.sums, done.waiting), (1, 1, 1, 0));
     assert!(done.stays_until.len() >= 3 && !done.position.is_empty(), "{done:?}");
-    let after = status(&world).await;
+    let after = status(&fixture).await;
     let total: f64 = after.arms.iter().flat_map(|arm| &arm.metrics).map(|metric| metric.total).sum();
     assert_eq!((after.exposed_units, total), (1, 0.0));
 
     // The node had recorded it; that is forgotten too.
-    world.evaluation().evaluate(evaluate("checkout", "ada")).await.unwrap();
-    assert_eq!(units_reach(&world, 2).await, 2);
+    fixture.evaluation().evaluate(evaluate("checkout", "ada")).await.unwrap();
+    assert_eq!(units_reach(&fixture, 2).await, 2);
 
-    let audit = world.administration().list_audit(ListAuditRequest::default()).await.unwrap().into_inner();
+    let audit = fixture.administration().list_audit(ListAuditRequest::default()).await.unwrap().into_inner();
     let told = audit.records.iter().find(|record| record.action == "unit.erase" && record.refused.is_empty());
     let told = told.unwrap();
     assert_eq!(told.resource, "environments/test");
     assert!(!format!("{told:?}").contains("ada"), "{told:?}");
-    let health = world.administration().get_node_health(GetNodeHealthRequest {}).await.unwrap().into_inner();
+    let health =
+        fixture.administration().get_node_health(GetNodeHealthRequest {}).await.unwrap().into_inner();
     let check = |name: &str| health.checks.iter().find(|check| check.name == name).unwrap().clone();
     assert!(check("erasures").ok && check("erasures").detail.contains("still in the log"));
     assert!(check("ledger").ok && check("ledger").detail.starts_with("2 of "), "{:?}", check("ledger"));
@@ -82,9 +83,9 @@ async fn an_erased_unit_is_gone_and_its_next_evaluation_is_an_exposure_again() {
 
 #[tokio::test]
 async fn invalid_erasures_and_reads_name_their_field() {
-    let world = World::start().await;
-    world.run_experiment().await;
-    let mut client = ledgers(&world);
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    let mut client = ledgers(&fixture);
     for (request, field) in [
         (EraseUnitRequest { parent: "test".into(), ..erase("ada") }, "parent"),
         (erase(""), "unit"),
@@ -117,16 +118,16 @@ async fn invalid_erasures_and_reads_name_their_field() {
 
 #[tokio::test]
 async fn exposures_of_either_way_bring_their_values_of_the_dimensions() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
     let dimensions = vec!["country".into(), "plan".into()];
-    world.create(Experiment { dimensions, ..experiment("button", "checkout") }).await;
-    world.start_experiment("button").await;
+    fixture.create(Experiment { dimensions, ..experiment("button", "checkout") }).await;
+    fixture.start_experiment("button").await;
 
     let fields = [("targetingKey", "ada"), ("country", "DE"), ("plan", &*"x".repeat(65))];
     let asked = EvaluateRequest { context: Some(context(&fields)), ..evaluate("checkout", "ada") };
-    world.evaluation().evaluate(asked).await.unwrap();
+    fixture.evaluation().evaluate(asked).await.unwrap();
     let reported = Exposure {
         experiment: "button".into(),
         unit: "bob".into(),
@@ -137,15 +138,15 @@ async fn exposures_of_either_way_bring_their_values_of_the_dimensions() {
     let exposures = vec![reported];
     let report =
         ReportExposuresRequest { environment: "test".into(), producer: "app".into(), sequence: 1, exposures };
-    world.facts().report_exposures(report).await.unwrap();
-    assert_eq!(units_reach(&world, 2).await, 2);
+    fixture.events().report_exposures(report).await.unwrap();
+    assert_eq!(units_reach(&fixture, 2).await, 2);
 
     let request = GetExperimentSampleRequest { name: EXPERIMENT.into(), groups: 0 };
-    let sample = ledgers(&world).get_experiment_sample(request).await.unwrap().into_inner();
+    let sample = ledgers(&fixture).get_experiment_sample(request).await.unwrap().into_inner();
     assert_eq!(sample.dimensions, ["country", "plan"]);
     assert_eq!(sample.groups.len(), 1, "a value that is too long is as if it were absent: {sample:?}");
     assert_eq!(sample.groups[0].values, ["DE", ""]);
     assert_eq!(sample.groups[0].arms.iter().map(|arm| arm.units).sum::<u64>(), 2);
-    let shown = status(&world).await.sample.unwrap();
+    let shown = status(&fixture).await.sample.unwrap();
     assert_eq!((shown.units, shown.dictionary, shown.level), (2, 1, 0));
 }

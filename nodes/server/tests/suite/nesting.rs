@@ -23,8 +23,8 @@ use serde_json::{Value as Json, json};
 use tonic::{Code, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::fixture::{Fixture, checkout, metric, reached, set};
 use crate::raw::{Peer, rest};
-use crate::world::{World, checkout, metric, reached, set};
 
 /// The deepest message that prost decodes.
 const LIMIT: usize = 100;
@@ -184,12 +184,12 @@ struct Client {
 }
 
 impl Client {
-    async fn connect(world: &World) -> Self {
+    async fn connect(fixture: &Fixture) -> Self {
         let pool = DescriptorPool::decode(featureops_proto::DESCRIPTORS).unwrap();
         let mut methods: Vec<_> =
             pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
         methods.retain(|method| [method.input(), method.output()].iter().any(|m| !paths(m, &[]).is_empty()));
-        Self { peer: Peer::connect(world).await, methods }
+        Self { peer: Peer::connect(fixture).await, methods }
     }
 
     /// Panics if the response cannot be decoded.
@@ -241,14 +241,14 @@ impl Client {
 }
 
 /// Takes a backup and a snapshot, and starts a node from each. Both must hold the flag and take writes.
-async fn assert_survives_backup_and_restart(world: World, flag: &str) {
+async fn assert_survives_backup_and_restart(fixture: Fixture, flag: &str) {
     let get = v1::GetFlagRequest { name: flag.to_owned() };
-    let expected = world.flags().get_flag(get.clone()).await.unwrap().into_inner();
+    let expected = fixture.flags().get_flag(get.clone()).await.unwrap().into_inner();
 
     let target = tempfile::tempdir().unwrap();
     let (file, folder) = (target.path().join("backup"), target.path().join("data"));
     let request = v1::StreamBackupRequest { with_unit_key: true, ..Default::default() };
-    let mut client = BackupServiceClient::new(world.channel.clone());
+    let mut client = BackupServiceClient::new(fixture.channel.clone());
     let mut frames = client.stream_backup(request).await.unwrap().into_inner();
     let mut draft = Draft::begin(&file).unwrap();
     while let Some(frame) = frames.message().await.unwrap() {
@@ -258,16 +258,16 @@ async fn assert_survives_backup_and_restart(world: World, flag: &str) {
     let order = Order { file, folder: folder.clone(), node: 1, address: String::new(), unit_key: None };
     restore(&Environment::production(folder), order).await.unwrap();
 
-    let replica = world.node.host().replica.clone();
+    let replica = fixture.node.host().replica.clone();
     let position = replica.read(State::position);
     replica.member().snapshot().await.unwrap();
     reached("no snapshot", async || replica.health().snapshot.filter(|index| *index >= position)).await;
     drop((replica, frames, client));
 
-    for world in [world.restart().await, World::start_in(target).await] {
-        assert_eq!(world.flags().get_flag(get.clone()).await.unwrap().into_inner(), expected);
+    for fixture in [fixture.restart().await, Fixture::start_in(target).await] {
+        assert_eq!(fixture.flags().get_flag(get.clone()).await.unwrap().into_inner(), expected);
         let name = "environments/test/flags/after-restart".to_owned();
-        world.flags().set_flag(set(Flag { name, ..checkout() })).await.unwrap();
+        fixture.flags().set_flag(set(Flag { name, ..checkout() })).await.unwrap();
     }
 }
 
@@ -276,9 +276,9 @@ async fn no_depth_in_any_write_stops_the_node() {
     let seed = std::env::var("FEATUREOPS_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("replay with: FEATUREOPS_SEED={seed} cargo test --workspace nesting::");
     let rng = &mut Rng(seed);
-    let world = World::start().await;
-    world.run_experiment().await;
-    let mut client = Client::connect(&world).await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    let mut client = Client::connect(&fixture).await;
     let writes = client.methods.iter().filter(|method| is_write(method));
     let fields: Vec<_> = writes
         .flat_map(|method| paths(&method.input(), &[]).into_iter().map(|path| (method.clone(), path)))
@@ -291,7 +291,7 @@ async fn no_depth_in_any_write_stops_the_node() {
         let environment = format!("e{number}");
         let mut revenue = metric("revenue", v1::metric::Kind::Mean);
         revenue.metric.as_mut().unwrap().name = format!("environments/{environment}/metrics/revenue");
-        world.metrics().set_metric(revenue).await.unwrap();
+        fixture.metrics().set_metric(revenue).await.unwrap();
 
         // Depth 0 sends the valid request unchanged. Depths rise, so the deepest accepted value stays stored.
         for depth in [0].into_iter().chain(LIMIT - 4..=LIMIT + 1) {
@@ -314,7 +314,7 @@ async fn no_depth_in_any_write_stops_the_node() {
                 _ => None,
             };
             let result = client.call(method, &request).await;
-            assert_eq!(world.node.host().replica.health().halted, None, "{field} at depth {depth}");
+            assert_eq!(fixture.node.host().replica.health().halted, None, "{field} at depth {depth}");
             let message = |result: &Result<(), Status>| result.as_ref().err().map(|s| s.message().to_owned());
             assert!(predicted.is_none_or(|predicted| message(&predicted) == message(&result)), "{field}");
             match result {
@@ -341,16 +341,16 @@ async fn no_depth_in_any_write_stops_the_node() {
     ] {
         assert!(refused_as_too_deep.iter().any(|own| own == field), "{field}: {refused_as_too_deep:#?}");
     }
-    let state = world.node.host().replica.copy();
+    let state = fixture.node.host().replica.copy();
     assert_eq!(<State as Fold>::decode(&Fold::encode(&state)).unwrap().digest(), state.digest());
     drop(client);
-    assert_survives_backup_and_restart(world, "environments/e0/flags/depth-0").await;
+    assert_survives_backup_and_restart(fixture, "environments/e0/flags/depth-0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_deepest_values_survive_the_commands_that_copy_them() {
-    let world = World::start().await;
-    let mut client = Client::connect(&world).await;
+    let fixture = Fixture::start().await;
+    let mut client = Client::connect(&fixture).await;
     // Objects take the most messages per level.
     let objects = |levels| {
         let wrap = |inner, _| Struct { fields: [("k".to_owned(), Kind::StructValue(inner).into())].into() };
@@ -359,13 +359,13 @@ async fn the_deepest_values_survive_the_commands_that_copy_them() {
     let mut deepest = checkout();
     for levels in (30..=33).rev() {
         deepest.metadata = objects(levels);
-        if world.flags().set_flag(set(deepest.clone())).await.is_ok() {
+        if fixture.flags().set_flag(set(deepest.clone())).await.is_ok() {
             break;
         }
     }
 
     let scheduled = Flag { metadata: objects(30), ..Flag::default() };
-    let mut schedules = ScheduleServiceClient::new(world.channel.clone());
+    let mut schedules = ScheduleServiceClient::new(fixture.channel.clone());
     let time = Some((SystemTime::now() + Duration::from_secs(3)).into());
     // They run in the order of their names. The first copies the flag's own metadata into its entry.
     for path in ["description", "metadata"] {
@@ -383,14 +383,14 @@ async fn the_deepest_values_survive_the_commands_that_copy_them() {
             .await
             .unwrap();
     }
-    let stored = || world.node.host().replica.read(|state| state.flag("test", "checkout")).unwrap();
+    let stored = || fixture.node.host().replica.read(|state| state.flag("test", "checkout")).unwrap();
     reached("the schedules did not run", async || (stored().metadata == scheduled.metadata).then_some(()))
         .await;
     assert_eq!(stored().flag_version, 3);
 
     let revert = v1::RevertFlagRequest { name: checkout().name, to_version: 1, ..Default::default() };
-    assert_eq!(world.flags().revert_flag(revert).await.unwrap().into_inner().metadata, deepest.metadata);
-    let mut environments = EnvironmentServiceClient::new(world.channel.clone());
+    assert_eq!(fixture.flags().revert_flag(revert).await.unwrap().into_inner().metadata, deepest.metadata);
+    let mut environments = EnvironmentServiceClient::new(fixture.channel.clone());
     let (from, to) = ("environments/test".to_owned(), "environments/copy".to_owned());
     environments.promote_flags(v1::PromoteFlagsRequest { from, to, ..Default::default() }).await.unwrap();
 
@@ -417,5 +417,5 @@ async fn the_deepest_values_survive_the_commands_that_copy_them() {
         client.read_everything(environment, flag).await;
     }
     drop((client, schedules, environments));
-    assert_survives_backup_and_restart(world, "environments/copy/flags/checkout").await;
+    assert_survives_backup_and_restart(fixture, "environments/copy/flags/checkout").await;
 }

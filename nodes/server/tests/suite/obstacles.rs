@@ -5,7 +5,7 @@ use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{self, Flag, metric::Kind};
 use featureops_text::rule::parse_rule;
 
-use crate::world::{World, checkout, context, evaluate, experiment, metric, reached, set};
+use crate::fixture::{Fixture, checkout, context, evaluate, experiment, metric, reached, set};
 
 const EXPERIMENT: &str = "environments/test/experiments/button";
 
@@ -18,16 +18,16 @@ fn behind_gate() -> Flag {
     Flag { prerequisites, ..checkout() }
 }
 
-async fn write(world: &World, flag: Flag) {
-    world.flags().set_flag(set(flag)).await.unwrap();
+async fn write(fixture: &Fixture, flag: Flag) {
+    fixture.flags().set_flag(set(flag)).await.unwrap();
 }
 
-async fn write_gate(world: &World, gate: Flag) {
-    write(world, Flag { name: "environments/test/flags/gate".into(), ..gate }).await;
+async fn write_gate(fixture: &Fixture, gate: Flag) {
+    write(fixture, Flag { name: "environments/test/flags/gate".into(), ..gate }).await;
 }
 
 /// 200 users, of whom 80% are on the free plan and 2% in Iceland. Their `kind` is not sampled.
-async fn visit(world: &World) {
+async fn visit(fixture: &Fixture) {
     for user in 0..200 {
         let (plan, country) =
             (if user % 5 == 0 { "pro" } else { "free" }, if user % 50 == 0 { "IS" } else { "US" });
@@ -35,29 +35,29 @@ async fn visit(world: &World) {
         let fields =
             [("targetingKey", key.as_str()), ("plan", plan), ("country", country), ("kind", "customer")];
         let request = v1::EvaluateRequest { context: Some(context(&fields)), ..evaluate("checkout", "") };
-        world.evaluation().evaluate(request).await.unwrap();
+        fixture.evaluation().evaluate(request).await.unwrap();
     }
 }
 
 /// The findings with this id, joined. The status and the analysis must agree on them.
-async fn findings(world: &World, id: &str) -> String {
+async fn findings(fixture: &Fixture, id: &str) -> String {
     let texts = |findings: Vec<v1::HygieneFinding>| {
         let own = findings.into_iter().filter(|finding| finding.id == id && !finding.blocks);
         own.map(|finding| finding.text).collect::<Vec<_>>().join("\n")
     };
     let request = v1::GetExperimentStatusRequest { name: EXPERIMENT.into() };
     let status =
-        texts(world.experiments().get_experiment_status(request).await.unwrap().into_inner().hygiene);
+        texts(fixture.experiments().get_experiment_status(request).await.unwrap().into_inner().hygiene);
     let request = v1::AnalyzeExperimentRequest { name: EXPERIMENT.into(), ..Default::default() };
-    let mut stream = InsightsClient::new(world.channel.clone()).analyze_experiment(request).await.unwrap();
+    let mut stream = InsightsClient::new(fixture.channel.clone()).analyze_experiment(request).await.unwrap();
     let analysis = texts(stream.get_mut().message().await.unwrap().unwrap().hygiene);
     assert!(status.is_empty() || !analysis.is_empty(), "only the status says: {status}");
     status
 }
 
-async fn point(world: &World, id: &str) -> Option<Point> {
+async fn point(fixture: &Fixture, id: &str) -> Option<Point> {
     let request = v1::CheckExperimentRequest { name: EXPERIMENT.into(), ..Default::default() };
-    let check = InsightsClient::new(world.channel.clone()).check_experiment(request).await.unwrap();
+    let check = InsightsClient::new(fixture.channel.clone()).check_experiment(request).await.unwrap();
     check.into_inner().points.into_iter().find(|point| point.id == id)
 }
 
@@ -68,12 +68,12 @@ fn assert_says(text: &str, parts: &[&str]) {
 
 #[tokio::test]
 async fn what_takes_everyone_is_named_before_the_start_and_without_traffic() {
-    let world = World::start().await;
-    write(&world, checkout()).await;
-    write_gate(&world, Flag { disabled: true, default_variant: Some("on".into()), ..checkout() }).await;
-    world.metrics().set_metric(metric("revenue", Kind::Mean)).await.unwrap();
-    world.create_experiment("revenue").await;
-    assert_eq!(point(&world, "flag").await, None);
+    let fixture = Fixture::start().await;
+    write(&fixture, checkout()).await;
+    write_gate(&fixture, Flag { disabled: true, default_variant: Some("on".into()), ..checkout() }).await;
+    fixture.metrics().set_metric(metric("revenue", Kind::Mean)).await.unwrap();
+    fixture.create_experiment("revenue").await;
+    assert_eq!(point(&fixture, "flag").await, None);
 
     let ramp =
         r#"slow: always -> ramp on from 1% at "2090-01-01T00:00:00Z" to 100% at "2090-02-01T00:00:00Z""#;
@@ -87,32 +87,32 @@ async fn what_takes_everyone_is_named_before_the_start_and_without_traffic() {
         (Flag { disabled: true, ..checkout() }, ["`checkout`", "is disabled", "enable"]),
         (behind_gate(), ["prerequisite `gate`", "never met", "remove the prerequisite"]),
     ] {
-        write(&world, flag).await;
-        let found = point(&world, "flag").await.unwrap();
+        write(&fixture, flag).await;
+        let found = point(&fixture, "flag").await.unwrap();
         assert!(found.open, "{found:?}");
         assert_says(&found.text, &parts);
     }
-    write_gate(&world, with_rules(&[r#"never: plan = "pro" -> off"#])).await;
-    assert_says(&point(&world, "flag").await.unwrap().text, &["never met"]);
-    write_gate(&world, with_rules(&[r#"some: plan = "pro" -> on"#])).await;
-    let unknown = point(&world, "flag").await.unwrap();
+    write_gate(&fixture, with_rules(&[r#"never: plan = "pro" -> off"#])).await;
+    assert_says(&point(&fixture, "flag").await.unwrap().text, &["never met"]);
+    write_gate(&fixture, with_rules(&[r#"some: plan = "pro" -> on"#])).await;
+    let unknown = point(&fixture, "flag").await.unwrap();
     assert!(!unknown.open && unknown.text.starts_with("cannot tell"), "{unknown:?}");
 
-    world.start_experiment("button").await;
-    assert_eq!(findings(&world, "flag_obstacle").await, "");
+    fixture.start_experiment("button").await;
+    assert_eq!(findings(&fixture, "flag_obstacle").await, "");
     let trip = v1::TripFlagRequest { name: checkout().name, reason: "errors".into(), ..Default::default() };
-    world.administration().trip_flag(trip).await.unwrap();
-    assert_says(&findings(&world, "flag_obstacle").await, &["tripped", "resume"]);
-    assert_says(&point(&world, "ship.on").await.unwrap().text, &["no user gets `on`", "resume"]);
+    fixture.administration().trip_flag(trip).await.unwrap();
+    assert_says(&findings(&fixture, "flag_obstacle").await, &["tripped", "resume"]);
+    assert_says(&point(&fixture, "ship.on").await.unwrap().text, &["no user gets `on`", "resume"]);
 }
 
 #[tokio::test]
 async fn sampled_users_tell_a_rule_for_most_from_a_rule_for_a_few() {
-    let world = World::start().await;
-    write_gate(&world, with_rules(&[r#"paying: plan = "pro" -> on"#])).await;
-    world.run_experiment().await;
-    visit(&world).await;
-    assert!(world.node.host().exposures.flush(std::time::Duration::from_secs(10)).await);
+    let fixture = Fixture::start().await;
+    write_gate(&fixture, with_rules(&[r#"paying: plan = "pro" -> on"#])).await;
+    fixture.run_experiment().await;
+    visit(&fixture).await;
+    assert!(fixture.node.host().exposures.flush(std::time::Duration::from_secs(10)).await);
     let forced = |users| Flag {
         forced: (0..users).map(|user| (format!("u{user}"), "on".into())).collect(),
         ..checkout()
@@ -128,8 +128,8 @@ async fn sampled_users_tell_a_rule_for_most_from_a_rule_for_a_few() {
         (behind_gate(), ["80% of 200", "prerequisite `gate`"]),
         (forced(150), ["75% of 200", "150 user overrides"]),
     ] {
-        write(&world, flag).await;
-        assert_says(&findings(&world, "flag_obstacle").await, &parts);
+        write(&fixture, flag).await;
+        assert_says(&findings(&fixture, "flag_obstacle").await, &parts);
     }
     // In the sample, which lacks `kind`, the last rule would match everyone.
     for flag in [
@@ -137,25 +137,25 @@ async fn sampled_users_tell_a_rule_for_most_from_a_rule_for_a_few() {
         with_rules(&[r#"is: country = "IS" -> on"#]),
         with_rules(&[r#"staff: kind != "customer" -> on"#]),
     ] {
-        write(&world, flag).await;
-        assert_eq!(findings(&world, "flag_obstacle").await, "");
-        assert!(!point(&world, "flag").await.unwrap().open);
+        write(&fixture, flag).await;
+        assert_eq!(findings(&fixture, "flag_obstacle").await, "");
+        assert!(!point(&fixture, "flag").await.unwrap().open);
     }
 }
 
 #[tokio::test]
 async fn a_rule_on_an_unsampled_attribute_is_named_once_nobody_enrolls() {
-    let world = World::start().await;
-    world.run_experiment().await;
-    write(&world, with_rules(&[r#"customers: kind = "customer" -> off"#])).await;
-    assert_eq!(findings(&world, "flag_obstacle").await, "");
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    write(&fixture, with_rules(&[r#"customers: kind = "customer" -> off"#])).await;
+    assert_eq!(findings(&fixture, "flag_obstacle").await, "");
     let text = reached("no finding", async || {
-        visit(&world).await;
+        visit(&fixture).await;
         let request = v1::ListFlagUsageRequest { parent: "environments/test".into(), ..Default::default() };
         let mut usage =
-            featureops_api::rpc::usage_service_client::UsageServiceClient::new(world.channel.clone());
+            featureops_api::rpc::usage_service_client::UsageServiceClient::new(fixture.channel.clone());
         usage.list_flag_usage(request).await.unwrap();
-        Some(findings(&world, "flag_obstacle").await).filter(|text| !text.is_empty())
+        Some(findings(&fixture, "flag_obstacle").await).filter(|text| !text.is_empty())
     })
     .await;
     assert_says(&text, &["0 users", "`customers`", "--add kind"]);
@@ -163,26 +163,26 @@ async fn a_rule_on_an_unsampled_attribute_is_named_once_nobody_enrolls() {
 
 #[tokio::test]
 async fn shipping_says_who_gets_the_winner() {
-    let world = World::start().await;
-    world.run_experiment().await;
-    visit(&world).await;
-    assert_eq!(point(&world, "ship.on").await, None);
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    visit(&fixture).await;
+    assert_eq!(point(&fixture, "ship.on").await, None);
     let partial = with_rules(&[r#"pro: plan = "pro" -> on"#, "quarter: always -> split on=25%,off=75%"]);
-    write(&world, partial.clone()).await;
-    let preview = point(&world, "ship.on").await.unwrap();
+    write(&fixture, partial.clone()).await;
+    let preview = point(&fixture, "ship.on").await.unwrap();
     assert_says(&preview.text, &["about 40% of users get `on`", "`quarter`"]);
     assert!(preview.open && !preview.text.contains("`pro`"), "{preview:?}");
 
     let stop =
         v1::StopExperimentRequest { name: EXPERIMENT.into(), serve: Some("on".into()), ..Default::default() };
-    world.experiments().stop_experiment(stop).await.unwrap();
-    assert_eq!(findings(&world, "partly_shipped").await, preview.text);
-    assert_eq!(findings(&world, "flag_obstacle").await, "");
+    fixture.experiments().stop_experiment(stop).await.unwrap();
+    assert_eq!(findings(&fixture, "partly_shipped").await, preview.text);
+    assert_eq!(findings(&fixture, "flag_obstacle").await, "");
 
     let shipped = |flag| Flag { default_variant: Some("on".into()), ..flag };
-    write(&world, shipped(with_rules(&[r#"is: country = "IS" -> off"#]))).await;
-    assert_eq!(findings(&world, "partly_shipped").await, "");
-    assert_says(&point(&world, "ship.on").await.unwrap().text, &["about 98%", "`is`"]);
+    write(&fixture, shipped(with_rules(&[r#"is: country = "IS" -> off"#]))).await;
+    assert_eq!(findings(&fixture, "partly_shipped").await, "");
+    assert_says(&point(&fixture, "ship.on").await.unwrap().text, &["about 98%", "`is`"]);
     let ramp = |otherwise: &str| {
         let mut flag = with_rules(&[
             r#"slow: always -> ramp on from 5% at "2090-01-01T00:00:00Z" to 100% at "2090-02-01T00:00:00Z""#,
@@ -191,35 +191,35 @@ async fn shipping_says_who_gets_the_winner() {
         ramp.otherwise = otherwise.into();
         shipped(flag)
     };
-    write(&world, ramp("off")).await;
-    assert_says(&findings(&world, "partly_shipped").await, &["about 5%", "`slow`"]);
-    write(&world, shipped(with_rules(&[r#"customers: kind = "customer" -> on"#, "rest: always -> off"])))
+    write(&fixture, ramp("off")).await;
+    assert_says(&findings(&fixture, "partly_shipped").await, &["about 5%", "`slow`"]);
+    write(&fixture, shipped(with_rules(&[r#"customers: kind = "customer" -> on"#, "rest: always -> off"])))
         .await;
     assert_says(
-        &findings(&world, "partly_shipped").await,
+        &findings(&fixture, "partly_shipped").await,
         &["`rest`", "unknown number taken by rule `customers`"],
     );
-    write(&world, partial).await;
-    assert_says(&point(&world, "ship.on").await.unwrap().text, &["no longer serves `on`"]);
+    write(&fixture, partial).await;
+    assert_says(&point(&fixture, "ship.on").await.unwrap().text, &["no longer serves `on`"]);
 }
 
 #[tokio::test]
 async fn an_unmet_prerequisite_keeps_users_from_shipped_rules_but_not_from_a_default() {
-    let world = World::start().await;
-    write_gate(&world, with_rules(&[r#"paying: plan = "pro" -> on"#])).await;
-    write(&world, behind_gate()).await;
-    world.metrics().set_metric(metric("revenue", Kind::Mean)).await.unwrap();
+    let fixture = Fixture::start().await;
+    write_gate(&fixture, with_rules(&[r#"paying: plan = "pro" -> on"#])).await;
+    write(&fixture, behind_gate()).await;
+    fixture.metrics().set_metric(metric("revenue", Kind::Mean)).await.unwrap();
     let bandit = v1::BanditSettings {
         algorithm: v1::bandit_settings::Algorithm::Tree.into(),
         attributes: vec!["country".into()],
         ..Default::default()
     };
-    world.create(v1::Experiment { bandit: Some(bandit), ..experiment("button", "checkout") }).await;
-    world.start_experiment("button").await;
-    visit(&world).await;
-    assert_eq!(point(&world, "ship.on").await, None);
+    fixture.create(v1::Experiment { bandit: Some(bandit), ..experiment("button", "checkout") }).await;
+    fixture.start_experiment("button").await;
+    visit(&fixture).await;
+    assert_eq!(point(&fixture, "ship.on").await, None);
     assert_says(
-        &point(&world, "ship.personalized").await.unwrap().text,
+        &point(&fixture, "ship.personalized").await.unwrap().text,
         &["about 20%", "prerequisite `gate`"],
     );
 }

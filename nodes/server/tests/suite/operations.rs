@@ -1,7 +1,7 @@
 //! Operator tasks over gRPC: backups, feature levels and health checks, and starting with an unreachable
 //! address.
 
-use crate::world::{self, World};
+use crate::fixture::{self, Fixture};
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
 use featureops_api::rpc::upgrade_service_client::UpgradeServiceClient;
 use featureops_cluster::Fold;
@@ -19,8 +19,8 @@ use prost::Message as _;
 use tonic::Code;
 use tonic_types::StatusExt as _;
 
-async fn frames(world: &World, request: StreamBackupRequest) -> Vec<Frame> {
-    let mut client = BackupServiceClient::new(world.channel.clone());
+async fn frames(fixture: &Fixture, request: StreamBackupRequest) -> Vec<Frame> {
+    let mut client = BackupServiceClient::new(fixture.channel.clone());
     let mut stream = client.stream_backup(request).await.unwrap().into_inner();
     let (mut all, mut sum) = (Vec::new(), Sum::default());
     while let Some(frame) = stream.message().await.unwrap() {
@@ -35,12 +35,12 @@ async fn frames(world: &World, request: StreamBackupRequest) -> Vec<Frame> {
 
 #[tokio::test]
 async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked_for() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let frames_without =
-        frames(&world, StreamBackupRequest { local: true, ..StreamBackupRequest::default() }).await;
+        frames(&fixture, StreamBackupRequest { local: true, ..StreamBackupRequest::default() }).await;
     assert!(!frames_without.iter().any(|frame| matches!(frame, Frame::UnitKey(_))));
-    let all = frames(&world, StreamBackupRequest { with_unit_key: true, ..Default::default() }).await;
+    let all = frames(&fixture, StreamBackupRequest { with_unit_key: true, ..Default::default() }).await;
     let Frame::Head(head) = &all[0] else { panic!("no head") };
     let Frame::Tail(tail) = all.last().unwrap() else { panic!("no tail") };
     let state: Vec<u8> = all
@@ -61,17 +61,17 @@ async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked
 
 #[tokio::test]
 async fn an_agent_neither_takes_a_backup_nor_raises_the_level() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let mut asked =
         tonic::Request::new(StreamBackupRequest { with_unit_key: true, local: true, with_history: false });
     asked.metadata_mut().insert("featureops-principal", "agent:tuner".parse().unwrap());
-    let refused = BackupServiceClient::new(world.channel.clone()).stream_backup(asked).await.unwrap_err();
+    let refused = BackupServiceClient::new(fixture.channel.clone()).stream_backup(asked).await.unwrap_err();
     assert_eq!(refused.get_details_error_info().unwrap().reason, "NOT_PERMITTED", "{refused}");
     assert!(refused.message().contains("act as human:<id>"), "{}", refused.message());
     let request = RaiseLevelRequest { feature_level: FEATURE_LEVEL, ..RaiseLevelRequest::default() };
     let mut asked = tonic::Request::new(request.clone());
     asked.metadata_mut().insert("featureops-principal", "agent:tuner".parse().unwrap());
-    let mut client = UpgradeServiceClient::new(world.channel.clone());
+    let mut client = UpgradeServiceClient::new(fixture.channel.clone());
     let refused = client.raise_level(asked).await.unwrap_err();
     assert_eq!(refused.get_details_error_info().unwrap().reason, "NOT_PERMITTED", "{refused}");
     client.raise_level(request).await.unwrap();
@@ -79,8 +79,8 @@ async fn an_agent_neither_takes_a_backup_nor_raises_the_level() {
 
 #[tokio::test]
 async fn a_backup_is_noted_once_and_the_doctor_knows_of_it() {
-    let world = World::start().await;
-    let mut client = BackupServiceClient::new(world.channel.clone());
+    let fixture = Fixture::start().await;
+    let mut client = BackupServiceClient::new(fixture.channel.clone());
     let backup = BackupRecord { position: 1, bytes: 99, sha256: vec![1; 32], ..BackupRecord::default() };
     let request = |validate_only, sha256: Vec<u8>| RecordBackupRequest {
         backup: Some(BackupRecord { sha256, ..backup.clone() }),
@@ -89,7 +89,7 @@ async fn a_backup_is_noted_once_and_the_doctor_knows_of_it() {
     };
     let detail = async |name: &str| {
         let health =
-            world.administration().get_node_health(GetNodeHealthRequest {}).await.unwrap().into_inner();
+            fixture.administration().get_node_health(GetNodeHealthRequest {}).await.unwrap().into_inner();
         let check =
             health.checks.iter().find(|check| check.name == name).unwrap_or_else(|| panic!("no {name}"));
         assert!(check.ok, "{check:?}");
@@ -113,8 +113,8 @@ async fn a_backup_is_noted_once_and_the_doctor_knows_of_it() {
 
 #[tokio::test]
 async fn a_level_is_raised_by_what_the_members_say() {
-    let world = World::start_set(|config| config.feature_level_max = Some(1)).await;
-    let mut client = UpgradeServiceClient::new(world.channel.clone());
+    let fixture = Fixture::start_set(|config| config.feature_level_max = Some(1)).await;
+    let mut client = UpgradeServiceClient::new(fixture.channel.clone());
     let plan = client.get_upgrade_plan(GetUpgradePlanRequest {}).await.unwrap().into_inner();
     assert_eq!((plan.feature_level, plan.feature_level_max, plan.members.len()), (1, 1, 1));
     assert!(plan.steps.is_empty() && plan.levels.len() >= 2, "{plan:?}");
@@ -125,12 +125,12 @@ async fn a_level_is_raised_by_what_the_members_say() {
     assert_eq!(client.raise_level(raise(0)).await.unwrap_err().code(), Code::InvalidArgument);
     let backup = BackupRecord { position: 1, sha256: vec![1; 32], ..BackupRecord::default() };
     let early = RecordBackupRequest { backup: Some(backup), ..RecordBackupRequest::default() };
-    let refused = BackupServiceClient::new(world.channel.clone()).record_backup(early).await.unwrap_err();
+    let refused = BackupServiceClient::new(fixture.channel.clone()).record_backup(early).await.unwrap_err();
     assert_eq!(refused.get_details_error_info().unwrap().reason, "FEATURE_LEVEL_TOO_LOW");
     assert_eq!(refused.code(), Code::FailedPrecondition);
     // A new cluster of this build is at its highest level.
-    let world = World::start().await;
-    let mut client = UpgradeServiceClient::new(world.channel.clone());
+    let fixture = Fixture::start().await;
+    let mut client = UpgradeServiceClient::new(fixture.channel.clone());
     let plan = client.get_upgrade_plan(GetUpgradePlanRequest {}).await.unwrap().into_inner();
     assert_eq!((plan.feature_level, plan.feature_level_max), (FEATURE_LEVEL, FEATURE_LEVEL));
     let again = client.raise_level(raise(FEATURE_LEVEL)).await.unwrap().into_inner();
@@ -172,7 +172,7 @@ async fn a_node_does_not_advertise_an_unreachable_address() {
             config.peer_listen = Some(peers.parse().unwrap());
             config.advertise = advertised.to_owned();
         };
-        world::start_set(&folder, set).await.map(drop).unwrap_err().to_string()
+        fixture::start_set(&folder, set).await.map(drop).unwrap_err().to_string()
     };
     let said = refused("0.0.0.0:0", "").await;
     assert!(said.contains("cannot reach this one at '0.0.0.0:") && said.contains("--advertise"), "{said}");
@@ -187,11 +187,11 @@ async fn a_start_that_could_admit_no_caller_bootstraps_nothing() {
         config.listen = "0.0.0.0:0".parse().unwrap();
         config.plain_text = true;
     };
-    let said = world::start_set(&folder, beyond).await.map(drop).unwrap_err().to_string();
+    let said = fixture::start_set(&folder, beyond).await.map(drop).unwrap_err().to_string();
     assert!(said.contains("a non-loopback address requires a token") && said.contains("--join"), "{said}");
     // The folder is still effectively empty, so it can bootstrap or join a cluster.
-    let node = world::start(&folder).await.unwrap();
-    let host = world::channel(node.local_addr()).await;
+    let node = fixture::start(&folder).await.unwrap();
+    let host = fixture::channel(node.local_addr()).await;
     let mut cluster = featureops_api::rpc::cluster_service_client::ClusterServiceClient::new(host);
     let told =
         cluster.get_cluster(featureops_proto::v1::GetClusterRequest::default()).await.unwrap().into_inner();

@@ -5,8 +5,8 @@ use featureops_proto::v1::{ImportFlagsRequest, Outcome};
 use prost::encoding::bytes::encode;
 use prost_types::Value;
 
+use crate::fixture::{Fixture, outcome, outcomes};
 use crate::raw::framed;
-use crate::world::{World, outcome, outcomes};
 
 /// `value` inside the fields with these numbers, outermost first.
 fn nested(numbers: &[u32], value: Vec<u8>) -> Vec<u8> {
@@ -19,7 +19,7 @@ fn nested(numbers: &[u32], value: Vec<u8>) -> Vec<u8> {
 
 #[tokio::test]
 async fn long_lists_of_empty_elements_are_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let empty = |number, count| nested(&[number], Vec::new()).repeat(count);
     for (method, message) in [
         ("featureops.v1.FactService/ReportOutcomes", empty(4, 2_000_000)),
@@ -31,33 +31,36 @@ async fn long_lists_of_empty_elements_are_rejected() {
         ("flagd.evaluation.v1.Service/ResolveBoolean", nested(&[2, 1, 2, 6], empty(1, 490_000))),
     ] {
         let (_, answer) =
-            world.post(&format!("/{method}"), "application/grpc-web+proto", &framed(&message)).await;
+            fixture.post(&format!("/{method}"), "application/grpc-web+proto", &framed(&message)).await;
         assert!(answer.replace("%20", " ").contains("more than 32 MiB"), "{method}: {answer}");
     }
-    let status =
-        world.facts().report_outcomes(outcomes("p", 1, vec![Outcome::default(); 200_000])).await.unwrap_err();
+    let status = fixture
+        .events()
+        .report_outcomes(outcomes("p", 1, vec![Outcome::default(); 200_000]))
+        .await
+        .unwrap_err();
     assert_eq!(status.code(), tonic::Code::InvalidArgument);
     assert!(status.message().starts_with("outcomes: too many elements"), "{status}");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_full_batch_with_all_its_attributes_is_accepted() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let attributes = (0..64).map(|index| (format!("a{index}"), Value::from(true))).collect();
     let event = Outcome { attributes, ..outcome("ada", 1.0) };
-    let answer = world.facts().report_outcomes(outcomes("p", 1, vec![event; 4_096])).await;
+    let answer = fixture.events().report_outcomes(outcomes("p", 1, vec![event; 4_096])).await;
     assert!(answer.is_ok(), "{answer:?}");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn json_with_too_many_objects_is_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let json = |count| format!(r#"{{"context": {{"a": [{}0]}}}}"#, r#"{"":0},"#.repeat(count));
     for path in ["/ofrep/v1/evaluate/flags", "/flagd.evaluation.v1.Service/ResolveAll"] {
-        let (_, answer) = world.post(path, "application/json", json(140_000).as_bytes()).await;
+        let (_, answer) = fixture.post(path, "application/json", json(140_000).as_bytes()).await;
         assert!(answer.contains("more than 20000 JSON objects"), "{path}: {answer}");
     }
     let request = ImportFlagsRequest {
@@ -66,7 +69,7 @@ async fn json_with_too_many_objects_is_rejected() {
         ..Default::default()
     };
     let status =
-        EnvironmentServiceClient::new(world.channel.clone()).import_flags(request).await.unwrap_err();
+        EnvironmentServiceClient::new(fixture.channel.clone()).import_flags(request).await.unwrap_err();
     assert!(status.message().contains("more than 200000 JSON objects"), "{status}");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }

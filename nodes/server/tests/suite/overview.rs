@@ -4,14 +4,14 @@ use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
 use featureops_api::rpc::overview_service_client::OverviewServiceClient;
 use featureops_proto::v1::{self, list_flag_matches_request::Filter};
 
-use crate::world::{World, checkout, metric, reached, set};
+use crate::fixture::{Fixture, checkout, metric, reached, set};
 
 const PARENT: &str = "environments/test";
 
 #[tokio::test]
 async fn new_flags_are_announced_counted_and_found() {
-    let world = World::start().await;
-    let mut client = OverviewServiceClient::new(world.channel.clone());
+    let fixture = Fixture::start().await;
+    let mut client = OverviewServiceClient::new(fixture.channel.clone());
     let mut watch =
         client.watch_revision(v1::WatchRevisionRequest { parent: PARENT.into() }).await.unwrap().into_inner();
     let before = watch.message().await.unwrap().unwrap().revision;
@@ -20,7 +20,7 @@ async fn new_flags_are_announced_counted_and_found() {
     {
         let flag =
             v1::Flag { name: format!("{PARENT}/flags/{key}"), owner: owner.into(), disabled, ..checkout() };
-        world.flags().set_flag(set(flag)).await.unwrap();
+        fixture.flags().set_flag(set(flag)).await.unwrap();
     }
     assert!(watch.message().await.unwrap().unwrap().revision > before);
     let overview = client.get_overview(v1::GetOverviewRequest { parent: PARENT.into() }).await.unwrap();
@@ -54,8 +54,8 @@ async fn new_flags_are_announced_counted_and_found() {
 
 #[tokio::test]
 async fn a_sample_size_covers_peeking_and_an_uneven_split() {
-    let world = World::start().await;
-    let mut client = OverviewServiceClient::new(world.channel.clone());
+    let fixture = Fixture::start().await;
+    let mut client = OverviewServiceClient::new(fixture.channel.clone());
     let request = |baseline, new_arm_cap| v1::GetSampleSizeRequest {
         baseline,
         new_arm_cap,
@@ -76,9 +76,9 @@ async fn a_sample_size_covers_peeking_and_an_uneven_split() {
 
 #[tokio::test]
 async fn the_overview_and_the_digest_both_count_a_campaign_that_awaits_approval() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    world.metrics().set_metric(metric("signup", v1::metric::Kind::Proportion)).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.metrics().set_metric(metric("signup", v1::metric::Kind::Proportion)).await.unwrap();
     let campaign = v1::Campaign {
         name: format!("{PARENT}/campaigns/signups"),
         flag: "checkout".into(),
@@ -88,7 +88,7 @@ async fn the_overview_and_the_digest_both_count_a_campaign_that_awaits_approval(
         autonomy: v1::AutonomyLevel::A4Bounded.into(),
         ..Default::default()
     };
-    let campaigns = || CampaignServiceClient::new(world.channel.clone());
+    let campaigns = || CampaignServiceClient::new(fixture.channel.clone());
     let create = v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() };
     campaigns().create_campaign(create).await.unwrap();
     let pending = reached("no round is proposed", async || {
@@ -98,6 +98,6 @@ async fn the_overview_and_the_digest_both_count_a_campaign_that_awaits_approval(
     })
     .await;
     let request = v1::GetOverviewRequest { parent: PARENT.into() };
-    let overview = OverviewServiceClient::new(world.channel.clone()).get_overview(request).await.unwrap();
+    let overview = OverviewServiceClient::new(fixture.channel.clone()).get_overview(request).await.unwrap();
     assert_eq!((overview.into_inner().proposals, pending), (1, 1));
 }

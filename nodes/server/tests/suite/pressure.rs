@@ -1,12 +1,12 @@
 //! Clients that hold on to memory, streams or connection slots must not affect other clients.
 
+use crate::fixture;
 use crate::raw;
-use crate::world;
 
 use std::time::Duration;
 
+use crate::fixture::{Fixture, checkout, evaluate, metric, outcome, set};
 use crate::raw::{Peer, Stream, framed, rest};
-use crate::world::{World, checkout, evaluate, metric, outcome, set};
 use featureops_proto::v1::{
     Condition, EvaluateAllRequest, FactBatch, Flag, ListFlagVersionsRequest, ListFlagsRequest, Rule,
     StreamFactsResponse, TripFlagRequest, ValueType, condition, metric, rule,
@@ -16,8 +16,8 @@ use prost_types::Value;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
-const PATIENCE: Duration = Duration::from_secs(20);
-const STREAM_FACTS: &str = "/featureops.v1.FactService/StreamFacts";
+const TIMEOUT: Duration = Duration::from_secs(20);
+const EVENT_STREAM: &str = "/featureops.v1.FactService/StreamFacts";
 
 /// All but the last byte of the largest message.
 fn most_of_a_message() -> Vec<u8> {
@@ -25,39 +25,39 @@ fn most_of_a_message() -> Vec<u8> {
     [&[0][..], &length.to_be_bytes(), &vec![0x0a; length as usize - 1]].concat()
 }
 
-async fn is_served(world: &World) {
-    world.evaluation().evaluate(evaluate("checkout", &"u".repeat(20_000))).await.unwrap();
+async fn is_served(fixture: &Fixture) {
+    fixture.evaluation().evaluate(evaluate("checkout", &"u".repeat(20_000))).await.unwrap();
     let name = "environments/test/flags/none".to_owned();
     let trip = TripFlagRequest { name, reason: "x".repeat(2_000), ..Default::default() };
-    assert_eq!(world.administration().trip_flag(trip).await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(fixture.administration().trip_flag(trip).await.unwrap_err().code(), Code::NotFound);
 }
 
-async fn held(world: &World) -> usize {
-    world.metric("featureops_request_bytes_in_flight").await
+async fn held(fixture: &Fixture) -> usize {
+    fixture.metric("featureops_request_bytes_in_flight").await
 }
 
 #[tokio::test]
 async fn half_sent_messages_block_no_one_and_time_out() {
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         config.limits.request_bytes_in_flight = 16 << 20;
         config.limits.request_timeout = Duration::from_secs(3);
     })
     .await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     let mut streams = Vec::new();
     for _ in 0..4 {
-        let mut peer = Peer::connect(&world).await;
+        let mut peer = Peer::connect(&fixture).await;
         for _ in 0..3 {
-            let mut stream = peer.open(STREAM_FACTS).await;
+            let mut stream = peer.open(EVENT_STREAM).await;
             stream.send(most_of_a_message());
             streams.push(stream);
         }
-        streams.push(peer.open(STREAM_FACTS).await);
+        streams.push(peer.open(EVENT_STREAM).await);
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let most = held(&world).await;
+    let most = held(&fixture).await;
     assert!((4 << 20..=12 << 20).contains(&most), "{most} bytes are held");
-    is_served(&world).await;
+    is_served(&fixture).await;
     let mut ended = [0; 2];
     for (at, stream) in streams.iter_mut().enumerate() {
         if at % 4 == 3 {
@@ -65,14 +65,14 @@ async fn half_sent_messages_block_no_one_and_time_out() {
             assert!(timeout(Duration::from_millis(10), stream.status()).await.is_err());
             continue;
         }
-        match timeout(PATIENCE, stream.status()).await.expect("in time") {
+        match timeout(TIMEOUT, stream.status()).await.expect("in time") {
             Some(4) => ended[0] += 1,
             Some(8) => ended[1] += 1,
             other => panic!("{other:?}"),
         }
     }
     assert!(ended[0] > 0 && ended[1] > 0, "{ended:?}");
-    assert_eq!(held(&world).await, 0);
+    assert_eq!(held(&fixture).await, 0);
 }
 
 fn one_event(stream: u64, sequence: u64) -> FactBatch {
@@ -84,17 +84,17 @@ fn one_event(stream: u64, sequence: u64) -> FactBatch {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/long"]
 async fn one_event_a_message_at_full_speed_is_taken() {
-    let world = World::start().await;
-    world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
     // As clients do it.
     let batches = tokio_stream::iter((1..=60_000).map(|sequence| one_event(0, sequence)));
-    let total = world.facts().stream_facts(batches).await.unwrap().into_inner();
+    let total = fixture.events().stream_facts(batches).await.unwrap().into_inner();
     assert_eq!((total.batches, total.refused_batches), (60_000, 0), "{total:?}");
     // And each in a frame of its own, on several streams of a connection.
-    let mut peer = Peer::connect(&world).await;
+    let mut peer = Peer::connect(&fixture).await;
     let mut streams = Vec::new();
     for stream in 1..=5 {
-        let mut opened = peer.open(STREAM_FACTS).await;
+        let mut opened = peer.open(EVENT_STREAM).await;
         for sequence in 1..=6_000 {
             opened.send(framed(&one_event(stream, sequence).encode_to_vec()));
         }
@@ -133,14 +133,14 @@ async fn asked(peer: &mut Peer, path: &str, message: &[u8]) -> Stream {
 
 #[tokio::test]
 async fn a_page_ends_at_a_mebibyte_and_the_walk_sees_all() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for id in 0..12 {
-        world.flags().set_flag(set(heavy(id))).await.unwrap();
+        fixture.flags().set_flag(set(heavy(id))).await.unwrap();
     }
-    world.flags().set_flag(set(Flag { description: "new".into(), ..heavy(0) })).await.unwrap();
+    fixture.flags().set_flag(set(Flag { description: "new".into(), ..heavy(0) })).await.unwrap();
     let (mut token, mut seen) = (String::new(), Vec::new());
     loop {
-        let page = world.flags().list_flags(list(token)).await.unwrap().into_inner();
+        let page = fixture.flags().list_flags(list(token)).await.unwrap().into_inner();
         assert!(!page.flags.is_empty() && page.encoded_len() < (1 << 20) + 1_000, "{}", page.encoded_len());
         seen.extend(page.flags.into_iter().map(|flag| flag.name));
         token = page.next_page_token;
@@ -150,46 +150,46 @@ async fn a_page_ends_at_a_mebibyte_and_the_walk_sees_all() {
     }
     assert_eq!(seen, (0..12).map(|id| heavy(id).name).collect::<Vec<_>>());
     let versions = ListFlagVersionsRequest { name: heavy(0).name, ..Default::default() };
-    let versions = world.flags().list_flag_versions(versions).await.unwrap().into_inner().versions;
+    let versions = fixture.flags().list_flag_versions(versions).await.unwrap().into_inner().versions;
     assert_eq!(versions.iter().map(|version| version.flag_version).collect::<Vec<_>>(), [2, 1]);
 }
 
 #[tokio::test]
 #[ignore = "run by .ci/long"]
 async fn unread_responses_are_bounded_and_dropped() {
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         config.limits.request_bytes_in_flight = 16 << 20;
         config.limits.request_timeout = Duration::from_secs(2);
     })
     .await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     for id in 0..8 {
-        world.flags().set_flag(set(heavy(id))).await.unwrap();
+        fixture.flags().set_flag(set(heavy(id))).await.unwrap();
     }
     for window in [0, 1, 20_000] {
         let mut peer =
-            Peer::connect_with(&world, h2::client::Builder::new().initial_window_size(window)).await;
+            Peer::connect_with(&fixture, h2::client::Builder::new().initial_window_size(window)).await;
         let message = list(String::new()).encode_to_vec();
         let mut streams = Vec::new();
         for _ in 0..40 {
             streams.push(asked(&mut peer, LIST_FLAGS, &message).await);
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let most = held(&world).await;
+        let most = held(&fixture).await;
         assert!((4 << 20..=8 << 20).contains(&most), "{most} bytes are held");
-        is_served(&world).await;
+        is_served(&fixture).await;
         let mut ended = [0; 2];
         for stream in &mut streams {
-            let body = timeout(PATIENCE, stream.head()).await.unwrap().unwrap().into_body();
+            let body = timeout(TIMEOUT, stream.head()).await.unwrap().unwrap().into_body();
             // Read nothing. The headers do not reveal how the response ends.
-            match timeout(PATIENCE, last_word(body)).await.expect("in time") {
+            match timeout(TIMEOUT, last_word(body)).await.expect("in time") {
                 None => ended[0] += 1,
                 Some(8) => ended[1] += 1,
                 other => panic!("{other:?}"),
             }
         }
         assert!(ended[0] >= 4 && ended[1] > 0, "{ended:?}");
-        assert_eq!(held(&world).await, 0);
+        assert_eq!(held(&fixture).await, 0);
     }
 }
 
@@ -203,22 +203,23 @@ async fn last_word(mut body: h2::RecvStream) -> Option<i32> {
 
 #[tokio::test]
 async fn the_rest_of_small_answers_holds_no_connection_and_a_slow_reader_gets_all() {
-    let world = World::start_set(|config| config.limits.request_timeout = Duration::from_secs(1)).await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    let fixture = Fixture::start_set(|config| config.limits.request_timeout = Duration::from_secs(1)).await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     for id in 0..4 {
-        world.flags().set_flag(set(heavy(id))).await.unwrap();
+        fixture.flags().set_flag(set(heavy(id))).await.unwrap();
     }
     // Answers of which one byte may be sent: their tasks are done.
-    let mut peer = Peer::connect_with(&world, h2::client::Builder::new().initial_window_size(1)).await;
+    let mut peer = Peer::connect_with(&fixture, h2::client::Builder::new().initial_window_size(1)).await;
     for _ in 0..100 {
         asked(&mut peer, EVALUATE, &evaluate("checkout", "ada").encode_to_vec()).await;
     }
     // And one that takes 32 KiB now and then, longer than any of this takes.
-    let mut slow = Peer::connect_with(&world, h2::client::Builder::new().initial_window_size(32 << 10)).await;
+    let mut slow =
+        Peer::connect_with(&fixture, h2::client::Builder::new().initial_window_size(32 << 10)).await;
     let mut answer = asked(&mut slow, LIST_FLAGS, &list(String::new()).encode_to_vec()).await;
     let mut body = answer.head().await.unwrap().into_body();
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(held(&world).await > 100);
+    assert!(held(&fixture).await > 100);
     let mut taken = 0;
     while let Some(data) = body.data().await {
         let data = data.expect("a slow reader is no silent one");
@@ -228,9 +229,9 @@ async fn the_rest_of_small_answers_holds_no_connection_and_a_slow_reader_gets_al
     }
     assert!(taken > 600_000, "{taken}");
     assert_eq!(raw::status_of(&body.trailers().await.unwrap().unwrap()), Some(0));
-    assert!(timeout(PATIENCE, &mut peer.connection).await.is_ok(), "the connection is over");
-    assert_eq!(held(&world).await, 0);
-    is_served(&world).await;
+    assert!(timeout(TIMEOUT, &mut peer.connection).await.is_ok(), "the connection is over");
+    assert_eq!(held(&fixture).await, 0);
+    is_served(&fixture).await;
 }
 
 const WEB_TEXT: &str = "application/grpc-web-text";
@@ -249,41 +250,41 @@ fn in_text(message: &[u8]) -> String {
 
 #[tokio::test]
 async fn a_stream_in_text_is_refused_and_one_message_in_text_is_not_held_beyond_its_answer() {
-    let world = World::start_set(|config| config.limits.request_timeout = Duration::from_secs(1)).await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    for path in ["/featureops.v1.EvaluationService/EvaluateStream", STREAM_FACTS] {
-        let (status, text) = world.post(path, WEB_TEXT, in_text(&[]).as_bytes()).await;
+    let fixture = Fixture::start_set(|config| config.limits.request_timeout = Duration::from_secs(1)).await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    for path in ["/featureops.v1.EvaluationService/EvaluateStream", EVENT_STREAM] {
+        let (status, text) = fixture.post(path, WEB_TEXT, in_text(&[]).as_bytes()).await;
         assert!(status == 200 && text.contains("grpc-status: 12"), "{text}");
         assert!(text.contains("grpc-web+proto"), "{text}");
     }
     let message = evaluate("checkout", "ada").encode_to_vec();
-    let (status, text) = world.post(EVALUATE, WEB_TEXT, in_text(&message).as_bytes()).await;
+    let (status, text) = fixture.post(EVALUATE, WEB_TEXT, in_text(&message).as_bytes()).await;
     assert!(status == 200 && text.contains("grpc-status:0"), "{text}");
     // A message to a method that answers with a stream: held as a whole, and not for longer than it may take to come.
-    let mut peer = Peer::connect(&world).await;
+    let mut peer = Peer::connect(&fixture).await;
     let tail = "/featureops.v1.AdministrationService/TailAudit";
     let mut half = peer.open_with(tail, &[("content-type", WEB_TEXT)]).await;
     half.send(in_text(&[7; 200_000])[..40_000].to_owned());
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!((40_000..90_000).contains(&held(&world).await), "{}", held(&world).await);
-    let ended = timeout(PATIENCE, half.head()).await.expect("in time").map(|head| head.into_body());
+    assert!((40_000..90_000).contains(&held(&fixture).await), "{}", held(&fixture).await);
+    let ended = timeout(TIMEOUT, half.head()).await.expect("in time").map(|head| head.into_body());
     if let Ok(body) = ended {
-        let _ = timeout(PATIENCE, rest(body)).await.expect("in time");
+        let _ = timeout(TIMEOUT, rest(body)).await.expect("in time");
     }
-    assert_eq!(held(&world).await, 0);
+    assert_eq!(held(&fixture).await, 0);
 }
 
 #[tokio::test]
 async fn a_deadline_also_ends_a_stream_that_has_begun_to_answer() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    let mut peer = Peer::connect(&world).await;
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    let mut peer = Peer::connect(&fixture).await;
     let path = "/featureops.v1.EvaluationService/EvaluateStream";
     let began = Instant::now();
     let mut stream = peer.open_with(path, &[("grpc-timeout", "700m")]).await;
     stream.send(framed(&evaluate("checkout", "ada").encode_to_vec()));
     let body = stream.head().await.unwrap().into_body();
-    let (bytes, status) = timeout(PATIENCE, rest(body)).await.expect("in time").unwrap();
+    let (bytes, status) = timeout(TIMEOUT, rest(body)).await.expect("in time").unwrap();
     assert!(bytes.len() > 5, "it answered before");
     assert_eq!(status, Some(Code::DeadlineExceeded as i32));
     assert!(began.elapsed() >= Duration::from_millis(650), "{:?}", began.elapsed());
@@ -321,10 +322,10 @@ const LABOUR_MIN: Duration = Duration::from_millis(60);
 #[tokio::test]
 #[ignore = "run by .ci/long"]
 async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     let text = "0".repeat(60_000);
-    let context = world::context(&[("targetingKey", "ada"), ("text", &text)]);
+    let context = fixture::context(&[("targetingKey", "ada"), ("text", &text)]);
     let request = || EvaluateAllRequest {
         environment: "test".into(),
         context: Some(context.clone()),
@@ -334,11 +335,11 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
     let (mut flags, mut wanted) = (0, FLAGS_LABORIOUS_MIN);
     let alone = loop {
         for id in flags..wanted {
-            world.flags().set_flag(set(laborious(id))).await.unwrap();
+            fixture.flags().set_flag(set(laborious(id))).await.unwrap();
         }
         flags = wanted;
         let began = Instant::now();
-        let all = world.evaluation().evaluate_all(request()).await.unwrap().into_inner().evaluations;
+        let all = fixture.evaluation().evaluate_all(request()).await.unwrap().into_inner().evaluations;
         let alone = began.elapsed();
         assert!(all.len() == flags + 1 && all.iter().all(|one| one.variant.as_deref() == Some("off")));
         if alone > LABOUR_MIN {
@@ -349,13 +350,13 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
     };
     let mut busy = tokio::task::JoinSet::new();
     for _ in 0..8 {
-        let (mut client, request) = (world.evaluation(), request());
+        let (mut client, request) = (fixture.evaluation(), request());
         busy.spawn(async move { client.evaluate_all(request).await.map(drop) });
     }
     tokio::task::yield_now().await;
     let mut between = 0;
     let mut other = featureops_api::rpc::evaluation_service_client::EvaluationServiceClient::new(
-        world::channel(world.node.local_addr()).await,
+        fixture::channel(fixture.node.local_addr()).await,
     );
     while busy.try_join_next().is_none() {
         other.evaluate(evaluate("checkout", "ada")).await.unwrap();
@@ -365,7 +366,7 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
     busy.shutdown().await;
     let mut late = tonic::Request::new(request());
     late.set_timeout(alone / 4);
-    let refused = world.evaluation().evaluate_all(late).await.unwrap_err();
+    let refused = fixture.evaluation().evaluate_all(late).await.unwrap_err();
     assert!(matches!(refused.code(), Code::DeadlineExceeded | Code::Cancelled), "{refused:?}");
     // flagd's clients and OFREP's take the same walk.
     let body = format!("{{\"context\":{{\"text\":\"{text}\"}}}}");
@@ -374,7 +375,7 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    let mut bulk = std::pin::pin!(world.http(bulk));
+    let mut bulk = std::pin::pin!(fixture.http(bulk));
     let mut between = 0;
     loop {
         tokio::select! {
@@ -395,28 +396,28 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
 #[tokio::test]
 async fn an_idle_connection_is_closed_gracefully_to_make_room_and_a_busy_one_stays() {
     let idle = Duration::from_millis(600);
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         config.limits.connections = 4;
         config.limits.connection_idle = idle;
     })
     .await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     // Four connections: the fixture's own, one with a stream, an idle one, and one in constant use.
-    let mut busy = Peer::connect(&world).await;
+    let mut busy = Peer::connect(&fixture).await;
     let mut tail = busy.open("/featureops.v1.AdministrationService/TailAudit").await;
     tail.send_last(&[]);
     tail.head().await.unwrap();
-    let mut idlest = Peer::connect(&world).await;
+    let mut idlest = Peer::connect(&fixture).await;
     let message = evaluate("checkout", "ada").encode_to_vec();
     let used = Instant::now();
     assert_eq!(asked(&mut idlest, EVALUATE, &message).await.status().await, Some(0));
-    let mut recent = Peer::connect(&world).await;
+    let mut recent = Peer::connect(&fixture).await;
     while !idlest.connection.is_finished() {
-        world.flags().set_flag(set(checkout())).await.unwrap();
+        fixture.flags().set_flag(set(checkout())).await.unwrap();
         assert_eq!(asked(&mut recent, EVALUATE, &message).await.status().await, Some(0));
         // A new client is served even when all slots are taken.
-        assert_eq!(timeout(PATIENCE, world.get("/livez")).await.expect("a place in time").0, 200);
-        assert!(used.elapsed() < PATIENCE, "nobody made room");
+        assert_eq!(timeout(TIMEOUT, fixture.get("/livez")).await.expect("a place in time").0, 200);
+        assert!(used.elapsed() < TIMEOUT, "nobody made room");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert!(used.elapsed() >= idle, "it had to leave {:?} after its last use", used.elapsed());
@@ -428,12 +429,12 @@ async fn an_idle_connection_is_closed_gracefully_to_make_room_and_a_busy_one_sta
 #[tokio::test]
 async fn a_node_whose_slots_are_all_taken_by_streams_still_answers_a_probe() {
     const TAIL: &str = "/featureops.v1.AdministrationService/TailAudit";
-    let world = World::start_set(|config| config.limits.connections = 4).await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    let fixture = Fixture::start_set(|config| config.limits.connections = 4).await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     let mut streams = Vec::new();
     // The fixture's own connection has the fourth slot.
     for _ in 0..3 {
-        let mut peer = Peer::connect(&world).await;
+        let mut peer = Peer::connect(&fixture).await;
         let mut tail = peer.open(TAIL).await;
         tail.send_last(&[]);
         tail.head().await.unwrap();
@@ -443,7 +444,7 @@ async fn a_node_whose_slots_are_all_taken_by_streams_still_answers_a_probe() {
     let crowd = async {
         let mut refused = Vec::new();
         for _ in 0..400 {
-            let mut peer = Peer::connect(&world).await;
+            let mut peer = Peer::connect(&fixture).await;
             assert_eq!(
                 asked(&mut peer, TAIL, &[]).await.status().await,
                 Some(Code::ResourceExhausted as i32)
@@ -451,13 +452,13 @@ async fn a_node_whose_slots_are_all_taken_by_streams_still_answers_a_probe() {
             refused.push(peer);
         }
     };
-    timeout(PATIENCE, crowd).await.expect("whoever was refused a stream makes room");
-    let mut beyond = Peer::connect(&world).await;
+    timeout(TIMEOUT, crowd).await.expect("whoever was refused a stream makes room");
+    let mut beyond = Peer::connect(&fixture).await;
     let message = evaluate("checkout", "ada").encode_to_vec();
     assert_eq!(asked(&mut beyond, EVALUATE, &message).await.status().await, Some(0));
     for _ in 0..30 {
-        assert_eq!(timeout(PATIENCE, world.get("/livez")).await.expect("a place in time").0, 200);
+        assert_eq!(timeout(TIMEOUT, fixture.get("/livez")).await.expect("a place in time").0, 200);
     }
-    timeout(PATIENCE, &mut beyond.connection).await.expect("its place was for a moment").unwrap().unwrap();
+    timeout(TIMEOUT, &mut beyond.connection).await.expect("its place was for a moment").unwrap().unwrap();
     assert!(!streams.iter().any(|(peer, _)| peer.connection.is_finished()));
 }

@@ -1,6 +1,6 @@
 //! Flags promoted from one environment into another, over a real node.
 
-use crate::world::{World, checkout, evaluate, set};
+use crate::fixture::{Fixture, checkout, evaluate, set};
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 use featureops_proto::v1::{
     ArchiveFlagRequest, Environment, Flag, GetFlagRequest, ListAuditRequest, Prerequisite,
@@ -22,14 +22,14 @@ fn request(flags: &[&str]) -> PromoteFlagsRequest {
     }
 }
 
-async fn promote(world: &World, request: PromoteFlagsRequest) -> Result<PromoteFlagsResponse, Status> {
-    let mut client = EnvironmentServiceClient::new(world.channel.clone());
+async fn promote(fixture: &Fixture, request: PromoteFlagsRequest) -> Result<PromoteFlagsResponse, Status> {
+    let mut client = EnvironmentServiceClient::new(fixture.channel.clone());
     client.promote_flags(request).await.map(tonic::Response::into_inner)
 }
 
-async fn flag(world: &World, environment: &str, id: &str) -> Flag {
+async fn flag(fixture: &Fixture, environment: &str, id: &str) -> Flag {
     let name = of(environment, id).name;
-    world.flags().get_flag(GetFlagRequest { name }).await.unwrap().into_inner()
+    fixture.flags().get_flag(GetFlagRequest { name }).await.unwrap().into_inner()
 }
 
 fn told(done: &PromoteFlagsResponse) -> Vec<(String, bool, String)> {
@@ -40,7 +40,7 @@ fn told(done: &PromoteFlagsResponse) -> Vec<(String, bool, String)> {
 
 #[tokio::test]
 async fn flags_are_copied_and_their_differences_listed() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let resting = Flag {
         prerequisites: vec![Prerequisite { flag: "cart".into(), variants: vec!["on".into()] }],
         default_variant: Some("on".into()),
@@ -48,24 +48,24 @@ async fn flags_are_copied_and_their_differences_listed() {
         ..of("dev", "checkout")
     };
     for flag in [of("dev", "cart"), of("dev", "same"), resting, of("test", "same"), of("test", "old")] {
-        world.flags().set_flag(set(flag)).await.unwrap();
+        fixture.flags().set_flag(set(flag)).await.unwrap();
     }
     let there = Flag { forced: [("qa-test".to_owned(), "off".to_owned())].into(), ..of("test", "checkout") };
-    world.flags().set_flag(set(there)).await.unwrap();
+    fixture.flags().set_flag(set(there)).await.unwrap();
     let trip =
         TripFlagRequest { name: of("test", "checkout").name, reason: "no".into(), ..Default::default() };
-    world.administration().trip_flag(trip).await.unwrap();
+    fixture.administration().trip_flag(trip).await.unwrap();
 
     // A flag is not promoted without its prerequisite.
-    let refused = promote(&world, request(&["checkout"])).await.unwrap_err();
+    let refused = promote(&fixture, request(&["checkout"])).await.unwrap_err();
     let violations = refused.get_details_bad_request().unwrap().field_violations;
     assert_eq!(violations[0].field, "flags.checkout.prerequisites");
     assert!(refused.message().contains("promote it too"), "{refused}");
 
     let all = PromoteFlagsRequest { prune: true, request_id: "p-1".into(), ..request(&[]) };
-    let would = promote(&world, PromoteFlagsRequest { validate_only: true, ..all.clone() }).await.unwrap();
-    assert!(world.flags().get_flag(GetFlagRequest { name: of("test", "cart").name }).await.is_err());
-    let done = promote(&world, all.clone()).await.unwrap();
+    let would = promote(&fixture, PromoteFlagsRequest { validate_only: true, ..all.clone() }).await.unwrap();
+    assert!(fixture.flags().get_flag(GetFlagRequest { name: of("test", "cart").name }).await.is_err());
+    let done = promote(&fixture, all.clone()).await.unwrap();
     assert_eq!(done, would);
     assert_eq!(done.changed, ["cart", "checkout"]);
     assert_eq!((done.archived.as_slice(), done.unchanged), (["old".to_owned()].as_slice(), 1));
@@ -74,18 +74,18 @@ async fn flags_are_copied_and_their_differences_listed() {
         ("checkout".to_owned(), false, "default_variant prerequisites".to_owned()),
     ];
     assert_eq!(told(&done), differences);
-    let held = flag(&world, "test", "checkout").await;
+    let held = flag(&fixture, "test", "checkout").await;
     assert_eq!(held.forced.keys().collect::<Vec<_>>(), ["qa-test"]);
     assert_eq!((held.default_variant.as_deref(), held.trip.is_some()), (Some("on"), true));
-    let answer = world.evaluation().evaluate(evaluate("cart", "ada")).await.unwrap().into_inner();
+    let answer = fixture.evaluation().evaluate(evaluate("cart", "ada")).await.unwrap().into_inner();
     assert_eq!(answer.variant.as_deref(), Some("off"));
 
     // The same once more is the same answer; under another id it is no change at all.
-    let again = promote(&world, all.clone()).await.unwrap();
+    let again = promote(&fixture, all.clone()).await.unwrap();
     assert_eq!((again.changed, again.archived), (done.changed, done.archived));
-    let nothing = promote(&world, PromoteFlagsRequest { request_id: "p-2".into(), ..all }).await.unwrap();
+    let nothing = promote(&fixture, PromoteFlagsRequest { request_id: "p-2".into(), ..all }).await.unwrap();
     assert_eq!((nothing.changed.len(), nothing.unchanged, nothing.differences.len()), (0, 3, 0));
-    let audit = world.administration().list_audit(ListAuditRequest::default()).await.unwrap().into_inner();
+    let audit = fixture.administration().list_audit(ListAuditRequest::default()).await.unwrap().into_inner();
     assert!(audit.records.iter().any(|record| {
         record.action == "flag.promote" && record.detail.starts_with("from environments/dev: 2 changed")
     }));
@@ -93,39 +93,39 @@ async fn flags_are_copied_and_their_differences_listed() {
 
 #[tokio::test]
 async fn a_flag_that_cannot_work_in_the_target_rejects_the_whole_promotion() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let shared = Environment {
         name: "environments/dev".into(),
         evaluators: [("staff".to_owned(), r#"{"==":[1,1]}"#.to_owned())].into(),
         ..Environment::default()
     };
-    let mut environments = EnvironmentServiceClient::new(world.channel.clone());
+    let mut environments = EnvironmentServiceClient::new(fixture.channel.clone());
     let write = SetEnvironmentRequest { environment: Some(shared), ..SetEnvironmentRequest::default() };
     environments.set_environment(write).await.unwrap();
     let resting = Flag { targeting: r#"{"if":[{"$ref":"staff"},"on"]}"#.into(), ..of("dev", "resting") };
-    world.flags().set_flag(set(resting)).await.unwrap();
-    world.flags().set_flag(set(of("dev", "plain"))).await.unwrap();
-    let refused = promote(&world, request(&[])).await.unwrap_err();
+    fixture.flags().set_flag(set(resting)).await.unwrap();
+    fixture.flags().set_flag(set(of("dev", "plain"))).await.unwrap();
+    let refused = promote(&fixture, request(&[])).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().contains("does not compile in environments/test"), "{refused}");
-    assert!(world.flags().get_flag(GetFlagRequest { name: of("test", "plain").name }).await.is_err());
-    promote(&world, request(&["plain"])).await.unwrap();
+    assert!(fixture.flags().get_flag(GetFlagRequest { name: of("test", "plain").name }).await.is_err());
+    promote(&fixture, request(&["plain"])).await.unwrap();
 
-    world.run_experiment().await;
-    world
+    fixture.run_experiment().await;
+    fixture
         .flags()
         .set_flag(set(Flag { default_variant: Some("on".into()), ..of("dev", "checkout") }))
         .await
         .unwrap();
-    let refused = promote(&world, request(&["checkout"])).await.unwrap_err();
+    let refused = promote(&fixture, request(&["checkout"])).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     assert!(refused.message().contains("experiment") && refused.message().contains("stop"), "{refused}");
-    world.flags().set_flag(set(of("dev", "checkout"))).await.unwrap();
-    let same = promote(&world, request(&["checkout"])).await.unwrap();
+    fixture.flags().set_flag(set(of("dev", "checkout"))).await.unwrap();
+    let same = promote(&fixture, request(&["checkout"])).await.unwrap();
     assert_eq!((same.changed.len(), same.unchanged), (0, 1));
 
     let archive = ArchiveFlagRequest { name: of("dev", "plain").name, ..ArchiveFlagRequest::default() };
-    world.flags().archive_flag(archive).await.unwrap();
+    fixture.flags().archive_flag(archive).await.unwrap();
     for (bad, code) in [
         (request(&["plain"]), Code::NotFound),
         (request(&["never"]), Code::NotFound),
@@ -137,6 +137,6 @@ async fn a_flag_that_cannot_work_in_the_target_rejects_the_whole_promotion() {
         ),
         (PromoteFlagsRequest { prune: true, ..request(&["checkout"]) }, Code::InvalidArgument),
     ] {
-        assert_eq!(promote(&world, bad.clone()).await.unwrap_err().code(), code, "{bad:?}");
+        assert_eq!(promote(&fixture, bad.clone()).await.unwrap_err().code(), code, "{bad:?}");
     }
 }

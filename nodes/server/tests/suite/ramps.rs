@@ -1,11 +1,11 @@
 //! A stepped ramp on a real node: it advances automatically, asks for approval where needed, and ends when a
 //! person promotes it.
 
-use crate::world;
+use crate::fixture;
 
 use std::time::Duration;
 
-use crate::world::{World, checkout, set};
+use crate::fixture::{Fixture, checkout, set};
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::{
@@ -16,10 +16,10 @@ use featureops_proto::v1::{
 
 const EXPERIMENT: &str = "environments/test/experiments/button";
 
-async fn started() -> World {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    world.metrics().set_metric(world::metric("revenue", metric::Kind::Mean)).await.unwrap();
+async fn started() -> Fixture {
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.metrics().set_metric(fixture::metric("revenue", metric::Kind::Mean)).await.unwrap();
     let arm = |variant: &str, established| Arm { variant: variant.into(), established };
     let step = |basis_points, minimum_units, approval| RampStep {
         basis_points,
@@ -38,23 +38,23 @@ async fn started() -> World {
         ..Experiment::default()
     };
     let create = CreateExperimentRequest { experiment: Some(experiment), ..Default::default() };
-    world.experiments().create_experiment(create).await.unwrap();
+    fixture.experiments().create_experiment(create).await.unwrap();
     let start = StartExperimentRequest {
         name: EXPERIMENT.into(),
         autonomy: AutonomyLevel::A4Bounded.into(),
         ..Default::default()
     };
-    world.experiments().start_experiment(start).await.unwrap();
-    world
+    fixture.experiments().start_experiment(start).await.unwrap();
+    fixture
 }
 
-async fn status(world: &World) -> ExperimentStatus {
+async fn status(fixture: &Fixture) -> ExperimentStatus {
     let request = GetExperimentStatusRequest { name: EXPERIMENT.into() };
-    world.experiments().get_experiment_status(request).await.unwrap().into_inner()
+    fixture.experiments().get_experiment_status(request).await.unwrap().into_inner()
 }
 
 /// Exposes units of the treatment.
-async fn expose(world: &World, sequence: u64, units: std::ops::Range<u64>) {
+async fn expose(fixture: &Fixture, sequence: u64, units: std::ops::Range<u64>) {
     let exposure = |unit| Exposure {
         experiment: "button".into(),
         unit: format!("user-{unit}"),
@@ -68,22 +68,22 @@ async fn expose(world: &World, sequence: u64, units: std::ops::Range<u64>) {
         exposures: units.map(exposure).collect(),
         ..FactBatch::default()
     };
-    let answer = world.facts().stream_facts(tokio_stream::iter([batch])).await.unwrap().into_inner();
+    let answer = fixture.events().stream_facts(tokio_stream::iter([batch])).await.unwrap().into_inner();
     assert_eq!(answer.refused_batches, 0, "{answer:?}");
 }
 
-async fn reaches(world: &World, weight: u32) -> ExperimentStatus {
+async fn reaches(fixture: &Fixture, weight: u32) -> ExperimentStatus {
     for _ in 0..400 {
-        let status = status(world).await;
+        let status = status(fixture).await;
         if status.arms[1].weight_basis_points == weight {
             return status;
         }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
-    panic!("{weight} basis points are not reached in ten seconds: {:?}", status(world).await);
+    panic!("{weight} basis points are not reached in ten seconds: {:?}", status(fixture).await);
 }
 
-async fn proposed(world: &World) -> Decision {
+async fn proposed(fixture: &Fixture) -> Decision {
     let request = ListDecisionsRequest {
         parent: "environments/test".into(),
         flag: "checkout".into(),
@@ -91,7 +91,7 @@ async fn proposed(world: &World) -> Decision {
         ..Default::default()
     };
     for _ in 0..400 {
-        let client = &mut DecisionServiceClient::new(world.channel.clone());
+        let client = &mut DecisionServiceClient::new(fixture.channel.clone());
         let listed = client.list_decisions(request.clone()).await.unwrap().into_inner();
         if let Some(found) = listed.decisions.into_iter().next() {
             return found;
@@ -101,50 +101,50 @@ async fn proposed(world: &World) -> Decision {
     panic!("nothing is proposed in ten seconds");
 }
 
-async fn approve(world: &World, name: &str) {
+async fn approve(fixture: &Fixture, name: &str) {
     let request = ApproveDecisionRequest { name: name.to_owned(), note: "go".into(), ..Default::default() };
-    DecisionServiceClient::new(world.channel.clone()).approve_decision(request).await.unwrap();
+    DecisionServiceClient::new(fixture.channel.clone()).approve_decision(request).await.unwrap();
 }
 
 #[tokio::test]
 async fn it_climbs_asks_and_is_promoted() {
-    let world = started().await;
-    let ramp = reaches(&world, 1_000).await.ramp.unwrap();
+    let fixture = started().await;
+    let ramp = reaches(&fixture, 1_000).await.ramp.unwrap();
     assert_eq!((ramp.step, ramp.steps, ramp.next_basis_points, ramp.approval), (1, 3, 2_500, false));
     // The hold has elapsed, but no unit has been exposed yet.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    let waiting = status(&world).await;
+    let waiting = status(&fixture).await;
     assert_eq!(waiting.arms[1].weight_basis_points, 1_000);
     let waits = waiting.ramp.unwrap().waits_for;
     assert!(waits.iter().any(|wait| wait.contains("0 exposed units; this step requires 1")), "{waits:?}");
 
-    expose(&world, 1, 0..10).await;
-    let second = reaches(&world, 2_500).await;
+    expose(&fixture, 1, 0..10).await;
+    let second = reaches(&fixture, 2_500).await;
     assert_eq!(second.ramp.unwrap().step, 2);
     let applied = second.last_decision;
-    let client = &mut DecisionServiceClient::new(world.channel.clone());
+    let client = &mut DecisionServiceClient::new(fixture.channel.clone());
     let replay = ReplayDecisionRequest { name: applied };
     let replayed = client.replay_decision(replay).await.unwrap().into_inner();
     assert!(replayed.same, "{}", replayed.unavailable);
     assert_eq!(replayed.recorded.unwrap().policy, "ramp/1");
 
     // A successor of the owner goes on.
-    let world = world.restart().await;
-    expose(&world, 2, 10..60).await;
-    let asked = proposed(&world).await;
+    let fixture = fixture.restart().await;
+    expose(&fixture, 2, 10..60).await;
+    let asked = proposed(&fixture).await;
     assert_eq!(
         (asked.action(), asked.weights_after.as_slice()),
         (decision::Action::Reallocate, &[5_000, 5_000][..])
     );
-    let ramp = status(&world).await.ramp.unwrap();
+    let ramp = status(&fixture).await.ramp.unwrap();
     assert_eq!((ramp.step, ramp.waits_for), (2, vec!["human approval".to_owned()]));
-    approve(&world, &asked.name).await;
-    reaches(&world, 5_000).await;
+    approve(&fixture, &asked.name).await;
+    reaches(&fixture, 5_000).await;
 
     // The hold ends without any further event.
-    let promotion = proposed(&world).await;
+    let promotion = proposed(&fixture).await;
     assert_eq!((promotion.action(), promotion.variant.as_str()), (decision::Action::Promote, "on"));
-    approve(&world, &promotion.name).await;
-    assert_eq!(status(&world).await.experiment.unwrap().state(), State::Stopped);
-    world.node.shutdown().await;
+    approve(&fixture, &promotion.name).await;
+    assert_eq!(status(&fixture).await.experiment.unwrap().state(), State::Stopped);
+    fixture.node.shutdown().await;
 }

@@ -1,6 +1,6 @@
 //! Every mutating request can be retried with its id, and has a dry run that changes nothing.
 
-use crate::world::{World, checkout};
+use crate::fixture::{Fixture, checkout};
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_proto::v1::{
@@ -43,43 +43,43 @@ fn every_mutating_request_has_an_id_and_a_dry_run() {
 }
 
 /// The node's user-visible state.
-async fn shown(world: &World) -> String {
-    let flag = world.flags().get_flag(GetFlagRequest { name: checkout().name }).await.unwrap().into_inner();
-    let mut administration = world.administration();
+async fn shown(fixture: &Fixture) -> String {
+    let flag = fixture.flags().get_flag(GetFlagRequest { name: checkout().name }).await.unwrap().into_inner();
+    let mut administration = fixture.administration();
     let name = "environments/test/oversight".to_owned();
     let oversight = administration.get_oversight(GetOversightRequest { name }).await.unwrap().into_inner();
     let audit = administration.list_audit(ListAuditRequest::default()).await.unwrap().into_inner();
     let parent = "environments/test".to_owned();
     let list = ListDecisionsRequest { parent, ..ListDecisionsRequest::default() };
     let decisions =
-        DecisionServiceClient::new(world.channel.clone()).list_decisions(list).await.unwrap().into_inner();
+        DecisionServiceClient::new(fixture.channel.clone()).list_decisions(list).await.unwrap().into_inner();
     // The clock goes on by itself, and the owner may look again.
     let audit: Vec<_> = audit.records.iter().filter(|record| record.action.starts_with("flag.")).collect();
     format!("{:?} {:?} {oversight:?} {} {}", flag.trip, flag.autonomy, audit.len(), decisions.decisions.len())
 }
 
 macro_rules! rehearse {
-    ($world:ident, $client:ident, $method:ident, $request:expr) => {{
-        let before = shown(&$world).await;
+    ($fixture:ident, $client:ident, $method:ident, $request:expr) => {{
+        let before = shown(&$fixture).await;
         let mut request = $request;
         request.validate_only = true;
         request.request_id = concat!("rehearsal-of-", stringify!($method)).to_owned();
         let would = $client.$method(request.clone()).await.unwrap().into_inner();
-        assert_eq!(shown(&$world).await, before, concat!(stringify!($method), " changed something"));
+        assert_eq!(shown(&$fixture).await, before, concat!(stringify!($method), " changed something"));
         would
     }};
 }
 
 #[tokio::test]
 async fn a_dry_run_reports_the_result_and_changes_nothing() {
-    let world = World::start().await;
-    world.run_experiment().await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
     let name = checkout().name;
     let reason = "a drill".to_owned();
-    let mut administration: AdministrationServiceClient<_> = world.administration();
+    let mut administration: AdministrationServiceClient<_> = fixture.administration();
 
     let trip = TripFlagRequest { name: name.clone(), reason: reason.clone(), ..TripFlagRequest::default() };
-    assert!(rehearse!(world, administration, trip_flag, trip.clone()).trip.is_some());
+    assert!(rehearse!(fixture, administration, trip_flag, trip.clone()).trip.is_some());
     let levels = AutonomyLevels {
         growth: AutonomyLevel::A4Bounded.into(),
         protection: AutonomyLevel::A2Recommend.into(),
@@ -89,17 +89,20 @@ async fn a_dry_run_reports_the_result_and_changes_nothing() {
         autonomy: Some(levels),
         ..SetFlagAutonomyRequest::default()
     };
-    assert_eq!(rehearse!(world, administration, set_flag_autonomy, autonomy.clone()).autonomy, Some(levels));
+    assert_eq!(
+        rehearse!(fixture, administration, set_flag_autonomy, autonomy.clone()).autonomy,
+        Some(levels)
+    );
     let oversight = Oversight {
         name: "environments/test/oversight".into(),
         new_arm_budget_basis_points: Some(100),
         ..Oversight::default()
     };
     let set = SetOversightRequest { oversight: Some(oversight), ..SetOversightRequest::default() };
-    assert_eq!(rehearse!(world, administration, set_oversight, set).new_arm_budget_basis_points, Some(100));
+    assert_eq!(rehearse!(fixture, administration, set_oversight, set).new_arm_budget_basis_points, Some(100));
     let budgets = Budgets { experiment_units: 2_000_000, ..Budgets::default() };
     let set = SetBudgetsRequest { budgets: Some(budgets), ..SetBudgetsRequest::default() };
-    assert_eq!(rehearse!(world, administration, set_budgets, set.clone()).set, Some(budgets));
+    assert_eq!(rehearse!(fixture, administration, set_budgets, set.clone()).set, Some(budgets));
     let read = administration.get_budgets(GetBudgetsRequest {}).await.unwrap().into_inner();
     assert_eq!((read.set, read.budgets.unwrap().experiment_units), (None, 16 << 20));
     administration.set_budgets(set).await.unwrap();
@@ -128,7 +131,7 @@ async fn a_dry_run_reports_the_result_and_changes_nothing() {
         reason: reason.clone(),
         ..RaiseAlarmRequest::default()
     };
-    assert!(rehearse!(world, administration, raise_alarm, alarm.clone()).tripped);
+    assert!(rehearse!(fixture, administration, raise_alarm, alarm.clone()).tripped);
 
     // A decision that waits for a person: an alarm on a flag that may not be tripped by itself.
     administration.set_flag_autonomy(autonomy).await.unwrap();
@@ -137,18 +140,18 @@ async fn a_dry_run_reports_the_result_and_changes_nothing() {
     by_monitor.metadata_mut().insert("featureops-principal", "agent:monitor".parse().unwrap());
     let waiting = administration.raise_alarm(by_monitor).await.unwrap().into_inner();
     assert!(!waiting.tripped);
-    let mut decisions = DecisionServiceClient::new(world.channel.clone());
+    let mut decisions = DecisionServiceClient::new(fixture.channel.clone());
     let decision = waiting.decision;
     let approve = ApproveDecisionRequest { name: decision.clone(), ..ApproveDecisionRequest::default() };
-    let approved = rehearse!(world, decisions, approve_decision, approve.clone());
+    let approved = rehearse!(fixture, decisions, approve_decision, approve.clone());
     assert_eq!(approved.status(), decision::Status::Applied);
     let reject = RejectDecisionRequest { name: decision.clone(), ..RejectDecisionRequest::default() };
-    let rejected = rehearse!(world, decisions, reject_decision, reject);
+    let rejected = rehearse!(fixture, decisions, reject_decision, reject);
     assert_eq!(rejected.status(), decision::Status::Rejected);
     decisions.approve_decision(approve).await.unwrap();
     let revert = RevertDecisionRequest { name: decision, ..RevertDecisionRequest::default() };
-    let reverted = rehearse!(world, decisions, revert_decision, revert);
+    let reverted = rehearse!(fixture, decisions, revert_decision, revert);
     assert_eq!(reverted.status(), decision::Status::Reverted);
     let resume = ResumeFlagRequest { name, reason, ..ResumeFlagRequest::default() };
-    assert!(rehearse!(world, administration, resume_flag, resume).trip.is_none());
+    assert!(rehearse!(fixture, administration, resume_flag, resume).trip.is_none());
 }

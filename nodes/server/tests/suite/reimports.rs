@@ -1,8 +1,8 @@
 //! An export that comes back as an import changes nothing: flags of every kind, an experiment's weights among them.
 
-use crate::world;
+use crate::fixture;
 
-use crate::world::{World, checkout, condition, evaluate, experiment, set};
+use crate::fixture::{Fixture, checkout, condition, evaluate, experiment, set};
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 use featureops_api::rpc::layer_service_client::LayerServiceClient;
 use featureops_api::rpc::segment_service_client::SegmentServiceClient;
@@ -82,38 +82,38 @@ fn kinds() -> Vec<(&'static str, Flag)> {
     ]
 }
 
-async fn export(world: &World) -> String {
+async fn export(fixture: &Fixture) -> String {
     let request = ExportFlagsRequest { parent: "environments/test".to_owned() };
-    let mut client = EnvironmentServiceClient::new(world.channel.clone());
+    let mut client = EnvironmentServiceClient::new(fixture.channel.clone());
     client.export_flags(request).await.unwrap().into_inner().document
 }
 
-async fn import(world: &World, document: &str, prune: bool) -> ImportFlagsResponse {
+async fn import(fixture: &Fixture, document: &str, prune: bool) -> ImportFlagsResponse {
     let request = ImportFlagsRequest {
         parent: "environments/test".to_owned(),
         document: document.to_owned(),
         prune,
         ..ImportFlagsRequest::default()
     };
-    EnvironmentServiceClient::new(world.channel.clone()).import_flags(request).await.unwrap().into_inner()
+    EnvironmentServiceClient::new(fixture.channel.clone()).import_flags(request).await.unwrap().into_inner()
 }
 
-async fn get(world: &World, id: &str) -> Flag {
+async fn get(fixture: &Fixture, id: &str) -> Flag {
     let name = format!("environments/test/flags/{id}");
-    world.flags().get_flag(GetFlagRequest { name }).await.unwrap().into_inner()
+    fixture.flags().get_flag(GetFlagRequest { name }).await.unwrap().into_inner()
 }
 
-async fn furnished() -> World {
-    let world = World::start().await;
-    world.metrics().set_metric(world::metric("revenue", metric::Kind::Mean)).await.unwrap();
+async fn furnished() -> Fixture {
+    let fixture = Fixture::start().await;
+    fixture.metrics().set_metric(fixture::metric("revenue", metric::Kind::Mean)).await.unwrap();
     let clauses = vec![SegmentClause { conditions: vec![condition("plan", Operator::Equals, "pro")] }];
     let name = "environments/test/segments/beta".to_owned();
     let segment = Some(Segment { name, clauses, ..Segment::default() });
     let request = SetSegmentRequest { segment, ..SetSegmentRequest::default() };
-    SegmentServiceClient::new(world.channel.clone()).set_segment(request).await.unwrap();
+    SegmentServiceClient::new(fixture.channel.clone()).set_segment(request).await.unwrap();
     let layer = Some(Layer { name: "environments/test/layers/page".to_owned(), ..Layer::default() });
     let request = SetLayerRequest { layer, ..SetLayerRequest::default() };
-    LayerServiceClient::new(world.channel.clone()).set_layer(request).await.unwrap();
+    LayerServiceClient::new(fixture.channel.clone()).set_layer(request).await.unwrap();
     let germans = r#"{"==":[{"var":"country"},"DE"]}"#.to_owned();
     let environment = Some(Environment {
         name: "environments/test".to_owned(),
@@ -121,54 +121,54 @@ async fn furnished() -> World {
         ..Environment::default()
     });
     let request = SetEnvironmentRequest { environment, ..SetEnvironmentRequest::default() };
-    EnvironmentServiceClient::new(world.channel.clone()).set_environment(request).await.unwrap();
+    EnvironmentServiceClient::new(fixture.channel.clone()).set_environment(request).await.unwrap();
     for (id, kind) in kinds() {
-        world.flags().set_flag(set(Flag { name: flag(id).name, ..kind })).await.unwrap();
+        fixture.flags().set_flag(set(Flag { name: flag(id).name, ..kind })).await.unwrap();
         if id.starts_with("held") {
-            run(&world, id).await;
+            run(&fixture, id).await;
         }
     }
     let trip = TripFlagRequest { name: flag("tripped").name, ..TripFlagRequest::default() };
-    world.administration().trip_flag(trip).await.unwrap();
-    world
+    fixture.administration().trip_flag(trip).await.unwrap();
+    fixture
 }
 
-async fn run(world: &World, id: &str) {
+async fn run(fixture: &Fixture, id: &str) {
     let mut experiment = experiment(id, id);
     if id == "held-layer" {
         (experiment.layer, experiment.layer_share_basis_points) = ("page".to_owned(), 5_000);
     }
-    world.create(experiment).await;
-    world.start_experiment(id).await;
+    fixture.create(experiment).await;
+    fixture.start_experiment(id).await;
 }
 
-async fn weigh(world: &World, id: &str, weights: [u32; 2]) {
+async fn weigh(fixture: &Fixture, id: &str, weights: [u32; 2]) {
     let request = SetAllocationRequest {
         name: format!("environments/test/experiments/{id}"),
         weights_basis_points: weights.to_vec(),
         ..SetAllocationRequest::default()
     };
-    world.experiments().set_allocation(request).await.unwrap();
+    fixture.experiments().set_allocation(request).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_export_that_is_imported_again_changes_no_flag() {
-    let world = furnished().await;
-    let document = export(&world).await;
+    let fixture = furnished().await;
+    let document = export(&fixture).await;
     let mut before = Vec::new();
     for (id, _) in kinds() {
-        before.push(get(&world, id).await);
+        before.push(get(&fixture, id).await);
     }
     for prune in [false, true] {
-        let done = import(&world, &document, prune).await;
+        let done = import(&fixture, &document, prune).await;
         assert_eq!((done.changed.as_slice(), done.archived.as_slice()), (&[][..], &[][..]));
         assert_eq!((done.unchanged as usize, done.warnings), (before.len(), vec![]));
     }
     // Its weights move while the document lies on a disk.
     for (id, _) in kinds().iter().filter(|(id, _)| id.starts_with("held")) {
-        weigh(&world, id, [3_000, 7_000]).await;
+        weigh(&fixture, id, [3_000, 7_000]).await;
     }
-    let done = import(&world, &document, true).await;
+    let done = import(&fixture, &document, true).await;
     assert_eq!((done.changed.as_slice(), done.unchanged as usize), (&[][..], before.len()));
     let paths: Vec<&str> = done.warnings.iter().map(|warning| warning.path.as_str()).collect();
     let held = ["held", "held-layer", "held-resting", "held-rules", "held-targeting"];
@@ -179,26 +179,26 @@ async fn an_export_that_is_imported_again_changes_no_flag() {
         done.warnings[0]
     );
     for before in before {
-        let after = world.flags().get_flag(GetFlagRequest { name: before.name.clone() }).await.unwrap();
+        let after = fixture.flags().get_flag(GetFlagRequest { name: before.name.clone() }).await.unwrap();
         assert_eq!((after.into_inner().etag, &before.etag), (before.etag.clone(), &before.etag));
     }
-    let answer = world.evaluation().evaluate(evaluate("held", "user-1")).await.unwrap().into_inner();
+    let answer = fixture.evaluation().evaluate(evaluate("held", "user-1")).await.unwrap().into_inner();
     assert_eq!(answer.reason(), Reason::Split);
     assert!(!answer.receipt.is_empty(), "units still enter the experiment");
 }
 
 #[tokio::test]
 async fn an_import_in_front_of_an_allocation_says_so() {
-    let world = furnished().await;
-    let mut document: Json = serde_json::from_str(&export(&world).await).unwrap();
+    let fixture = furnished().await;
+    let mut document: Json = serde_json::from_str(&export(&fixture).await).unwrap();
     document["flags"]["held"]["targeting"] = json!({ "fractional": [["off", 50], ["on", 50]] });
     document["flags"]["held-rules"]["targeting"] = json!({ "if": [{ "var": "vip" }, "on"] });
     document["flags"]["plain"]["targeting"] = json!({ "if": [true, "on"] });
-    let done = import(&world, &document.to_string(), false).await;
+    let done = import(&fixture, &document.to_string(), false).await;
     assert_eq!(done.changed, ["held", "held-rules", "plain"]);
     let [warning] = done.warnings.as_slice() else { panic!("{:?}", done.warnings) };
     assert_eq!(warning.path, "flags.held.targeting");
     assert!(warning.message.contains("none can enter the running experiment"), "{}", warning.message);
-    let answer = world.evaluation().evaluate(evaluate("held-rules", "user-1")).await.unwrap().into_inner();
+    let answer = fixture.evaluation().evaluate(evaluate("held-rules", "user-1")).await.unwrap().into_inner();
     assert!(!answer.receipt.is_empty(), "null leaves the unit to the experiment");
 }

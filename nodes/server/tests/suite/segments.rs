@@ -1,6 +1,6 @@
 //! Segments, from a client's call to evaluations, streams and exports: through one node, over the wire.
 
-use crate::world::{World, checkout, condition, context, evaluate, set};
+use crate::fixture::{Fixture, checkout, condition, context, evaluate, set};
 use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
@@ -40,21 +40,21 @@ fn asking(segment: &str) -> Flag {
     Flag { rules: vec![rule], ..checkout() }
 }
 
-fn segments(world: &World) -> SegmentServiceClient<Channel> {
-    SegmentServiceClient::new(world.channel.clone())
+fn segments(fixture: &Fixture) -> SegmentServiceClient<Channel> {
+    SegmentServiceClient::new(fixture.channel.clone())
 }
 
-async fn served(world: &World, unit: &str) -> (String, Reason) {
-    let answer = world.evaluation().evaluate(evaluate("checkout", unit)).await.unwrap().into_inner();
+async fn served(fixture: &Fixture, unit: &str) -> (String, Reason) {
+    let answer = fixture.evaluation().evaluate(evaluate("checkout", unit)).await.unwrap().into_inner();
     (answer.variant.clone().unwrap_or_default(), answer.reason())
 }
 
 #[tokio::test]
 async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
-    let world = World::start().await;
-    let mut client = segments(&world);
+    let fixture = Fixture::start().await;
+    let mut client = segments(&fixture);
     // A missing segment cannot be referenced.
-    let refused = world.flags().set_flag(set(asking("beta"))).await.unwrap_err();
+    let refused = fixture.flags().set_flag(set(asking("beta"))).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().contains("flag.rules[0].conditions[0].values[0]"), "{}", refused.message());
 
@@ -69,14 +69,14 @@ async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
     );
     let written = client.set_segment(beta.clone()).await.unwrap().into_inner();
     assert_eq!((written.segment_version, written.unit_count), (1, 0));
-    world.flags().set_flag(set(asking("beta"))).await.unwrap();
-    assert_eq!(served(&world, "ada").await, ("off".into(), Reason::Default));
+    fixture.flags().set_flag(set(asking("beta"))).await.unwrap();
+    assert_eq!(served(&fixture, "ada").await, ("off".into(), Reason::Default));
 
     let told =
         client.update_segment_units(units("beta", &["ada", "bob", "ada"], &[])).await.unwrap().into_inner();
     assert_eq!((told.added, told.removed, told.unit_count), (2, 0, 2));
-    assert_eq!(served(&world, "ada").await, ("on".into(), Reason::TargetingMatch));
-    assert_eq!(served(&world, "eve").await.0, "off");
+    assert_eq!(served(&fixture, "ada").await, ("on".into(), Reason::TargetingMatch));
+    assert_eq!(served(&fixture, "eve").await.0, "off");
     // One request id, one change, whatever came in between.
     let named = UpdateSegmentUnitsRequest { request_id: "r-1".into(), ..units("beta", &["eve"], &["bob"]) };
     for _ in 0..2 {
@@ -84,7 +84,10 @@ async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
         assert_eq!((told.added, told.removed, told.unit_count), (1, 1, 2));
         client.update_segment_units(units("beta", &[], &["mallory"])).await.unwrap();
     }
-    assert_eq!((served(&world, "bob").await.0, served(&world, "eve").await.0), ("off".into(), "on".into()));
+    assert_eq!(
+        (served(&fixture, "bob").await.0, served(&fixture, "eve").await.0),
+        ("off".into(), "on".into())
+    );
     let only_said = UpdateSegmentUnitsRequest { validate_only: true, ..units("beta", &["bob"], &[]) };
     assert_eq!(client.update_segment_units(only_said).await.unwrap().into_inner().unit_count, 3);
 
@@ -110,60 +113,63 @@ async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
     assert_eq!(kept.code(), Code::FailedPrecondition);
     assert!(kept.message().contains("flag checkout uses it"), "{}", kept.message());
 
-    let world = world.restart().await;
-    assert_eq!((served(&world, "bob").await.0, served(&world, "eve").await.0), ("off".into(), "on".into()));
-    let mut client = segments(&world);
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    let fixture = fixture.restart().await;
+    assert_eq!(
+        (served(&fixture, "bob").await.0, served(&fixture, "eve").await.0),
+        ("off".into(), "on".into())
+    );
+    let mut client = segments(&fixture);
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     client.delete_segment(delete("beta")).await.unwrap();
     let gone = TestSegmentRequest { name: name("beta"), context: None };
     assert_eq!(client.test_segment(gone).await.unwrap_err().code(), Code::NotFound);
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_node_without_the_unit_key_has_no_answer_where_a_list_matters() {
-    let world = World::start().await;
-    segments(&world).set_segment(define("staff", vec![])).await.unwrap();
-    segments(&world).update_segment_units(units("staff", &["ada"], &[])).await.unwrap();
-    world.flags().set_flag(set(asking("staff"))).await.unwrap();
-    let key = world.folder.path().join("data/unit.key");
-    let kept = world.folder.path().join("unit.key");
-    let World { node, folder, .. } = world;
+    let fixture = Fixture::start().await;
+    segments(&fixture).set_segment(define("staff", vec![])).await.unwrap();
+    segments(&fixture).update_segment_units(units("staff", &["ada"], &[])).await.unwrap();
+    fixture.flags().set_flag(set(asking("staff"))).await.unwrap();
+    let key = fixture.folder.path().join("data/unit.key");
+    let kept = fixture.folder.path().join("unit.key");
+    let Fixture { node, folder, .. } = fixture;
     node.shutdown().await;
     std::fs::rename(&key, &kept).unwrap();
 
-    let world = World::start_in(folder).await;
-    let answer = world.evaluation().evaluate(evaluate("checkout", "ada")).await.unwrap().into_inner();
+    let fixture = Fixture::start_in(folder).await;
+    let answer = fixture.evaluation().evaluate(evaluate("checkout", "ada")).await.unwrap().into_inner();
     assert_eq!((answer.variant.as_deref(), answer.error()), (None, EvaluationError::NotReady), "{answer:?}");
     let ask =
         |fields: &[(&str, &str)]| TestSegmentRequest { name: name("staff"), context: Some(context(fields)) };
-    let refused = segments(&world).test_segment(ask(&[("targetingKey", "ada")])).await.unwrap_err();
+    let refused = segments(&fixture).test_segment(ask(&[("targetingKey", "ada")])).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
     assert_eq!(refused.get_details_error_info().unwrap().reason, "NO_UNIT_KEY");
     // A context that cannot be on a list does not match, and other flags are unaffected.
-    assert!(!segments(&world).test_segment(ask(&[])).await.unwrap().into_inner().contained);
-    world
+    assert!(!segments(&fixture).test_segment(ask(&[])).await.unwrap().into_inner().contained);
+    fixture
         .flags()
         .set_flag(set(Flag { name: "environments/test/flags/plain".into(), ..checkout() }))
         .await
         .unwrap();
-    let plain = world.evaluation().evaluate(evaluate("plain", "ada")).await.unwrap().into_inner();
+    let plain = fixture.evaluation().evaluate(evaluate("plain", "ada")).await.unwrap().into_inner();
     assert!(plain.variant.is_some(), "{plain:?}");
 
-    let World { node, folder, .. } = world;
+    let Fixture { node, folder, .. } = fixture;
     node.shutdown().await;
     std::fs::rename(&kept, &key).unwrap();
-    let world = World::start_in(folder).await;
-    assert_eq!(served(&world, "ada").await.0, "on");
+    let fixture = Fixture::start_in(folder).await;
+    assert_eq!(served(&fixture, "ada").await.0, "on");
 }
 
 #[tokio::test]
 async fn membership_is_explained_and_exported_for_local_evaluation() {
-    let world = World::start().await;
-    let mut client = segments(&world);
+    let fixture = Fixture::start().await;
+    let mut client = segments(&fixture);
     client.set_segment(define("staff", vec![condition("country", Operator::Equals, "DE")])).await.unwrap();
     client.update_segment_units(units("staff", &["ada"], &[])).await.unwrap();
-    world.flags().set_flag(set(asking("staff"))).await.unwrap();
+    fixture.flags().set_flag(set(asking("staff"))).await.unwrap();
 
     let mut ask = async |fields: &[(&str, &str)]| {
         let request = TestSegmentRequest { name: name("staff"), context: Some(context(fields)) };
@@ -178,18 +184,18 @@ async fn membership_is_explained_and_exported_for_local_evaluation() {
         flag: "checkout".into(),
         context: Some(context(&[("targetingKey", "ada")])),
     };
-    let steps = world.evaluation().explain(explain).await.unwrap().into_inner().steps;
+    let steps = fixture.evaluation().explain(explain).await.unwrap().into_inner().steps;
     assert!(steps.iter().any(|step| step.subject == "segment staff" && step.matched), "{steps:?}");
 
     let document = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
     let expected = serde_json::json!({"if": [{"===": [{"var": "country"}, "DE"]}, "on"]});
     let export = ExportFlagsRequest { parent: "environments/test".into() };
-    let mut environments = EnvironmentServiceClient::new(world.channel.clone());
+    let mut environments = EnvironmentServiceClient::new(fixture.channel.clone());
     let exported = environments.export_flags(export).await.unwrap().into_inner();
     assert_eq!(document(&exported.document)["flags"]["checkout"]["targeting"], expected);
     assert_eq!(exported.warnings[0].path, "flags.checkout");
     assert!(exported.warnings[0].message.contains("list of segment staff"), "{:?}", exported.warnings);
-    let mut sync = FlagSyncServiceClient::new(world.channel.clone());
+    let mut sync = FlagSyncServiceClient::new(fixture.channel.clone());
     let request =
         || FetchAllFlagsRequest { selector: "source=test".into(), ..FetchAllFlagsRequest::default() };
     let fetched = sync.fetch_all_flags(request()).await.unwrap().into_inner().flag_configuration;
@@ -199,13 +205,13 @@ async fn membership_is_explained_and_exported_for_local_evaluation() {
     let fetched = sync.fetch_all_flags(request()).await.unwrap().into_inner().flag_configuration;
     let condition = &document(&fetched)["flags"]["checkout"]["targeting"]["if"][0];
     assert_eq!(condition, &serde_json::json!({"===": [{"var": "country"}, "FR"]}));
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn invalid_requests_are_rejected_with_field_and_fix() {
-    let world = World::start().await;
-    let mut client = segments(&world);
+    let fixture = Fixture::start().await;
+    let mut client = segments(&fixture);
     client.set_segment(define("a", vec![])).await.unwrap();
     let field = |status: &tonic::Status| {
         let details = status.get_error_details();
@@ -231,5 +237,5 @@ async fn invalid_requests_are_rejected_with_field_and_fix() {
     let broken =
         client.set_segment(define("a", vec![condition("age", Operator::Less, "x")])).await.unwrap_err();
     assert_eq!(field(&broken), "segment.clauses[0].conditions[0].values[0]");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }

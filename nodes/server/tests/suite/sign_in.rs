@@ -6,38 +6,38 @@ use featureops_api::rpc::history_service_client::HistoryServiceClient;
 use featureops_api::rpc::layer_service_client::LayerServiceClient;
 use featureops_proto::v1::{self, EvaluateRequest, Experiment, Reason, experiment::Policy, metric};
 
-use crate::world::{self, World, checkout, context, evaluate, experiment, reached, set};
+use crate::fixture::{self, Fixture, checkout, context, evaluate, experiment, reached, set};
 
 const USERS: usize = 120;
 
-async fn run(world: &World, id: &str, change: impl FnOnce(&mut Experiment)) {
-    world.metrics().set_metric(world::metric("revenue", metric::Kind::Mean)).await.unwrap();
+async fn run(fixture: &Fixture, id: &str, change: impl FnOnce(&mut Experiment)) {
+    fixture.metrics().set_metric(fixture::metric("revenue", metric::Kind::Mean)).await.unwrap();
     let flag = v1::Flag { name: format!("environments/test/flags/{id}"), ..checkout() };
-    world.flags().set_flag(set(flag)).await.unwrap();
+    fixture.flags().set_flag(set(flag)).await.unwrap();
     let mut experiment = Experiment { policy: Policy::Fixed.into(), ..experiment(id, id) };
     change(&mut experiment);
-    world.create(experiment).await;
-    world.start_experiment(id).await;
+    fixture.create(experiment).await;
+    fixture.start_experiment(id).await;
 }
 
 /// One letter per user: `A` or `B` in an arm, else `a` or `b`. Attributes are prefixes of the user's number.
-async fn visit(world: &World, flag: &str, ids: &[(&str, &str)]) -> String {
+async fn visit(fixture: &Fixture, flag: &str, ids: &[(&str, &str)]) -> String {
     let mut letters = String::new();
     for number in 0..USERS {
         let values: Vec<String> = ids.iter().map(|(_, prefix)| format!("{prefix}-{number}")).collect();
         let fields: Vec<(&str, &str)> =
             ids.iter().zip(&values).map(|((name, _), own)| (*name, &**own)).collect();
         let request = EvaluateRequest { context: Some(context(&fields)), ..evaluate(flag, "") };
-        let answer = world.evaluation().evaluate(request).await.unwrap().into_inner();
+        let answer = fixture.evaluation().evaluate(request).await.unwrap().into_inner();
         let letter = if answer.variant() == "on" { 'b' } else { 'a' };
         letters.push(if answer.reason() == Reason::Split { letter.to_ascii_uppercase() } else { letter });
     }
     reached("the exposures", async || {
-        (world.metric("featureops_exposures_waiting").await == 0).then_some(())
+        (fixture.metric("featureops_exposures_waiting").await == 0).then_some(())
     })
     .await;
     // A write returns once the node has published everything before it.
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     letters
 }
 
@@ -53,15 +53,16 @@ const JOURNEY: [&[(&str, &str)]; 4] = [
 
 #[tokio::test]
 async fn a_person_stays_in_one_experiment_of_a_layer() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let layer = Some(v1::Layer { name: "environments/test/layers/page".into(), ..Default::default() });
     let request = v1::SetLayerRequest { layer, ..Default::default() };
-    LayerServiceClient::new(world.channel.clone()).set_layer(request).await.unwrap();
+    LayerServiceClient::new(fixture.channel.clone()).set_layer(request).await.unwrap();
     for id in ["left", "right"] {
-        run(&world, id, |own| (own.layer, own.layer_share_basis_points) = ("page".into(), 5_000)).await;
+        run(&fixture, id, |own| (own.layer, own.layer_share_basis_points) = ("page".into(), 5_000)).await;
     }
-    let both =
-        async |ids: &[(&str, &str)]| [visit(&world, "left", ids).await, visit(&world, "right", ids).await];
+    let both = async |ids: &[(&str, &str)]| {
+        [visit(&fixture, "left", ids).await, visit(&fixture, "right", ids).await]
+    };
     let first = both(JOURNEY[0]).await;
     assert!(first[0].chars().zip(first[1].chars()).all(|(left, right)| (left == 'a') != (right == 'a')));
     for ids in &JOURNEY[1..] {
@@ -73,26 +74,27 @@ async fn a_person_stays_in_one_experiment_of_a_layer() {
 
 #[tokio::test]
 async fn a_person_stays_held_out_after_a_ship_and_the_holdout_measures_new_users() {
-    let world = World::start().await;
-    let mut history = HistoryServiceClient::new(world.channel.clone());
+    let fixture = Fixture::start().await;
+    let mut history = HistoryServiceClient::new(fixture.channel.clone());
     let settings = Some(v1::HistorySettings { enabled: true, ..Default::default() });
     history.set_history(v1::SetHistoryRequest { settings, ..Default::default() }).await.unwrap();
-    let (mut layers, name) = (LayerServiceClient::new(world.channel.clone()), "environments/test/holdouts/q");
+    let (mut layers, name) =
+        (LayerServiceClient::new(fixture.channel.clone()), "environments/test/holdouts/q");
     let holdout = Some(v1::Holdout { name: name.into(), basis_points: 3_000, ..Default::default() });
     layers.set_holdout(v1::SetHoldoutRequest { holdout, ..Default::default() }).await.unwrap();
-    run(&world, "prices", |own| own.holdouts = vec!["q".into()]).await;
-    let during = visit(&world, "prices", JOURNEY[0]).await;
+    run(&fixture, "prices", |own| own.holdouts = vec!["q".into()]).await;
+    let during = visit(&fixture, "prices", JOURNEY[0]).await;
     for ids in &JOURNEY[1..] {
-        assert_eq!(visit(&world, "prices", ids).await, during, "{ids:?}");
+        assert_eq!(visit(&fixture, "prices", ids).await, during, "{ids:?}");
     }
     let (experiment, serve) = ("environments/test/experiments/prices".to_owned(), Some("on".to_owned()));
     let stop = v1::StopExperimentRequest { name: experiment, serve, ..Default::default() };
-    world.experiments().stop_experiment(stop).await.unwrap();
+    fixture.experiments().stop_experiment(stop).await.unwrap();
     for ids in JOURNEY {
-        assert_eq!(visit(&world, "prices", ids).await, during.replace(['A', 'B'], "b"), "{ids:?}");
+        assert_eq!(visit(&fixture, "prices", ids).await, during.replace(['A', 'B'], "b"), "{ids:?}");
     }
     let held = during.matches('a').count()
-        + visit(&world, "prices", &[(KEY, "newcomer")]).await.matches('a').count();
+        + visit(&fixture, "prices", &[(KEY, "newcomer")]).await.matches('a').count();
     assert!((50..95).contains(&held), "{held}");
     let query = v1::QueryExperimentRequest {
         name: name.into(),
@@ -105,31 +107,31 @@ async fn a_person_stays_held_out_after_a_ship_and_the_holdout_measures_new_users
         .delete_holdout(v1::DeleteHoldoutRequest { name: name.into(), ..Default::default() })
         .await
         .unwrap();
-    assert_eq!(visit(&world, "prices", JOURNEY[1]).await, "b".repeat(USERS));
+    assert_eq!(visit(&fixture, "prices", JOURNEY[1]).await, "b".repeat(USERS));
 }
 
 #[tokio::test]
 async fn after_a_close_only_enrolled_users_and_accounts_get_an_arm() {
-    let world = World::start().await;
-    run(&world, "users", |_| {}).await;
-    run(&world, "accounts", |own| own.unit_attribute = "account".into()).await;
-    let users = visit(&world, "users", JOURNEY[0]).await;
-    let accounts = visit(&world, "accounts", &[(KEY, "owner"), ("account", "old")]).await;
+    let fixture = Fixture::start().await;
+    run(&fixture, "users", |_| {}).await;
+    run(&fixture, "accounts", |own| own.unit_attribute = "account".into()).await;
+    let users = visit(&fixture, "users", JOURNEY[0]).await;
+    let accounts = visit(&fixture, "accounts", &[(KEY, "owner"), ("account", "old")]).await;
     for id in ["users", "accounts"] {
         let name = format!("environments/test/experiments/{id}");
-        world
+        fixture
             .experiments()
             .close_enrollment(v1::CloseEnrollmentRequest { name, ..Default::default() })
             .await
             .unwrap();
     }
     for ids in JOURNEY {
-        assert_eq!(visit(&world, "users", ids).await, users, "{ids:?}");
+        assert_eq!(visit(&fixture, "users", ids).await, users, "{ids:?}");
     }
-    assert_eq!(visit(&world, "accounts", &[(KEY, "colleague"), ("account", "old")]).await, accounts);
-    assert_eq!(visit(&world, "accounts", &[(KEY, "owner"), ("account", "new")]).await, "a".repeat(USERS));
-    assert_eq!(visit(&world, "users", &[(KEY, "newcomer")]).await, "a".repeat(USERS));
-    let mut sync = FlagSyncServiceClient::new(world.channel.clone());
+    assert_eq!(visit(&fixture, "accounts", &[(KEY, "colleague"), ("account", "old")]).await, accounts);
+    assert_eq!(visit(&fixture, "accounts", &[(KEY, "owner"), ("account", "new")]).await, "a".repeat(USERS));
+    assert_eq!(visit(&fixture, "users", &[(KEY, "newcomer")]).await, "a".repeat(USERS));
+    let mut sync = FlagSyncServiceClient::new(fixture.channel.clone());
     let mut request = tonic::Request::new(FetchAllFlagsRequest::default());
     request.metadata_mut().insert("flagd-selector", "test".parse().unwrap());
     let document = sync.fetch_all_flags(request).await.unwrap().into_inner().flag_configuration;

@@ -24,7 +24,7 @@ use featureops_state::learning::{DAY_MS, TRAFFIC, USAGE};
 use prost::Message as _;
 use tonic::transport::Channel;
 
-use crate::world::{channel, checkout, reached, start_set};
+use crate::fixture::{channel, checkout, reached, start_set};
 
 /// Scans and hidden clients apply to a whole environment, so there is one for each combination.
 fn environment(flag: &FlagHistory) -> String {

@@ -5,8 +5,8 @@ use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::{Kind, LateRule};
 use serde_json::{Value, json};
 
+use crate::fixture::{Fixture, checkout, experiment, metric, reached, set};
 use crate::json_api::{bearer, call, ok};
-use crate::world::{World, checkout, experiment, metric, reached, set};
 
 const GET: &str = "SummaryService/GetExperimentSummary";
 const LIST: &str = "SummaryService/ListExperimentSummaries";
@@ -15,16 +15,16 @@ fn named(collection: &str, id: &str) -> Value {
     json!({ "name": format!("environments/test/{collection}/{id}") })
 }
 
-async fn summary(world: &World, id: &str, archived: bool) -> Value {
+async fn summary(fixture: &Fixture, id: &str, archived: bool) -> Value {
     let get = async || {
-        Some(call(world, GET, "", named("summaries", id)).await.1)
+        Some(call(fixture, GET, "", named("summaries", id)).await.1)
             .filter(|found| found["archived"] == archived)
     };
     reached("no summary", get).await
 }
 
 /// The treatment adds 4 to the revenue of iOS users, who are half of all users.
-async fn report_traffic(world: &World) {
+async fn report_traffic(fixture: &Fixture) {
     let (mut exposures, mut outcomes) = (Vec::new(), Vec::new());
     for n in 0..2_000_usize {
         let (unit, variant, os) = (format!("u{n}"), ["off", "on"][n % 2], ["web", "ios"][n / 2 % 2]);
@@ -34,30 +34,31 @@ async fn report_traffic(world: &World) {
         );
         outcomes.push(json!({ "metric": "revenue", "unit": unit, "value": value }));
     }
-    ok(world, "FactService/ReportExposures", json!({ "environment": "test", "exposures": exposures })).await;
-    ok(world, "FactService/ReportOutcomes", json!({ "environment": "test", "outcomes": outcomes })).await;
+    ok(fixture, "FactService/ReportExposures", json!({ "environment": "test", "exposures": exposures }))
+        .await;
+    ok(fixture, "FactService/ReportOutcomes", json!({ "environment": "test", "outcomes": outcomes })).await;
 }
 
 #[tokio::test]
 async fn the_final_summary_keeps_effects_verdict_and_segments_across_a_restart() {
-    let world = World::start().await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    let fixture = Fixture::start().await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
     let mut revenue = metric("revenue", Kind::Mean);
     revenue.metric.as_mut().unwrap().set_late_rule(LateRule::CountUntilEnd);
-    world.metrics().set_metric(revenue).await.unwrap();
+    fixture.metrics().set_metric(revenue).await.unwrap();
     let (dimensions, policy) = (vec!["os".into()], Policy::Fixed.into());
     let min_duration_seconds = Some(0);
-    world
+    fixture
         .create(Experiment { dimensions, policy, min_duration_seconds, ..experiment("button", "checkout") })
         .await;
-    world.start_experiment("button").await;
-    report_traffic(&world).await;
+    fixture.start_experiment("button").await;
+    report_traffic(&fixture).await;
     let button = named("experiments", "button");
-    ok(&world, "ExperimentService/StopExperiment", json!({ "name": button["name"], "serve": "on" })).await;
+    ok(&fixture, "ExperimentService/StopExperiment", json!({ "name": button["name"], "serve": "on" })).await;
     // A later change of the flag must not hide what was shipped.
-    world.flags().set_flag(set(checkout())).await.unwrap();
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
 
-    let stored = summary(&world, "button", true).await;
+    let stored = summary(&fixture, "button", true).await;
     let (analysis, effect) = (&stored["analysis"], &stored["analysis"]["results"][0]["absolute"]);
     assert!((effect["estimate"].as_f64().unwrap() - 2.0).abs() < 1e-6, "{effect}");
     // The arms have variances 2 and 6, and 1,000 users each.
@@ -67,39 +68,41 @@ async fn the_final_summary_keeps_effects_verdict_and_segments_across_a_restart()
     assert_eq!(stored["servedVariant"], "on");
     assert_eq!(stored["experiment"]["shippedVariant"], "on");
 
-    let world = world.restart().await;
-    assert_eq!(summary(&world, "button", true).await, stored);
+    let fixture = fixture.restart().await;
+    assert_eq!(summary(&fixture, "button", true).await, stored);
     assert_eq!(
-        &ok(&world, "Insights/AnalyzeExperiment", button.clone()).await["results"][0]["absolute"],
+        &ok(&fixture, "Insights/AnalyzeExperiment", button.clone()).await["results"][0]["absolute"],
         effect
     );
-    assert_eq!(ok(&world, "ExperimentService/GetExperimentStatus", button).await["rows"], "2000");
+    assert_eq!(ok(&fixture, "ExperimentService/GetExperimentStatus", button).await["rows"], "2000");
     let listed =
-        ok(&world, "ExperimentService/ListExperiments", json!({ "parent": "environments/test" })).await;
+        ok(&fixture, "ExperimentService/ListExperiments", json!({ "parent": "environments/test" })).await;
     assert_eq!(listed["experiments"][0]["state"], "STOPPED");
-    world.node.shutdown().await;
+    fixture.node.shutdown().await;
 }
 
 #[tokio::test]
 async fn summaries_are_paged_and_limited_to_a_tokens_flags() {
-    let world = World::start().await;
-    world.run_experiment().await;
-    world.create(experiment("draft", "checkout")).await;
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    fixture.create(experiment("draft", "checkout")).await;
     for id in ["button", "draft"] {
-        ok(&world, "ExperimentService/StopExperiment", named("experiments", id)).await;
+        ok(&fixture, "ExperimentService/StopExperiment", named("experiments", id)).await;
     }
-    let (provisional, draft) = (summary(&world, "button", false).await, summary(&world, "draft", true).await);
+    let (provisional, draft) =
+        (summary(&fixture, "button", false).await, summary(&fixture, "draft", true).await);
     assert_eq!(draft["analysisUnavailable"], "the experiment never started");
     let parent = "environments/test";
-    let first = ok(&world, LIST, json!({ "parent": parent, "pageSize": 1 })).await;
+    let first = ok(&fixture, LIST, json!({ "parent": parent, "pageSize": 1 })).await;
     assert_eq!(first["summaries"], json!([provisional]));
-    let second = ok(&world, LIST, json!({ "parent": parent, "pageToken": first["nextPageToken"] })).await;
+    let second = ok(&fixture, LIST, json!({ "parent": parent, "pageToken": first["nextPageToken"] })).await;
     assert_eq!(second, json!({ "summaries": [draft], "nextPageToken": "" }));
 
-    let root = bearer(&world, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
+    let root = bearer(&fixture, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
     let other =
-        bearer(&world, &root, json!({ "name": "tokens/o", "roles": ["VIEW"], "flagPrefix": "search" })).await;
-    assert_eq!(call(&world, GET, &other, named("summaries", "button")).await.0, 403);
-    assert_eq!(call(&world, LIST, &other, json!({ "parent": parent })).await.1["summaries"], json!([]));
-    world.node.shutdown().await;
+        bearer(&fixture, &root, json!({ "name": "tokens/o", "roles": ["VIEW"], "flagPrefix": "search" }))
+            .await;
+    assert_eq!(call(&fixture, GET, &other, named("summaries", "button")).await.0, 403);
+    assert_eq!(call(&fixture, LIST, &other, json!({ "parent": parent })).await.1["summaries"], json!([]));
+    fixture.node.shutdown().await;
 }

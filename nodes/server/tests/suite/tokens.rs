@@ -1,10 +1,10 @@
 //! Token authentication and authorization: identities, roles, scopes, and invalid credentials.
 
-use crate::world;
+use crate::fixture;
 
 use std::time::Duration;
 
-use crate::world::{World, checkout, evaluate, set};
+use crate::fixture::{Fixture, checkout, evaluate, set};
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
@@ -50,8 +50,8 @@ impl tonic::service::Interceptor for Show {
     }
 }
 
-fn shown(world: &World, secret: &str) -> Shown {
-    InterceptedService::new(world.channel.clone(), Show(secret.to_owned()))
+fn shown(fixture: &Fixture, secret: &str) -> Shown {
+    InterceptedService::new(fixture.channel.clone(), Show(secret.to_owned()))
 }
 
 fn token(id: &str, roles: &[Role]) -> Token {
@@ -60,18 +60,18 @@ fn token(id: &str, roles: &[Role]) -> Token {
 }
 
 /// Creates a token using another one, and returns its secret.
-async fn create(world: &World, admin: &str, token: Token) -> Result<String, Status> {
+async fn create(fixture: &Fixture, admin: &str, token: Token) -> Result<String, Status> {
     let request = CreateTokenRequest { token: Some(token), ..Default::default() };
-    let made = TokenServiceClient::new(shown(world, admin)).create_token(request).await?;
+    let made = TokenServiceClient::new(shown(fixture, admin)).create_token(request).await?;
     Ok(made.into_inner().secret)
 }
 
 /// A node with a flag and an admin.
-async fn started(set_up: impl FnOnce(&mut NodeConfig)) -> (World, String) {
-    let world = World::start_set(set_up).await;
-    world.flags().set_flag(set(checkout())).await.unwrap();
-    let root = create(&world, "", token("root", &[Role::Admin])).await.unwrap();
-    (world, root)
+async fn started(set_up: impl FnOnce(&mut NodeConfig)) -> (Fixture, String) {
+    let fixture = Fixture::start_set(set_up).await;
+    fixture.flags().set_flag(set(checkout())).await.unwrap();
+    let root = create(&fixture, "", token("root", &[Role::Admin])).await.unwrap();
+    (fixture, root)
 }
 
 fn closed(config: &mut NodeConfig) {
@@ -82,26 +82,26 @@ fn reason(status: &Status) -> String {
     status.get_details_error_info().map(|info| info.reason).unwrap_or_default()
 }
 
-async fn list(world: &World, secret: &str) -> Result<(), Status> {
+async fn list(fixture: &Fixture, secret: &str) -> Result<(), Status> {
     let request = ListFlagsRequest { parent: "environments/test".into(), ..Default::default() };
-    FlagServiceClient::new(shown(world, secret)).list_flags(request).await.map(drop)
+    FlagServiceClient::new(shown(fixture, secret)).list_flags(request).await.map(drop)
 }
 
 #[tokio::test]
 async fn from_the_first_token_on_every_caller_needs_one() {
-    let world = World::start_set(closed).await;
-    list(&world, "").await.unwrap();
-    let root = create(&world, "", token("root", &[Role::Admin])).await.unwrap();
+    let fixture = Fixture::start_set(closed).await;
+    list(&fixture, "").await.unwrap();
+    let root = create(&fixture, "", token("root", &[Role::Admin])).await.unwrap();
     assert!(root.starts_with("fo_") && root.len() == 84, "{}", root.len());
-    let turned_away = list(&world, "").await.unwrap_err();
+    let turned_away = list(&fixture, "").await.unwrap_err();
     assert_eq!((turned_away.code(), reason(&turned_away).as_str()), (Code::Unauthenticated, "TOKEN_MISSING"));
-    list(&world, &root).await.unwrap();
+    list(&fixture, &root).await.unwrap();
     // Health checks need no token, nor do other HTTP endpoints that reveal nothing.
-    assert_eq!(world.get("/livez").await.0, 200);
-    assert_eq!(world.get("/readyz").await.0, 200);
+    assert_eq!(fixture.get("/livez").await.0, 200);
+    assert_eq!(fixture.get("/readyz").await.0, 200);
     // The principal comes from the token, not from the header.
-    FlagServiceClient::new(shown(&world, &root)).set_flag(set(checkout())).await.unwrap();
-    let mut administration = AdministrationServiceClient::new(shown(&world, &root));
+    FlagServiceClient::new(shown(&fixture, &root)).set_flag(set(checkout())).await.unwrap();
+    let mut administration = AdministrationServiceClient::new(shown(&fixture, &root));
     let records = administration.list_audit(ListAuditRequest::default()).await.unwrap().into_inner().records;
     let by = records[0].principal.clone().unwrap();
     assert_eq!((by.kind(), by.id.as_str(), by.verified), (Kind::Human, "root", true));
@@ -111,19 +111,19 @@ async fn from_the_first_token_on_every_caller_needs_one() {
 
 #[tokio::test]
 async fn wrong_expired_and_foreign_tokens_are_rejected() {
-    let (world, root) = started(closed).await;
+    let (fixture, root) = started(closed).await;
     let (other, foreign) = started(closed).await;
-    let log_ms = |world: &World| featureops_proto::unix_ms(&world.node.examine().log_time.unwrap());
+    let log_ms = |fixture: &Fixture| featureops_proto::unix_ms(&fixture.node.examine().log_time.unwrap());
     let ending =
-        Token { expire_time: Some(timestamp(log_ms(&world) + 1_500)), ..token("guest", &[Role::View]) };
-    let guest = create(&world, &root, ending).await.unwrap();
-    list(&world, &guest).await.unwrap();
+        Token { expire_time: Some(timestamp(log_ms(&fixture) + 1_500)), ..token("guest", &[Role::View]) };
+    let guest = create(&fixture, &root, ending).await.unwrap();
+    list(&fixture, &guest).await.unwrap();
     let mut flipped = root.clone();
     let last = if flipped.pop() == Some('0') { '1' } else { '0' };
     flipped.push(last);
     for wrong in [flipped.as_str(), foreign.as_str(), "fo_", "x", "Bearer", &root[..83], &root.to_uppercase()]
     {
-        let status = list(&world, wrong).await.unwrap_err();
+        let status = list(&fixture, wrong).await.unwrap_err();
         assert_eq!(
             (status.code(), reason(&status).as_str()),
             (Code::Unauthenticated, "TOKEN_UNKNOWN"),
@@ -134,7 +134,7 @@ async fn wrong_expired_and_foreign_tokens_are_rejected() {
     list(&other, &foreign).await.unwrap();
     let begin = Instant::now();
     let expired = loop {
-        match list(&world, &guest).await {
+        match list(&fixture, &guest).await {
             Err(status) => break status,
             Ok(()) => assert!(begin.elapsed() < Duration::from_secs(10)),
         }
@@ -144,15 +144,15 @@ async fn wrong_expired_and_foreign_tokens_are_rejected() {
     // Repeated failures are rate-limited, while a valid token still passes.
     let mut held = Code::Ok;
     for _ in 0..40 {
-        let status = list(&world, "fo_x").await.unwrap_err();
+        let status = list(&fixture, "fo_x").await.unwrap_err();
         if status.code() == Code::ResourceExhausted {
             assert!(status.get_details_retry_info().unwrap().retry_delay.is_some());
             held = status.code();
         }
     }
     assert_eq!(held, Code::ResourceExhausted);
-    list(&world, &root).await.unwrap();
-    let twice = world
+    list(&fixture, &root).await.unwrap();
+    let twice = fixture
         .http(format!(
             "GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {root}\r\nauthorization: Bearer {root}\r\n\r\n"
         ))
@@ -162,39 +162,39 @@ async fn wrong_expired_and_foreign_tokens_are_rejected() {
 
 #[tokio::test]
 async fn a_token_in_a_url_and_headers_without_end_are_refused() {
-    let (world, root) = started(closed).await;
+    let (fixture, root) = started(closed).await;
     for path in [format!("/ofrep/v1/events?token={root}"), format!("/readyz?verbose&x={root}")] {
-        let (status, text) = world.get(&path).await;
+        let (status, text) = fixture.get(&path).await;
         assert_eq!(status, 400, "{text}");
         assert!(text.contains("TOKEN_IN_URL") || text.contains("URL"), "{text}");
         assert!(!text.contains(&root));
     }
-    let browser = create(&world, &root, token("site", &[Role::Browser])).await.unwrap();
+    let browser = create(&fixture, &root, token("site", &[Role::Browser])).await.unwrap();
     for (path, key, expected) in
         [("/sourceConfig/", &browser, 200), ("/sourceConfig/", &root, 400), ("/readyz", &browser, 400)]
     {
-        assert_eq!(world.get(&format!("{path}?p=npm&writeKey={key}")).await.0, expected, "{path}");
+        assert_eq!(fixture.get(&format!("{path}?p=npm&writeKey={key}")).await.0, expected, "{path}");
     }
     let huge = format!(
         "GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {}\r\n\r\n",
         "x".repeat(64 << 10)
     );
-    let (status, _) = world.http(huge).await;
+    let (status, _) = fixture.http(huge).await;
     assert!(status == 431 || status == 0, "{status}");
-    list(&world, &root).await.unwrap();
+    list(&fixture, &root).await.unwrap();
 }
 
 #[tokio::test]
 async fn each_role_grants_exactly_its_permissions() {
-    let (world, root) = started(closed).await;
-    let make = async |id: &str, roles: &[Role]| create(&world, &root, token(id, roles)).await.unwrap();
+    let (fixture, root) = started(closed).await;
+    let make = async |id: &str, roles: &[Role]| create(&fixture, &root, token(id, roles)).await.unwrap();
     let viewer = make("viewer", &[Role::View]).await;
     let editor = make("editor", &[Role::Edit]).await;
     let app = make("app", &[Role::Evaluate, Role::Track]).await;
-    list(&world, &viewer).await.unwrap();
-    list(&world, &editor).await.unwrap();
+    list(&fixture, &viewer).await.unwrap();
+    list(&fixture, &editor).await.unwrap();
     let set_as = async |secret: &str| {
-        FlagServiceClient::new(shown(&world, secret)).set_flag(set(checkout())).await.map(drop)
+        FlagServiceClient::new(shown(&fixture, secret)).set_flag(set(checkout())).await.map(drop)
     };
     set_as(&editor).await.unwrap();
     for lesser in [&viewer, &app] {
@@ -202,20 +202,20 @@ async fn each_role_grants_exactly_its_permissions() {
         assert_eq!((status.code(), reason(&status).as_str()), (Code::PermissionDenied, "ROLE_MISSING"));
         assert!(status.message().contains("needs edit"), "{}", status.message());
     }
-    assert_eq!(list(&world, &app).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(list(&fixture, &app).await.unwrap_err().code(), Code::PermissionDenied);
     let ask = async |secret: &str| {
-        let mut client = EvaluationServiceClient::new(shown(&world, secret));
+        let mut client = EvaluationServiceClient::new(shown(&fixture, secret));
         client.evaluate(evaluate("checkout", "ada")).await.map(drop)
     };
     ask(&app).await.unwrap();
     assert_eq!(ask(&viewer).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(ask("").await.unwrap_err().code(), Code::Unauthenticated);
     for lesser in [&viewer, &editor, &app] {
-        let status = create(&world, lesser, token("mine", &[Role::Admin])).await.unwrap_err();
+        let status = create(&fixture, lesser, token("mine", &[Role::Admin])).await.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied);
     }
     // Secrets are not in the list, uses are.
-    let mut tokens = TokenServiceClient::new(shown(&world, &root));
+    let mut tokens = TokenServiceClient::new(shown(&fixture, &root));
     let all = tokens.list_tokens(ListTokensRequest::default()).await.unwrap().into_inner().tokens;
     assert_eq!(all.len(), 4);
     assert!(all.iter().all(|token| token.last_use_time.is_some() && viewer[3..].starts_with(&all[3].key_id)));
@@ -223,28 +223,28 @@ async fn each_role_grants_exactly_its_permissions() {
 
 #[tokio::test]
 async fn an_agent_never_approves_whatever_it_calls_itself() {
-    let (world, root) = started(closed).await;
-    let agent = create(&world, &root, token("tuner", &[Role::Agent, Role::Operate])).await.unwrap();
+    let (fixture, root) = started(closed).await;
+    let agent = create(&fixture, &root, token("tuner", &[Role::Agent, Role::Operate])).await.unwrap();
     let approve = featureops_proto::v1::ApproveDecisionRequest {
         name: "environments/test/decisions/1".into(),
         ..Default::default()
     };
-    let mut decisions = DecisionServiceClient::new(shown(&world, &agent));
+    let mut decisions = DecisionServiceClient::new(shown(&fixture, &agent));
     let status = decisions.approve_decision(approve).await.unwrap_err();
     assert_eq!((status.code(), reason(&status).as_str()), (Code::PermissionDenied, "ROLE_MISSING"));
     for roles in [[Role::Agent, Role::Approve], [Role::Agent, Role::Admin]] {
-        let status = create(&world, &root, token("other", &roles)).await.unwrap_err();
+        let status = create(&fixture, &root, token("other", &roles)).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
     }
     // It acts as an agent, whatever it calls itself.
-    FlagServiceClient::new(shown(&world, &agent)).set_flag(set(checkout())).await.unwrap();
+    FlagServiceClient::new(shown(&fixture, &agent)).set_flag(set(checkout())).await.unwrap();
     let resume = featureops_proto::v1::ResumeFlagRequest {
         name: "environments/test/flags/checkout".into(),
         ..Default::default()
     };
-    let mut administration = AdministrationServiceClient::new(shown(&world, &agent));
+    let mut administration = AdministrationServiceClient::new(shown(&fixture, &agent));
     administration.resume_flag(resume).await.unwrap_err();
-    let mut root = AdministrationServiceClient::new(shown(&world, &root));
+    let mut root = AdministrationServiceClient::new(shown(&fixture, &root));
     let records = root.list_audit(ListAuditRequest::default()).await.unwrap().into_inner().records;
     let by = records[0].principal.clone().unwrap();
     assert_eq!((by.kind(), by.id.as_str(), by.verified), (Kind::Agent, "tuner", true));
@@ -253,18 +253,18 @@ async fn an_agent_never_approves_whatever_it_calls_itself() {
 
 #[tokio::test]
 async fn a_stream_ends_within_seconds_of_its_tokens_end() {
-    let (world, root) = started(closed).await;
-    let viewer = create(&world, &root, token("viewer", &[Role::View])).await.unwrap();
-    let tracker = create(&world, &root, token("tracker", &[Role::Track, Role::Evaluate])).await.unwrap();
-    let mut administration = AdministrationServiceClient::new(shown(&world, &viewer));
+    let (fixture, root) = started(closed).await;
+    let viewer = create(&fixture, &root, token("viewer", &[Role::View])).await.unwrap();
+    let tracker = create(&fixture, &root, token("tracker", &[Role::Track, Role::Evaluate])).await.unwrap();
+    let mut administration = AdministrationServiceClient::new(shown(&fixture, &viewer));
     let mut tail = administration.tail_audit(TailAuditRequest::default()).await.unwrap().into_inner();
-    let (facts, batches) = tokio::sync::mpsc::channel::<FactBatch>(1);
-    let mut client = FactServiceClient::new(shown(&world, &tracker));
+    let (events, batches) = tokio::sync::mpsc::channel::<FactBatch>(1);
+    let mut client = FactServiceClient::new(shown(&fixture, &tracker));
     let streaming = tokio::spawn(async move {
         client.stream_facts(tokio_stream::wrappers::ReceiverStream::new(batches)).await.map(drop)
     });
     let (questions, asked) = tokio::sync::mpsc::channel(1);
-    let mut evaluation = EvaluationServiceClient::new(shown(&world, &tracker));
+    let mut evaluation = EvaluationServiceClient::new(shown(&fixture, &tracker));
     let answers = evaluation.evaluate_stream(tokio_stream::wrappers::ReceiverStream::new(asked));
     questions.send(evaluate("checkout", "ada")).await.unwrap();
     let mut answers = answers.await.unwrap().into_inner();
@@ -272,7 +272,7 @@ async fn a_stream_ends_within_seconds_of_its_tokens_end() {
     let begin = Instant::now();
     for id in ["viewer", "tracker"] {
         let revoke = RevokeTokenRequest { name: format!("tokens/{id}"), ..Default::default() };
-        TokenServiceClient::new(shown(&world, &root)).revoke_token(revoke).await.unwrap();
+        TokenServiceClient::new(shown(&fixture, &root)).revoke_token(revoke).await.unwrap();
     }
     let ended = loop {
         match tail.next().await {
@@ -285,8 +285,8 @@ async fn a_stream_ends_within_seconds_of_its_tokens_end() {
     assert_eq!(streaming.await.unwrap().unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(answers.next().await.unwrap().unwrap_err().code(), Code::Unauthenticated);
     assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
-    drop((facts, questions));
-    assert_eq!(list(&world, &viewer).await.unwrap_err().code(), Code::Unauthenticated);
+    drop((events, questions));
+    assert_eq!(list(&fixture, &viewer).await.unwrap_err().code(), Code::Unauthenticated);
 }
 
 /// A message whose named field, through messages, is this text.
@@ -343,8 +343,8 @@ impl tonic::codec::Decoder for Bytes {
     }
 }
 
-async fn call(world: &World, secret: &str, path: &str, message: Vec<u8>) -> Result<(), Status> {
-    let mut grpc = tonic::client::Grpc::new(shown(world, secret));
+async fn call(fixture: &Fixture, secret: &str, path: &str, message: Vec<u8>) -> Result<(), Status> {
+    let mut grpc = tonic::client::Grpc::new(shown(fixture, secret));
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let path: PathAndQuery = path.parse().unwrap();
     // Also of methods that stream their answer: what counts is whether it is an error.
@@ -358,14 +358,14 @@ async fn call(world: &World, secret: &str, path: &str, message: Vec<u8>) -> Resu
 /// Walks the API: every request for another environment is rejected, and so is every cluster-wide one.
 #[tokio::test]
 async fn no_method_lets_a_token_out_of_its_environment() {
-    let (world, root) = started(|config| {
+    let (fixture, root) = started(|config| {
         closed(config);
         config.limits.writes_per_second = 1_000;
     })
     .await;
     let roles = [Role::Evaluate, Role::Track, Role::Edit, Role::Approve, Role::Operate, Role::Admin];
     let scoped = Token { environments: vec!["staging".into()], ..token("staging", &roles) };
-    let scoped = create(&world, &root, scoped).await.unwrap();
+    let scoped = create(&fixture, &root, scoped).await.unwrap();
     let pool = DescriptorPool::decode(featureops_proto::DESCRIPTORS).unwrap();
     let (mut refused, mut passed) = (0, Vec::new());
     for service in pool.services() {
@@ -401,7 +401,7 @@ async fn no_method_lets_a_token_out_of_its_environment() {
                     .collect(),
             };
             for message in messages {
-                match call(&world, &scoped, &path, message.encode_to_vec()).await {
+                match call(&fixture, &scoped, &path, message.encode_to_vec()).await {
                     Err(status) if status.code() == Code::PermissionDenied => refused += 1,
                     other => passed.push(format!("{path}: {other:?}")),
                 }
@@ -420,18 +420,18 @@ async fn no_method_lets_a_token_out_of_its_environment() {
     passed.retain(|path| !["/ListFlagStatuses:", "/GetInbox:"].iter().any(|open| path.contains(open)));
     assert!(passed.is_empty(), "{passed:#?}");
     assert!(refused > 200, "{refused}");
-    let mut environments = EnvironmentServiceClient::new(shown(&world, &scoped));
+    let mut environments = EnvironmentServiceClient::new(shown(&fixture, &scoped));
     let seen = environments.list_environments(ListEnvironmentsRequest::default()).await.unwrap().into_inner();
     assert!(seen.environments.iter().all(|environment| environment.name == "environments/staging"));
 }
 
 #[tokio::test]
 async fn a_token_of_some_flags_sees_and_writes_those() {
-    let (world, root) = started(closed).await;
+    let (fixture, root) = started(closed).await;
     let roles = [Role::Evaluate, Role::Edit, Role::Operate];
     let scoped = Token { flag_prefix: "team-".into(), ..token("team", &roles) };
-    let team = create(&world, &root, scoped).await.unwrap();
-    let mut flags = FlagServiceClient::new(shown(&world, &team));
+    let team = create(&fixture, &root, scoped).await.unwrap();
+    let mut flags = FlagServiceClient::new(shown(&fixture, &team));
     let own = featureops_proto::v1::Flag { name: "environments/test/flags/team-a".into(), ..checkout() };
     flags.set_flag(set(own)).await.unwrap();
     let status = flags.set_flag(set(checkout())).await.unwrap_err();
@@ -439,7 +439,7 @@ async fn a_token_of_some_flags_sees_and_writes_those() {
     let request = ListFlagsRequest { parent: "environments/test".into(), ..Default::default() };
     let seen = flags.list_flags(request).await.unwrap().into_inner().flags;
     assert_eq!(seen.len(), 1, "{seen:?}");
-    let mut environments = EnvironmentServiceClient::new(shown(&world, &team));
+    let mut environments = EnvironmentServiceClient::new(shown(&fixture, &team));
     let import = featureops_proto::v1::ImportFlagsRequest {
         parent: "environments/test".into(),
         document: "{\"flags\":{}}".into(),
@@ -449,7 +449,7 @@ async fn a_token_of_some_flags_sees_and_writes_those() {
     assert_eq!(environments.import_flags(import).await.unwrap_err().code(), Code::PermissionDenied);
     let export = featureops_proto::v1::ExportFlagsRequest { parent: "environments/test".into() };
     assert_eq!(environments.export_flags(export).await.unwrap_err().code(), Code::PermissionDenied);
-    let mut evaluation = EvaluationServiceClient::new(shown(&world, &team));
+    let mut evaluation = EvaluationServiceClient::new(shown(&fixture, &team));
     assert!(evaluation.evaluate(evaluate("team-a", "ada")).await.is_ok());
     assert_eq!(
         evaluation.evaluate(evaluate("checkout", "ada")).await.unwrap_err().code(),
@@ -458,40 +458,40 @@ async fn a_token_of_some_flags_sees_and_writes_those() {
     let all = EvaluateAllRequest { environment: "test".into(), ..Default::default() };
     assert_eq!(evaluation.evaluate_all(all).await.unwrap().into_inner().evaluations.len(), 1);
     // An experiment on another's flag is another's, by whatever name.
-    root_experiment(&world, &root).await;
+    root_experiment(&fixture, &root).await;
     let mut experiments =
-        featureops_api::rpc::experiment_service_client::ExperimentServiceClient::new(shown(&world, &team));
+        featureops_api::rpc::experiment_service_client::ExperimentServiceClient::new(shown(&fixture, &team));
     let get =
         featureops_proto::v1::GetExperimentRequest { name: "environments/test/experiments/button".into() };
     assert_eq!(experiments.get_experiment(get).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
-async fn root_experiment(world: &World, root: &str) {
+async fn root_experiment(fixture: &Fixture, root: &str) {
     let mut metrics =
-        featureops_api::rpc::metric_service_client::MetricServiceClient::new(shown(world, root));
-    metrics.set_metric(world::metric("revenue", featureops_proto::v1::metric::Kind::Mean)).await.unwrap();
+        featureops_api::rpc::metric_service_client::MetricServiceClient::new(shown(fixture, root));
+    metrics.set_metric(fixture::metric("revenue", featureops_proto::v1::metric::Kind::Mean)).await.unwrap();
     let create = featureops_proto::v1::CreateExperimentRequest {
-        experiment: Some(world::experiment("button", "checkout")),
+        experiment: Some(fixture::experiment("button", "checkout")),
         ..Default::default()
     };
     let mut experiments =
-        featureops_api::rpc::experiment_service_client::ExperimentServiceClient::new(shown(world, root));
+        featureops_api::rpc::experiment_service_client::ExperimentServiceClient::new(shown(fixture, root));
     experiments.create_experiment(create).await.unwrap();
 }
 
 #[tokio::test]
 async fn anonymous_callers_and_tokens_evaluate_only_in_their_environments() {
-    let (world, root) = started(|config| {
+    let (fixture, root) = started(|config| {
         config.set("flag", "anonymous_evaluation", "test").unwrap();
         config.set("flag", "flagd_environments", "test").unwrap();
     })
     .await;
     let staging =
         featureops_proto::v1::Flag { name: "environments/staging/flags/checkout".into(), ..checkout() };
-    FlagServiceClient::new(shown(&world, &root)).set_flag(set(staging)).await.unwrap();
-    let (status, answer) = world::ofrep(&world, "checkout", json!({})).await;
+    FlagServiceClient::new(shown(&fixture, &root)).set_flag(set(staging)).await.unwrap();
+    let (status, answer) = fixture::ofrep(&fixture, "checkout", json!({})).await;
     assert_eq!((status, &answer["variant"]), (200, &json!("off")), "{answer}");
-    let mut evaluation = EvaluationServiceClient::new(shown(&world, ""));
+    let mut evaluation = EvaluationServiceClient::new(shown(&fixture, ""));
     evaluation.evaluate(evaluate("checkout", "ada")).await.unwrap();
     let elsewhere = featureops_proto::v1::EvaluateRequest {
         environment: "staging".into(),
@@ -501,7 +501,7 @@ async fn anonymous_callers_and_tokens_evaluate_only_in_their_environments() {
     // A selector leads nowhere else either.
     let ask = async |headers: &str| {
         let body = "{}";
-        world
+        fixture
             .http(format!(
                 "POST /ofrep/v1/evaluate/flags/checkout HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
                  content-type: application/json\r\n{headers}content-length: {}\r\n\r\n{body}",
@@ -512,7 +512,7 @@ async fn anonymous_callers_and_tokens_evaluate_only_in_their_environments() {
     assert_eq!(ask("flagd-selector: source=staging\r\n").await.0, 404);
     // A token's environment is its view, by either header.
     let app = Token { environments: vec!["staging".into()], ..token("app", &[Role::Evaluate]) };
-    let app = create(&world, &root, app).await.unwrap();
+    let app = create(&fixture, &root, app).await.unwrap();
     for header in [format!("authorization: Bearer {app}\r\n"), format!("x-api-key: {app}\r\n")] {
         let (status, text) = ask(&header).await;
         assert_eq!(status, 200, "{text}");
@@ -525,9 +525,9 @@ async fn anonymous_callers_and_tokens_evaluate_only_in_their_environments() {
 
 #[tokio::test]
 async fn writes_have_a_rate_and_reads_have_none() {
-    let (world, root) = started(|config| config.limits.writes_per_second = 2).await;
-    let editor = create(&world, &root, token("editor", &[Role::Edit])).await.unwrap();
-    let mut flags = FlagServiceClient::new(shown(&world, &editor));
+    let (fixture, root) = started(|config| config.limits.writes_per_second = 2).await;
+    let editor = create(&fixture, &root, token("editor", &[Role::Edit])).await.unwrap();
+    let mut flags = FlagServiceClient::new(shown(&fixture, &editor));
     let mut refused = None;
     for _ in 0..10 {
         if let Err(status) = flags.set_flag(set(checkout())).await {
@@ -539,7 +539,7 @@ async fn writes_have_a_rate_and_reads_have_none() {
     let wait = status.get_details_retry_info().unwrap().retry_delay.unwrap();
     assert!(wait <= Duration::from_secs(1));
     for _ in 0..50 {
-        list(&world, &editor).await.unwrap();
+        list(&fixture, &editor).await.unwrap();
     }
     tokio::time::sleep(wait + Duration::from_millis(50)).await;
     flags.set_flag(set(checkout())).await.unwrap();
@@ -547,23 +547,23 @@ async fn writes_have_a_rate_and_reads_have_none() {
 
 #[tokio::test]
 async fn a_lost_admin_token_is_recovered_through_the_data_folder() {
-    let (world, _lost) = started(closed).await;
-    let World { node, folder, .. } = world;
+    let (fixture, _lost) = started(closed).await;
+    let Fixture { node, folder, .. } = fixture;
     node.shutdown().await;
-    let again = world::start_set(&folder, |config| {
+    let again = fixture::start_set(&folder, |config| {
         closed(config);
         config.recover_admin = true;
     })
     .await
     .unwrap();
-    let channel = world::channel(again.local_addr()).await;
-    let world = World { node: again, folder, channel };
-    let file = world.folder.path().join("data").join("admin.token");
+    let channel = fixture::channel(again.local_addr()).await;
+    let fixture = Fixture { node: again, folder, channel };
+    let file = fixture.folder.path().join("data").join("admin.token");
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
     let secret = std::fs::read_to_string(&file).unwrap().trim().to_owned();
-    list(&world, &secret).await.unwrap();
-    let mut administration = AdministrationServiceClient::new(shown(&world, &secret));
+    list(&fixture, &secret).await.unwrap();
+    let mut administration = AdministrationServiceClient::new(shown(&fixture, &secret));
     let records = administration.list_audit(ListAuditRequest::default()).await.unwrap().into_inner().records;
     let made = records.iter().find(|record| record.action == "token.create").unwrap();
     let by = made.principal.clone().unwrap();
@@ -574,9 +574,9 @@ async fn a_lost_admin_token_is_recovered_through_the_data_folder() {
 async fn beyond_loopback_takes_tls_and_a_token() {
     let folder = tempfile::tempdir().unwrap();
     let beyond = |config: &mut NodeConfig| config.listen = "0.0.0.0:0".parse().unwrap();
-    let error = world::start_set(&folder, beyond).await.err().unwrap().message;
+    let error = fixture::start_set(&folder, beyond).await.err().unwrap().message;
     assert!(error.contains("--tls-cert") && error.contains("plain_text"), "{error}");
-    let error = world::start_set(&folder, |config| {
+    let error = fixture::start_set(&folder, |config| {
         beyond(config);
         config.plain_text = true;
     })
@@ -585,7 +585,7 @@ async fn beyond_loopback_takes_tls_and_a_token() {
     .unwrap()
     .message;
     assert!(error.contains("--role admin") && error.contains("--recover-admin"), "{error}");
-    let node = world::start_set(&folder, |config| {
+    let node = fixture::start_set(&folder, |config| {
         beyond(config);
         config.plain_text = true;
         config.recover_admin = true;
@@ -593,17 +593,17 @@ async fn beyond_loopback_takes_tls_and_a_token() {
     .await
     .unwrap();
     let address = format!("127.0.0.1:{}", node.local_addr().port()).parse().unwrap();
-    let channel = world::channel(address).await;
-    let world = World { node, folder, channel };
-    assert_eq!(list(&world, "").await.unwrap_err().code(), Code::Unauthenticated);
-    let mut evaluation = EvaluationServiceClient::new(shown(&world, ""));
+    let channel = fixture::channel(address).await;
+    let fixture = Fixture { node, folder, channel };
+    assert_eq!(list(&fixture, "").await.unwrap_err().code(), Code::Unauthenticated);
+    let mut evaluation = EvaluationServiceClient::new(shown(&fixture, ""));
     assert_eq!(
         evaluation.evaluate(evaluate("checkout", "ada")).await.unwrap_err().code(),
         Code::Unauthenticated
     );
     let (status, _) =
-        world::http(address, "GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+        fixture::http(address, "GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert_eq!(status, 401);
-    let secret = std::fs::read_to_string(world.folder.path().join("data/admin.token")).unwrap();
-    list(&world, secret.trim()).await.unwrap();
+    let secret = std::fs::read_to_string(fixture.folder.path().join("data/admin.token")).unwrap();
+    list(&fixture, secret.trim()).await.unwrap();
 }

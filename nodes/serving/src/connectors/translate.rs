@@ -66,7 +66,7 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
             let is_fault = |verdict: Verdict| {
                 !matches!(verdict, Verdict::UnknownMetric | Verdict::Filtered) || batch.events.is_none()
             };
-            for invalid in batch.door.iter().filter(|door| is_fault(door.verdict())) {
+            for invalid in batch.door.iter().filter(|rejected| is_fault(rejected.verdict())) {
                 let further =
                     (invalid.index as usize).checked_sub(sources.len()).and_then(|at| batch.origins.get(at));
                 let source = sources.get(*further.unwrap_or(&invalid.index) as usize);

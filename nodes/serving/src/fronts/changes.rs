@@ -143,7 +143,7 @@ fn change(old: &Selection<'_>, new: &Selection<'_>, key: &str) -> Option<(String
     let change = match (old.find(key), new.find(key)) {
         (None, None) => return None,
         // The flag is shadowed by another environment's, or its change is invisible to clients.
-        (Some(old), Some(new)) if std::ptr::eq(old, new) || same_face(old, new) => return None,
+        (Some(old), Some(new)) if std::ptr::eq(old, new) || same_fingerprint(old, new) => return None,
         (Some(_), Some(_)) => Change::Update,
         (None, Some(_)) => Change::Write,
         (Some(_), None) => Change::Delete,
@@ -153,7 +153,7 @@ fn change(old: &Selection<'_>, new: &Selection<'_>, key: &str) -> Option<(String
 
 /// Whether the flag's fingerprint stayed the same throughout. If it changed and changed back, a client may
 /// have cached the intermediate result.
-fn same_face(old: &CompiledFlag, new: &CompiledFlag) -> bool {
+fn same_fingerprint(old: &CompiledFlag, new: &CompiledFlag) -> bool {
     old.face() != 0 && old.face() == new.face() && old.face_position() == new.face_position()
 }
 

@@ -45,7 +45,7 @@ const LOCAL: &str = "";
 const MAX_LINES: usize = 12;
 const MAX_FORMER_ROOTS: usize = 16;
 const SETTLE_POLLS: u32 = 16;
-const PATIENCE: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Sizes by path.
 type Listing = BTreeMap<String, u64>;
@@ -107,7 +107,7 @@ pub async fn request(host: &Host, give_up: bool) -> std::result::Result<(), Stat
     };
     let late =
         |_| unavailable("the check is still running; 'featureops history status' will show its report");
-    tokio::time::timeout(PATIENCE, wait).await.map_err(late)?;
+    tokio::time::timeout(TIMEOUT, wait).await.map_err(late)?;
     // What the check repaired takes a moment to clear the other nodes' faults, and those of a waiting erasure.
     let is_settled =
         |state: &State| !record(state, REPORT).problems.is_empty() || problem(host, state).is_empty();

@@ -51,7 +51,7 @@ use crate::host::Host;
 const DEFAULT_RETENTION_DAYS: u32 = 90;
 const DEFAULT_MAX_BYTES: u64 = 10 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const FLUSH_PATIENCE: Duration = Duration::from_secs(20);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// For one file.
 const DEADLINE: Duration = Duration::from_secs(300);
 const MAX_GAPS: usize = 20;
@@ -281,7 +281,7 @@ pub async fn flush(host: &Host) -> std::result::Result<(), Status> {
             tokio::time::sleep(POLL_INTERVAL / 5).await;
         }
     };
-    tokio::time::timeout(FLUSH_PATIENCE, wait).await.map_err(|_| {
+    tokio::time::timeout(FLUSH_TIMEOUT, wait).await.map_err(|_| {
         let cause = Some(host.replica.read(|state| problem(host, state))).filter(|cause| !cause.is_empty());
         unavailable(format!(
             "the history's files are not up to date: {}",

@@ -23,8 +23,8 @@ use crate::host::Host;
 /// The id of the record that asks.
 const PROBE: &str = "probe";
 /// Each is well within the default timeout of a request.
-const STORE_PATIENCE: Duration = Duration::from_secs(4);
-const NODE_PATIENCE: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(4);
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node looks at the files after this many polls.
 const WATCH_POLLS: u32 = 40;
 
@@ -45,8 +45,8 @@ pub(super) fn node_id(node: u64) -> String {
 }
 
 async fn in_time(work: impl Future<Output = Result<()>>) -> Result<()> {
-    let done = tokio::time::timeout(STORE_PATIENCE, work).await;
-    done.unwrap_or_else(|_| Err(format!("the store did not answer within {} s", STORE_PATIENCE.as_secs())))
+    let done = tokio::time::timeout(STORE_TIMEOUT, work).await;
+    done.unwrap_or_else(|_| Err(format!("the store did not answer within {} s", STORE_TIMEOUT.as_secs())))
 }
 
 /// Writes, reads and deletes a file.
@@ -98,7 +98,7 @@ async fn ask(host: &Host, nodes: &[u64], probe: HistoryCheck) -> Result<()> {
         }
     };
     // Those that stay silent are named below.
-    let _ = tokio::time::timeout(NODE_PATIENCE, wait).await;
+    let _ = tokio::time::timeout(NODE_TIMEOUT, wait).await;
     let fault = |node: &u64| match answer(*node) {
         None => Some(format!("cannot tell for node {node}, which did not answer; start it or remove it")),
         Some(error) => (!error.is_empty()).then(|| format!("node {node} {error}")),

@@ -38,13 +38,13 @@ impl Facts {
     pub(crate) fn admit(&self, batch: &FactBatch, envelope: &Envelope) -> Result<(Batch, u64), Status> {
         let host = &self.0;
         let (published, unusable) = (host.publisher.load(), AtomicU64::new(0));
-        let door = Door {
+        let validator = Door {
             published: &published,
             unit_key: host.unit_key()?,
             unusable: &unusable,
             now_ms: host.plausible_time_ms(published.snapshot.log_time_ms()),
         };
-        let mut admitted = door.admit_events(batch, envelope)?;
+        let mut admitted = validator.admit_events(batch, envelope)?;
         host.adjust_event_times(&mut admitted);
         Ok((admitted, unusable.into_inner()))
     }
@@ -134,7 +134,7 @@ impl Facts {
 /// Whether a batch has an unknown name, or a receipt that no known key opens.
 fn names_unknown(admitted: &Batch) -> bool {
     let unknown = [Verdict::UnknownExperiment, Verdict::UnknownVariant, Verdict::UnknownMetric];
-    admitted.door.iter().any(|door| unknown.contains(&door.verdict()))
+    admitted.door.iter().any(|rejected| unknown.contains(&rejected.verdict()))
         || admitted.outcomes.iter().any(|outcome| outcome.bad_receipt)
 }
 
@@ -197,7 +197,7 @@ impl FactService for Facts {
                 total.join(in_flight.join_next().await);
             }
             total.batches += 1;
-            let (facts, producer, sequence) = (self.clone(), batch.producer.clone(), batch.sequence);
+            let (service, producer, sequence) = (self.clone(), batch.producer.clone(), batch.sequence);
             if let Err(beyond) = check(grant.as_ref(), &batch.environment, "") {
                 total.refuse(&producer, sequence, &beyond);
                 continue;
@@ -217,7 +217,7 @@ impl FactService for Facts {
             };
             let grant = grant.clone();
             in_flight.spawn(async move {
-                let answer = facts.take_events(batch, &Envelope::default(), grant.as_ref()).await;
+                let answer = service.take_events(batch, &Envelope::default(), grant.as_ref()).await;
                 drop(held);
                 (producer, sequence, answer)
             });

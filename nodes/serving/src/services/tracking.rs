@@ -197,8 +197,8 @@ impl TrackingService for Tracking {
                 outcomes,
                 ..FactBatch::default()
             };
-            let facts = Facts(Arc::clone(&self.0));
-            let answer = Box::pin(facts.take_events(batch, &envelope, grant)).await?;
+            let service = Facts(Arc::clone(&self.0));
+            let answer = Box::pin(service.take_events(batch, &envelope, grant)).await?;
             if answer.duplicate {
                 return Ok(Response::new(ReportActivityResponse { duplicate: true, ..response }));
             }

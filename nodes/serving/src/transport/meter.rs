@@ -45,12 +45,12 @@ pub struct Metered<B> {
 
 /// Meters a request's body.
 pub fn meter<B>(body: B, account: &Arc<Account>, form: Form) -> Metered<B> {
-    let (messages, patience) = match form {
+    let (messages, timeout) = match form {
         Form::Whole => (None, None),
-        Form::Messages(patience) => (Some(Messages::default()), Some(patience)),
-        Form::Slow(patience) => (None, Some(patience)),
+        Form::Messages(timeout) => (Some(Messages::default()), Some(timeout)),
+        Form::Slow(timeout) => (None, Some(timeout)),
     };
-    let wait = patience.map(|patience| Wait { patience, left: patience, since: None, timer: None });
+    let wait = timeout.map(|timeout| Wait { timeout, left: timeout, since: None, timer: None });
     Metered { body, account: Arc::clone(account), messages, half: false, wait }
 }
 
@@ -62,7 +62,7 @@ impl<B> Metered<B> {
         };
         let (came, ended) = messages.pass(data);
         if ended && let Some(wait) = &mut self.wait {
-            wait.left = wait.patience;
+            wait.left = wait.timeout;
         }
         self.half = came > 0;
         Ok(self.account.set_to(came)?)
@@ -83,7 +83,7 @@ impl<B: Body<Data = Bytes, Error: Into<axum::BoxError>> + Unpin> Body for Metere
             if !polled.is_pending() {
                 wait.is_over();
             } else if this.half && wait.poll(cx).is_ready() {
-                return Poll::Ready(Some(Err(late(wait.patience).into())));
+                return Poll::Ready(Some(Err(late(wait.timeout).into())));
             }
         }
         if let Poll::Ready(Some(Ok(frame))) = &polled
@@ -110,16 +110,16 @@ impl<B> Drop for Metered<B> {
     }
 }
 
-fn late(patience: Duration) -> Status {
+fn late(timeout: Duration) -> Status {
     Status::deadline_exceeded(format!(
         "a message was still incomplete after {} ms; send each message without pausing",
-        patience.as_millis()
+        timeout.as_millis()
     ))
 }
 
 /// The timeout for the rest of a message. The timer is created at the first wait.
 struct Wait {
-    patience: Duration,
+    timeout: Duration,
     /// The time left for this message.
     left: Duration,
     /// When the current wait for the client began.
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
     use crate::transport::budget::{Budget, Connection};
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     async fn read(body: Metered<Body>) -> Result<usize, axum::Error> {
         axum::body::to_bytes(Body::new(body), usize::MAX).await.map(|bytes| bytes.len())
@@ -226,7 +226,7 @@ mod tests {
             let chunks: Vec<_> =
                 bytes.chunks(cut).map(|part| Ok::<_, std::io::Error>(Bytes::copy_from_slice(part))).collect();
             let body = Body::from_stream(tokio_stream::iter(chunks));
-            let metered = meter(body, &account, Form::Messages(PATIENCE));
+            let metered = meter(body, &account, Form::Messages(TIMEOUT));
             assert_eq!(read(metered).await.unwrap(), bytes.len());
             assert_eq!(budget.held(), 40, "{cut}");
             account.let_go();
@@ -247,34 +247,34 @@ mod tests {
     async fn a_message_that_stays_half_sent_ends_its_stream_however_it_drips() {
         let account = Account::open(&Connection::new(&Budget::new(1_000)), true);
         for (parts, pause, form) in [
-            (vec![message(9)[..3].to_vec()], 1, Form::Messages(PATIENCE)),
-            (message(90).chunks(1).map(<[u8]>::to_vec).collect(), 20, Form::Messages(PATIENCE)),
-            (vec![message(9), message(9)[..6].to_vec()], 29, Form::Messages(PATIENCE)),
-            (vec![b"AAAA".to_vec()], 1, Form::Slow(PATIENCE)),
+            (vec![message(9)[..3].to_vec()], 1, Form::Messages(TIMEOUT)),
+            (message(90).chunks(1).map(<[u8]>::to_vec).collect(), 20, Form::Messages(TIMEOUT)),
+            (vec![message(9), message(9)[..6].to_vec()], 29, Form::Messages(TIMEOUT)),
+            (vec![b"AAAA".to_vec()], 1, Form::Slow(TIMEOUT)),
         ] {
             let pauses = parts.len().min(3) as u64;
             let began = Instant::now();
             let metered = meter(paced(parts, Duration::from_secs(pause)), &account, form);
             let refused = read(metered).await.unwrap_err().to_string();
             assert!(refused.contains("incomplete after 30000 ms"), "{refused}");
-            assert!(began.elapsed() <= PATIENCE + Duration::from_secs(pause * pauses + 1));
+            assert!(began.elapsed() <= TIMEOUT + Duration::from_secs(pause * pauses + 1));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn silence_between_messages_and_a_node_that_reads_slowly_end_no_stream() {
         let account = Account::open(&Connection::new(&Budget::new(1_000)), true);
-        let body = paced(vec![message(9), message(9)], PATIENCE * 9);
-        let metered = meter(body, &account, Form::Messages(PATIENCE));
-        let silent = tokio::time::timeout(PATIENCE * 100, read(metered)).await;
+        let body = paced(vec![message(9), message(9)], TIMEOUT * 9);
+        let metered = meter(body, &account, Form::Messages(TIMEOUT));
+        let silent = tokio::time::timeout(TIMEOUT * 100, read(metered)).await;
         assert!(silent.is_err(), "{silent:?}");
         let halves = vec![message(9)[..6].to_vec(), message(9)[6..].to_vec(), message(1)];
         let body = paced(halves, Duration::from_secs(1));
-        let mut metered = std::pin::pin!(meter(body, &account, Form::Messages(PATIENCE)));
+        let mut metered = std::pin::pin!(meter(body, &account, Form::Messages(TIMEOUT)));
         for _ in 0..3 {
             let frame = std::future::poll_fn(|cx| metered.as_mut().poll_frame(cx)).await;
             assert!(frame.unwrap().is_ok());
-            tokio::time::sleep(PATIENCE * 2).await;
+            tokio::time::sleep(TIMEOUT * 2).await;
         }
     }
 }

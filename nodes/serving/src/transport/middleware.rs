@@ -129,12 +129,12 @@ impl Front {
 
     /// Serves a gRPC request from this process, with the same authorization as one from this connection.
     pub fn call_api(&self, mut request: Request<Body>) -> console::Reply {
-        let front = self.clone();
+        let middleware = self.clone();
         Box::pin(async move {
-            if let Err(refusal) = front.admit(&mut request, None) {
+            if let Err(refusal) = middleware.admit(&mut request, None) {
                 return *refusal;
             }
-            front.through_router(request.map(axum::body::Body::new)).await
+            middleware.through_router(request.map(axum::body::Body::new)).await
         })
     }
 

@@ -227,7 +227,7 @@ where
 
 impl Tasks {
     fn spawn(&self, stream: impl Future<Output = ()> + Send + 'static, account: Arc<Account>) {
-        tokio::spawn(Watched { stream, account, patience: self.patience, moves: 0, timer: None });
+        tokio::spawn(Watched { stream, account, timeout: self.patience, moves: 0, timer: None });
     }
 }
 
@@ -238,7 +238,7 @@ pin_project_lite::pin_project! {
         #[pin]
         stream: F,
         account: Arc<Account>,
-        patience: Duration,
+        timeout: Duration,
         // How often the answer had moved when the timer was set.
         moves: usize,
         timer: Option<Pin<Box<Sleep>>>,
@@ -258,7 +258,7 @@ impl<F: Future<Output = ()>> Future for Watched<F> {
                 None if !this.account.owes() => return Poll::Pending,
                 None => {
                     *this.moves = this.account.moves();
-                    *this.timer = Some(Box::pin(sleep(*this.patience)));
+                    *this.timer = Some(Box::pin(sleep(*this.timeout)));
                 }
                 Some(timer) => {
                     ready!(timer.as_mut().poll(cx));
@@ -272,7 +272,7 @@ impl<F: Future<Output = ()>> Future for Watched<F> {
                         return Poll::Ready(());
                     }
                     *this.moves = this.account.moves();
-                    timer.as_mut().reset(Instant::now() + *this.patience);
+                    timer.as_mut().reset(Instant::now() + *this.timeout);
                 }
             }
         }

@@ -49,31 +49,31 @@ pub struct Leaving {
     pub parting: Arc<Parting>,
 }
 
-/// Serves until `drain` turns true, then lets what is in flight finish, at most `patience` long.
+/// Serves until `drain` turns true, then lets what is in flight finish, at most `drain_timeout` long.
 #[inline(never)]
 pub fn serve(
     listener: Box<dyn Listener>,
-    front: Front,
+    middleware: Front,
     limits: Limits,
     observation: Arc<Observation>,
     leaving: Leaving,
-    patience: Duration,
+    drain_timeout: Duration,
 ) -> BoxFuture<'static, ()> {
     // Boxed, so that HTTP/2 is compiled in this crate, with its optimization level.
-    Box::pin(accept(listener, front, limits, observation, leaving, patience))
+    Box::pin(accept(listener, middleware, limits, observation, leaving, drain_timeout))
 }
 
 async fn accept(
     listener: Box<dyn Listener>,
-    front: Front,
+    middleware: Front,
     limits: Limits,
     observation: Arc<Observation>,
     leaving: Leaving,
-    patience: Duration,
+    drain_timeout: Duration,
 ) {
     let mut drain = leaving.drain.clone();
     let limits = Arc::new(limits);
-    let mut places = Places::new(limits.connections, limits.connection_idle.min(EVICTION_IDLE));
+    let mut slots = Places::new(limits.connections, limits.connection_idle.min(EVICTION_IDLE));
     let mut connections = JoinSet::new();
     let mut seated = Vec::new();
     loop {
@@ -88,16 +88,21 @@ async fn accept(
                 let place = tokio::select! {
                     biased;
                     () = drained(&mut drain) => break,
-                    place = places.take(&seated) => place,
+                    place = slots.take(&seated) => place,
                 };
                 let Some(place) = place else { break };
-                let front = front.connected(peer.ip());
+                let middleware = middleware.connected(peer.ip());
                 seated.retain(|connection: &Weak<Connection>| connection.strong_count() > 0);
-                let held = Arc::clone(front.connection());
+                let held = Arc::clone(middleware.connection());
                 seated.push(Arc::downgrade(&held));
                 observation.connections_taken.fetch_add(1, Ordering::Relaxed);
-                let served =
-                    connection(Arc::clone(&limits), stream, front, leaving.clone(), Arc::clone(&observation));
+                let served = connection(
+                    Arc::clone(&limits),
+                    stream,
+                    middleware,
+                    leaving.clone(),
+                    Arc::clone(&observation),
+                );
                 if place.is_spare {
                     held.set_spare();
                     held.crowd().full.note();
@@ -123,7 +128,7 @@ async fn accept(
     }
     drop(listener);
     let finished = async { while connections.join_next().await.is_some() {} };
-    if timeout(patience, finished).await.is_err() {
+    if timeout(drain_timeout, finished).await.is_err() {
         tracing::warn!("in-flight requests were cancelled at the drain timeout");
     }
 }
@@ -151,14 +156,14 @@ fn builder(limits: &Limits, tasks: Tasks) -> Builder<Tasks> {
 async fn connection(
     limits: Arc<Limits>,
     stream: BoxStream,
-    front: Front,
+    middleware: Front,
     mut leaving: Leaving,
     observation: Arc<Observation>,
 ) {
     observation.connections.fetch_add(1, Ordering::Relaxed);
-    let greeted = greeted(stream, &front, &mut leaving.drain).await;
+    let greeted = greeted(stream, &middleware, &mut leaving.drain).await;
     match greeted {
-        Some((stream, names)) => spoken(limits, stream, front.certified(&names), leaving).await,
+        Some((stream, names)) => spoken(limits, stream, middleware.certified(&names), leaving).await,
         None => tracing::debug!(
             "TLS handshake failed: the client sent plain text or lacks a required certificate"
         ),
@@ -170,10 +175,10 @@ async fn connection(
 /// `None` if it fails or times out.
 async fn greeted(
     stream: BoxStream,
-    front: &Front,
+    middleware: &Front,
     drain: &mut watch::Receiver<bool>,
 ) -> Option<(BoxStream, Vec<String>)> {
-    let Some(tls) = front.tls() else { return Some((stream, Vec::new())) };
+    let Some(tls) = middleware.tls() else { return Some((stream, Vec::new())) };
     tokio::select! {
         greeted = timeout(PROTOCOL_TIMEOUT, tls.accept(stream)) => match greeted {
             Ok(Ok(stream)) => {
@@ -182,23 +187,23 @@ async fn greeted(
             }
             Ok(Err(_)) | Err(_) => None,
         },
-        () = front.connection().asked_to_leave() => None,
+        () = middleware.connection().asked_to_leave() => None,
         () = drained(drain) => None,
     }
 }
 
-async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: Leaving) {
+async fn spoken(limits: Arc<Limits>, stream: BoxStream, middleware: Front, leaving: Leaving) {
     let Leaving { mut drain, parting } = leaving;
     let parting = parting.asked();
     let spoke = Arc::new(AtomicBool::new(false));
-    let (held, patience) = (Arc::clone(front.connection()), limits.request_timeout);
+    let (held, request_timeout) = (Arc::clone(middleware.connection()), limits.request_timeout);
     let io = TokioIo::new(Opening { stream, matched: 0, spoke: Arc::clone(&spoke), held: Arc::clone(&held) });
-    let builder = builder(&limits, Tasks { connection: Arc::clone(&held), patience });
-    let mut served = std::pin::pin!(builder.serve_connection(io, front));
+    let builder = builder(&limits, Tasks { connection: Arc::clone(&held), patience: request_timeout });
+    let mut served = std::pin::pin!(builder.serve_connection(io, middleware));
     // A response's last piece no longer has a task that could be ended separately.
     let stuck = async {
         while !held.tick() {
-            tokio::time::sleep(patience).await;
+            tokio::time::sleep(request_timeout).await;
         }
     };
     let silence = async {
@@ -236,8 +241,8 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
             // continues while it is being read.
             served.as_mut().graceful_shutdown();
             let answers = if held.is_busy() { limits.request_timeout } else { Duration::ZERO };
-            let patience = answers.saturating_add(LEAVE_TIMEOUT);
-            while timeout(patience, served.as_mut()).await.is_err() && held.keeps() && !held.tick() {}
+            let grace = answers.saturating_add(LEAVE_TIMEOUT);
+            while timeout(grace, served.as_mut()).await.is_err() && held.keeps() && !held.tick() {}
         }
         Interruption::Silence => tracing::debug!("closed an idle or slow connection"),
         Interruption::Drain if spoke.load(Ordering::Relaxed) => {

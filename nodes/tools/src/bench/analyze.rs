@@ -8,7 +8,7 @@ use featureops_datafile::Options;
 use featureops_decision::chance::Chance;
 
 use super::Plan;
-use super::report::{Bar, Figure};
+use super::report::{Figure, Target};
 use crate::analyze::{Layout, Metric, MetricKind, Missing, read_file};
 use crate::failure::Failure;
 
@@ -50,11 +50,11 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         |error: &dyn std::fmt::Display| Failure::internal(format!("analysis could not be measured: {error}"));
     let folder = tempfile::tempdir_in(&plan.data).map_err(|error| fault(&error))?;
     let path = folder.path().join("rows.csv");
-    let mut chance = Chance::from_seed(1);
+    let mut rng = Chance::from_seed(1);
     let mut file = BufWriter::new(File::create(&path).map_err(|error| fault(&error))?);
     writeln!(file, "user,arm,converted,spend").map_err(|error| fault(&error))?;
     for user in 0..ROWS {
-        let bits = chance.bits();
+        let bits = rng.bits();
         let arm = if bits & 1 == 0 { 'a' } else { 'b' };
         let spend = (bits >> 32) % 10_000;
         writeln!(file, "u{user},{arm},{},{}.{:02}", u8::from(bits & 62 == 0), spend / 100, spend % 100)
@@ -89,14 +89,15 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let mut figures = vec![
         // 1.5 times as long is two thirds as fast.
         Figure::beside("rows analysed", "rows/s", &rows, "bare csv records", &bare)
-            .bar(Bar::Share(2.0 / 3.0)),
+            .target(Target::Share(2.0 / 3.0)),
         Figure::beside("rows analysed by unit", "rows/s", &units, "bare csv records", &bare)
-            .bar(Bar::Share(0.2))
+            .target(Target::Share(0.2))
             .note("every row a unit of its own"),
     ];
     if marked && bytes > 0.0 {
-        figures
-            .push(Figure::new("memory of a unit, beside its metrics", "bytes", bytes).bar(Bar::AtMost(64.0)));
+        figures.push(
+            Figure::new("memory of a unit, beside its metrics", "bytes", bytes).target(Target::AtMost(64.0)),
+        );
     }
     Ok(figures)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use featureops_language::{KnownFlag, Parser, corpus};
 use tokio::time::Instant;
 
-use super::report::{Bar, Figure, median};
+use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 use crate::render::read_text;
 use crate::session::progress;
@@ -41,11 +41,11 @@ pub fn measure(file: Option<&Path>) -> Result<Vec<Figure>, Failure> {
     let origin = if file.is_some() { "" } else { "; the parser was developed with these sentences" };
     Ok(vec![
         Figure::new("sentences parsed as labelled", "%", 100.0 * score.right as f64 / cases.len() as f64)
-            .bar(Bar::AtLeast(90.0))
+            .target(Target::AtLeast(90.0))
             .note(format!("{} of {}{origin}", score.right, cases.len())),
-        Figure::new("wrong changes", "", score.wrong_changes.len() as f64).bar(Bar::AtMost(0.0)),
+        Figure::new("wrong changes", "", score.wrong_changes.len() as f64).target(Target::AtMost(0.0)),
         Figure::new("slowest sentence", "ms", times.iter().copied().fold(0.0, f64::max))
-            .bar(Bar::AtMost(5.0))
+            .target(Target::AtMost(5.0))
             .note(format!("{FLAGS} flags; median {:.2} ms; indexing the names takes another {indexing:.1} ms after they change", median(&times))),
     ])
 }

@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::report::{Bar, Figure, median};
+use super::fixture::{ENVIRONMENT, connect, define_metrics, failed, folder, one_of, start_experiment};
+use super::report::{Figure, Target, median};
 use super::scale::{Process, fill};
-use super::world::{ENVIRONMENT, connect, define_metrics, failed, folder, one_of, start_experiment};
 use crate::failure::Failure;
 
 const ROUNDS: usize = 7;
@@ -55,14 +55,14 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     Ok(vec![
         Figure::new("slowest console page, 10,000 flags", "ms", slowest_ms)
             .limit("listing all flags by gRPC", listing_ms)
-            .bar(Bar::AtMost(100.0))
+            .target(Target::AtMost(100.0))
             .note(format!("/console/{slowest}, median of {ROUNDS} requests over loopback")),
         Figure::new("heaviest console page", "kB", (page_bytes + asset_bytes) as f64 / 1_000.0)
-            .bar(Bar::AtMost(150.0))
+            .target(Target::AtMost(150.0))
             .note(format!("compressed, including {} kB of assets that browsers cache", asset_bytes / 1_000)),
-        Figure::new("decision to updated page", "ms", delay_ms).bar(Bar::AtMost(1_000.0)).note(format!(
-            "from an alarm, through the event stream, to the fetched list; slowest of {ROUNDS}"
-        )),
+        Figure::new("decision to updated page", "ms", delay_ms).target(Target::AtMost(1_000.0)).note(
+            format!("from an alarm, through the event stream, to the fetched list; slowest of {ROUNDS}"),
+        ),
     ])
 }
 

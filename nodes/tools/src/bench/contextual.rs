@@ -11,8 +11,8 @@ use featureops_proto::{PERSONALIZED_ARM, v1};
 use tokio::time::Instant;
 
 use super::Plan;
-use super::report::{Bar, Figure, median};
-use super::world::{ENVIRONMENT, context_of};
+use super::fixture::{ENVIRONMENT, context_of};
+use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 
 const ARMS: usize = 20;
@@ -80,7 +80,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     }
     times.sort_by(f64::total_cmp);
     let p99 = times.get(DECISIONS * 99 / 100).copied().unwrap_or_default();
-    let figure = Figure::new("contextual decision p99", "us", p99).bar(Bar::AtMost(20.0));
+    let figure = Figure::new("contextual decision p99", "us", p99).target(Target::AtMost(20.0));
     let peer = Command::new(&plan.python).args(["-c", VOWPAL_WABBIT]).output().ok();
     let note = format!("{ARMS} arms, {FEATURES} features, median {:.1} us", median(&times));
     Ok(vec![

@@ -10,7 +10,7 @@ use featureops_detection::rca::{Series, rank};
 use featureops_detection::simulation::{Rollout, Scenario, Study};
 use tokio::time::Instant;
 
-use super::report::{Bar, Figure, median};
+use super::report::{Figure, Target, median};
 
 const METRICS: usize = 120;
 /// Neither the tests nor the forecast's training use these.
@@ -35,15 +35,17 @@ pub fn speed() -> Vec<Figure> {
     });
     vec![
         Figure::new("detector points", "/s", points as f64 / detector)
-            .bar(Bar::AtLeast(5e6))
+            .target(Target::AtLeast(5e6))
             .note("one core; a point is one minute of one metric in both arms; assessed every minute"),
         Figure::new("detector memory per metric and arm", "B", Canary::BYTES_PER_METRIC as f64 / 2.0)
-            .bar(Bar::AtMost(200.0)),
-        Figure::new("root cause", "ms", 1e3 * root_cause_seconds(&rollout)).bar(Bar::AtMost(1_000.0)).note(
-            "500 metrics of 100 services, a day against an hour; each metric attributed among 20 flags",
-        ),
+            .target(Target::AtMost(200.0)),
+        Figure::new("root cause", "ms", 1e3 * root_cause_seconds(&rollout))
+            .target(Target::AtMost(1_000.0))
+            .note(
+                "500 metrics of 100 services, a day against an hour; each metric attributed among 20 flags",
+            ),
         Figure::new("localization", "ms", 1e3 * localization_seconds(&rollout))
-            .bar(Bar::AtMost(50.0))
+            .target(Target::AtMost(50.0))
             .note("1,920 leaves in four dimensions"),
     ]
 }
@@ -112,23 +114,23 @@ pub fn accuracy() -> Vec<Figure> {
         ("false rollbacks, few noisy metrics", Scenario::FewNoisyMetrics),
     ];
     let mut figures = healthy
-        .map(|(name, scenario)| rollback_rate(name, &study(&[scenario])).bar(Bar::AtMost(5.0)))
+        .map(|(name, scenario)| rollback_rate(name, &study(&[scenario])).target(Target::AtMost(5.0)))
         .to_vec();
     let (faults, forecast) = (study(&Scenario::FAULTS), Calibration::of(&study(&Scenario::ALL).forecasts));
     let delay = |name, share, target| {
         let [three, four] = faults.fixed_rules.each_ref().map(|rule| rule.delay(share));
         Figure::new(name, "min", faults.detector.delay(share))
-            .bar(Bar::AtMost(target))
+            .target(Target::AtMost(target))
             .note(format!("fixed thresholds: {three} and {four}"))
     };
     figures.extend([
-        rollback_rate("faults caught", &faults).bar(Bar::AtLeast(95.0)),
+        rollback_rate("faults caught", &faults).target(Target::AtLeast(95.0)),
         delay("median delay", 0.5, 5.0),
         delay("p90 delay", 0.9, 17.0),
         Figure::new("healthy metrics among those named", "%", 100.0 * faults.false_discovery_rate)
-            .bar(Bar::AtMost(5.0)),
-        Figure::new("forecast Brier skill", "%", 100.0 * forecast.brier_skill).bar(Bar::AtLeast(30.0)),
-        Figure::new("forecast calibration error", "%", 100.0 * forecast.error).bar(Bar::AtMost(5.0)),
+            .target(Target::AtMost(5.0)),
+        Figure::new("forecast Brier skill", "%", 100.0 * forecast.brier_skill).target(Target::AtLeast(30.0)),
+        Figure::new("forecast calibration error", "%", 100.0 * forecast.error).target(Target::AtMost(5.0)),
     ]);
     figures
 }

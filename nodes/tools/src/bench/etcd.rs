@@ -13,10 +13,10 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+use super::fixture::{connect, failed, one_of};
 use super::flight::{Caller, IN_FLIGHT};
 use super::replicated::VALUE_BYTES;
-use super::seats::{NODES, PATIENCE};
-use super::world::{connect, failed, one_of};
+use super::seats::{NODES, TIMEOUT};
 use crate::failure::Failure;
 
 /// `etcdserverpb.PutRequest`, as far as it is used.
@@ -120,7 +120,7 @@ async fn serves(address: SocketAddr) -> Result<(), Failure> {
         };
         match taken {
             Ok(()) => return Ok(()),
-            Err(failure) if began.elapsed() > PATIENCE => return Err(failure),
+            Err(failure) if began.elapsed() > TIMEOUT => return Err(failure),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }

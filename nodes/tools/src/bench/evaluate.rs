@@ -20,11 +20,12 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::echo::Echo;
-use super::flight::{self, Caller, IN_FLIGHT, Run, Slices};
-use super::report::{Bar, Figure, median};
-use super::world::{
-    ENVIRONMENT, World, connect, context_of, define_metrics, failed, one_of, settled_units, start_experiment,
+use super::fixture::{
+    ENVIRONMENT, Fixture, connect, context_of, define_metrics, failed, one_of, settled_units,
+    start_experiment,
 };
+use super::flight::{self, Caller, IN_FLIGHT, Run, Slices};
+use super::report::{Figure, Target, median};
 use super::{Plan, processor_seconds};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
@@ -38,8 +39,8 @@ const ROUNDS: usize = 7;
 const KNOWN_UNITS: u64 = 4_096;
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let node = world.connect(CONNECTIONS).await?;
+    let fixture = Fixture::start(&plan.data).await?;
+    let node = fixture.connect(CONNECTIONS).await?;
     let control = one_of(&node, 0)?;
     define_metrics(&control).await?;
     // Fixed: a reallocation in the middle of the run would make rounds differ.
@@ -79,7 +80,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         echoes_streamed.add(streamed(&bare, slice).await?);
     }
     drop(echo);
-    world.stop().await;
+    fixture.stop().await;
 
     let bytes = prost::Message::encoded_len(&answer);
     let latency = |slices: &Slices| {
@@ -92,7 +93,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     };
     Ok(vec![
         Figure::beside("evaluate", "/s", &ours.rates, "bare gRPC echo", &echoes.rates)
-            .bar(Bar::Share(0.95))
+            .target(Target::Share(0.95))
             .note(format!(
                 "{CONNECTIONS} connections, {IN_FLIGHT} in flight, answers of {bytes} bytes; {}; echo {}; {}",
                 latency(&ours),
@@ -100,7 +101,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
                 cost(&ours, &echoes)
             )),
         Figure::beside("evaluate, every unit new", "/s", &new.rates, "bare gRPC echo", &echoes.rates)
-            .bar(Bar::Share(0.9))
+            .target(Target::Share(0.9))
             .note(format!("{written} of {shown} automatic exposures are in the log; {}", latency(&new))),
         Figure::beside(
             "evaluate stream",
@@ -109,7 +110,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             "bare gRPC echo stream",
             &echoes_streamed.rates,
         )
-        .bar(Bar::Share(0.9))
+        .target(Target::Share(0.9))
         .note(format!(
             "{STREAMS} streams, a window of {WINDOW} each; {}",
             cost(&ours_streamed, &echoes_streamed)

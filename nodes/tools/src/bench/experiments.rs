@@ -8,9 +8,9 @@ use featureops_proto::v1;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use super::fixture::{ENVIRONMENT, Fixture, failed, one_of};
 use super::owners::{EXPERIMENTS, PER_METRIC, run_experiments};
-use super::report::{Bar, Figure};
-use super::world::{ENVIRONMENT, World, failed, one_of};
+use super::report::{Figure, Target};
 use super::{Plan, processor_seconds};
 use crate::failure::Failure;
 
@@ -18,10 +18,10 @@ const USERS_PER_SECOND: usize = 4;
 const WARM_UP_SECONDS: u64 = 12;
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let channel = one_of(&world.connect(1).await?, 0)?;
+    let fixture = Fixture::start(&plan.data).await?;
+    let channel = one_of(&fixture.connect(1).await?, 0)?;
     run_experiments(channel.clone(), v1::AutonomyLevel::A4Bounded).await?;
-    let decisions = || world.node.host().replica.read(|state| state.newest_decisions(usize::MAX).count());
+    let decisions = || fixture.node.host().replica.read(|state| state.newest_decisions(usize::MAX).count());
     let (mut rng, mut ticks) = (Chance::from_seed(1), tokio::time::interval(Duration::from_secs(1)));
     let mut start = (Instant::now(), 0.0, 0);
     for second in 0..WARM_UP_SECONDS + plan.under_load.as_secs() {
@@ -29,21 +29,21 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         if second == WARM_UP_SECONDS {
             start = (Instant::now(), processor_seconds(), decisions());
         }
-        send_users(&world, &channel, second + 1, &mut rng).await?;
+        send_users(&fixture, &channel, second + 1, &mut rng).await?;
     }
     ticks.tick().await;
     let seconds = start.0.elapsed().as_secs_f64();
     let (cores, rate) = ((processor_seconds() - start.1) / seconds, (decisions() - start.2) as f64 / seconds);
-    world.stop().await;
+    fixture.stop().await;
     let note = format!(
         "{USERS_PER_SECOND} new users a second each, {rate:.0} decisions a second in all; client and log included"
     );
-    Ok(vec![Figure::new("1,000 running experiments", "cores", cores).bar(Bar::AtMost(1.0)).note(note)])
+    Ok(vec![Figure::new("1,000 running experiments", "cores", cores).target(Target::AtMost(1.0)).note(note)])
 }
 
 /// Users follow each experiment's current weights.
 async fn send_users(
-    world: &World,
+    fixture: &Fixture,
     channel: &Channel,
     sequence: u64,
     rng: &mut Chance,
@@ -53,7 +53,7 @@ async fn send_users(
     "exposures".clone_into(&mut batch.producer);
     for number in 0..EXPERIMENTS {
         let experiment = format!("owned-{number}");
-        let control = world.node.host().replica.read(|state| {
+        let control = fixture.node.host().replica.read(|state| {
             state.experiment("bench", &experiment)?.allocation?.weights_basis_points.first().copied()
         });
         for _ in 0..USERS_PER_SECOND {

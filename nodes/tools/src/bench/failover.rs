@@ -21,9 +21,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::report::{Bar, Figure, median};
-use super::seats::{NODES, PATIENCE, Seat, found, settled};
-use super::world::{ENVIRONMENT, context_of, failed, folder};
+use super::fixture::{ENVIRONMENT, context_of, failed, folder};
+use super::report::{Figure, Target, median};
+use super::seats::{NODES, Seat, TIMEOUT, found, settled};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
@@ -59,12 +59,12 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     Ok(vec![
         Figure::new("failover, median", "ms", median(taken_ms))
             .limit("shortest wait before an election", shortest as f64)
-            .bar(Bar::AtMost(1_000.0))
+            .target(Target::AtMost(1_000.0))
             .note(note),
         Figure::new("failover, worst", "ms", worst).limit("longest wait before an election", longest as f64),
         Figure::new("evaluation p99 during a failover", "ms", meanwhile)
             .limit("before it", calm)
-            .bar(Bar::AtMost(2.0 * calm))
+            .target(Target::AtMost(2.0 * calm))
             .note(evaluations),
     ])
 }
@@ -102,7 +102,7 @@ impl Trials {
             attempt += 1;
             match write(&mut writer, &format!("{trial}-{attempt}")).await {
                 Ok(()) => break,
-                Err(status) if began.elapsed() > PATIENCE => return Err(failed(status)),
+                Err(status) if began.elapsed() > TIMEOUT => return Err(failed(status)),
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }

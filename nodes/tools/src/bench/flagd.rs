@@ -15,9 +15,9 @@ use tonic::{Request, Response, Status};
 
 use super::Plan;
 use super::echo::Echo;
+use super::fixture::{ENVIRONMENT, Fixture, connect, context_of, failed, one_of};
 use super::flight::{self, Caller, IN_FLIGHT, Run, Slices};
-use super::report::{Bar, Figure, median};
-use super::world::{ENVIRONMENT, World, connect, context_of, failed, one_of};
+use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 use featureops_api::flagd::evaluation::v2::service_client::ServiceClient;
 use featureops_api::flagd::evaluation::v2::service_server::{Service, ServiceServer};
@@ -36,8 +36,8 @@ const ROUNDS: usize = 9;
 const UNITS: u64 = 4_096;
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let node = world.connect(CONNECTIONS).await?;
+    let fixture = Fixture::start(&plan.data).await?;
+    let node = fixture.connect(CONNECTIONS).await?;
     let control = one_of(&node, 0)?;
     let request = v1::SetFlagRequest { flag: Some(flag()), ..v1::SetFlagRequest::default() };
     FlagServiceClient::new(control.clone()).set_flag(request).await.map_err(failed)?;
@@ -60,14 +60,14 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         echoes.add(unary(&bare, slice).await?);
     }
     drop(echo);
-    world.stop().await;
+    fixture.stop().await;
 
     let latency = |slices: &Slices| {
         format!("p50 {:.2} ms, p99 {:.2} ms", median(&slices.p50_ms), median(&slices.p99_ms))
     };
     Ok(vec![
         Figure::beside("flagd ResolveString", "/s", &ours.rates, "bare gRPC echo", &echoes.rates)
-            .bar(Bar::Share(0.90))
+            .target(Target::Share(0.90))
             .note(format!(
                 "{CONNECTIONS} connections, {IN_FLIGHT} in flight, answers of {bytes} bytes; {}; echo {}; processor time \
                  of a call, client included: {:.1} us, echo {:.1} us",

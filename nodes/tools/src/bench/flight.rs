@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::fixture::{failed, one_of};
 use super::processor_seconds;
-use super::world::{failed, one_of};
 use crate::failure::Failure;
 
 /// Calls that wait for their answers at any time.

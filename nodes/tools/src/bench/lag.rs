@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::report::{Bar, Figure, median};
-use super::world::{
-    ARMS, CONVERSION, ENVIRONMENT, World, context_of, define_metrics, failed, one_of, start_experiment,
+use super::fixture::{
+    ARMS, CONVERSION, ENVIRONMENT, Fixture, context_of, define_metrics, failed, one_of, start_experiment,
 };
+use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::fact_service_client::FactServiceClient;
@@ -36,11 +36,11 @@ const SUCCESSES: [usize; 2] = [100, 130];
 /// How often the flag is asked for.
 const LOOK: Duration = Duration::from_millis(2);
 /// Beyond it the repeat is given up, and counts as this long.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let channels = world.connect(1).await?;
+    let fixture = Fixture::start(&plan.data).await?;
+    let channels = fixture.connect(1).await?;
     let channel = one_of(&channels, 0)?;
     define_metrics(&channel).await?;
     for repeat in 0..REPEATS {
@@ -62,26 +62,26 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         // A repeat ends at the same place after a tick: the next one begins a tenth of a tick later.
         tokio::time::sleep(tick * repeat as u32 / REPEATS as u32).await;
     }
-    world.stop().await;
+    fixture.stop().await;
 
     let longest = lags_ms.iter().copied().fold(0.0, f64::max);
     let shortest = lags_ms.iter().copied().fold(f64::INFINITY, f64::min);
     let tick_ms = tick_ms as f64;
-    let bar = Bar::AtMost(2_000.0);
+    let target = Target::AtMost(2_000.0);
     let note = format!(
         "{REPEATS} repeats from {shortest:.0} to {longest:.0} ms; cluster time ticks every {tick_ms:.0} \
          ms{}",
-        if given_up > 0 { format!("; {given_up} moved nothing within {PATIENCE:?}") } else { String::new() }
+        if given_up > 0 { format!("; {given_up} moved nothing within {TIMEOUT:?}") } else { String::new() }
     );
     let name = "mean wait for a tick";
     Ok(vec![
         Figure::new("reallocation lag, median", "ms", median(&lags_ms))
             .limit(name, tick_ms / 2.0)
-            .bar(bar)
+            .target(target)
             .note(note),
         Figure::new("reallocation lag, longest", "ms", longest)
             .limit("longest wait for a tick", tick_ms)
-            .bar(bar),
+            .target(target),
     ])
 }
 
@@ -159,8 +159,8 @@ async fn lag(channel: &Channel, repeat: usize) -> Result<(Duration, bool), Failu
         if now != before {
             return Ok((lag, true));
         }
-        if lag >= PATIENCE {
-            return Ok((PATIENCE, false));
+        if lag >= TIMEOUT {
+            return Ok((TIMEOUT, false));
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -11,9 +11,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::Plan;
+use super::fixture::{ENVIRONMENT, Fixture, context_of, failed, one_of};
 use super::flight::{self, Caller, Slices};
-use super::report::{Bar, Figure, median};
-use super::world::{ENVIRONMENT, World, context_of, failed, one_of};
+use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 
 const ROUNDS: u32 = 15;
@@ -39,8 +39,8 @@ impl Caller for Evaluator {
 }
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let (channels, host) = (world.connect(4).await?, world.node.host());
+    let fixture = Fixture::start(&plan.data).await?;
+    let (channels, host) = (fixture.connect(4).await?, fixture.node.host());
     for number in 0..FLAGS {
         let flag = v1::Flag {
             name: format!("{ENVIRONMENT}/flags/flag-{number}"),
@@ -79,10 +79,10 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         let _ = trainer.await;
         training.add(run?);
     }
-    world.stop().await;
+    fixture.stop().await;
     Ok(vec![
         Figure::beside("evaluate with usage tracking", "/s", &tracked.rates, "without", &untracked.rates)
-            .bar(Bar::Share(0.97))
+            .target(Target::Share(0.97))
             .note(format!(
                 "{FLAGS} flags, {USERS} users; CPU per call, client included: {:.2} us, without {:.2} us",
                 tracked.processor_us(),
@@ -95,7 +95,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             "no training",
             &tracked.p99_ms,
         )
-        .bar(Bar::AtMost(1.1 * median(&tracked.p99_ms)))
+        .target(Target::AtMost(1.1 * median(&tracked.p99_ms)))
         .note("the risk model trains continuously on 10,000 simulated rollouts, on a learner's thread"),
     ])
 }

@@ -6,8 +6,8 @@ use featureops_proto::v1;
 use tokio::time::Instant;
 
 use super::Plan;
-use super::report::{Bar, Figure, median};
-use super::world::{ENVIRONMENT, World, failed, one_of};
+use super::fixture::{ENVIRONMENT, Fixture, failed, one_of};
+use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 
 const PAGES: [&str; 8] = ["checkout", "cart", "signup", "search", "product", "home", "account", "help"];
@@ -21,8 +21,8 @@ fn descriptions() -> impl Iterator<Item = String> {
 }
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let mut client = MemoryServiceClient::new(one_of(&world.connect(1).await?, 0)?);
+    let fixture = Fixture::start(&plan.data).await?;
+    let mut client = MemoryServiceClient::new(one_of(&fixture.connect(1).await?, 0)?);
     let entry = |(number, description): (u32, String)| {
         let lift = f64::from(number * 37 % 101) / 500.0 - 0.1;
         let effects = vec![v1::MemoryEffect {
@@ -48,15 +48,15 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         }
         times.push(start.elapsed().as_secs_f64() * 1e3);
     }
-    world.stop().await;
+    fixture.stop().await;
     let first = times.remove(0);
     Ok(vec![
-        Figure::new("memory search, 10,000 experiments", "ms", median(&times)).bar(Bar::AtMost(50.0)).note(
-            format!(
+        Figure::new("memory search, 10,000 experiments", "ms", median(&times))
+            .target(Target::AtMost(50.0))
+            .note(format!(
                 "the median of 50 queries that match every experiment; the slowest took {:.1} ms",
                 times.iter().copied().fold(0.0, f64::max)
-            ),
-        ),
+            )),
         Figure::new("memory search after a change", "ms", first)
             .note("includes fitting the priors and building the index"),
     ])

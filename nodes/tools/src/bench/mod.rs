@@ -9,14 +9,14 @@
 //!   failover   three nodes of their own processes, the leader killed; only when it is asked for
 //!   replicated three such nodes   beside  the bare log engine, and a three-member etcd; only when it is asked for
 //!   owners     five nodes of their own processes and 1,000 experiments, one killed; only when it is asked for
-//!   ledger     the fold alone         beside  bare memory, as large, touched as randomly
-//!   fleet      the fold alone, with 38.9 million units; only when it is asked for
+//!   ledger     the state machine      beside  bare memory, as large, touched as randomly
+//!   fleet      the state machine alone, with 38.9 million units; only when it is asked for
 //!   analyze    a file of ten million rows   beside  a bare loop over its records, and sums beside GrowthBook's Python; only when it is asked for
 //!   peeking    simulated experiments, looked at again and again; only when it is asked for
 //! ```
 //!
 //! Measured and limit take turns (A B A B …), so that whatever else the machine does falls on both; shown is the median,
-//! and the median of the rounds' ratios. It measures and does not judge: a figure short of its bar says so, and the
+//! and the median of the rounds' ratios. It measures and does not judge: a figure short of its target says so, and the
 //! command still succeeds.
 
 mod analyze;
@@ -27,12 +27,12 @@ mod detection;
 mod echo;
 mod etcd;
 mod evaluate;
+mod events;
 mod experiments;
-mod facts;
 mod failover;
+mod fixture;
 mod flagd;
 mod flight;
-mod fold;
 mod lag;
 mod learning;
 mod ledger;
@@ -47,9 +47,9 @@ mod report;
 mod scale;
 mod seats;
 mod shared;
+mod state_machine;
 mod sticky;
 mod uplift;
-mod world;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -240,7 +240,7 @@ async fn run_benchmarks(output: Option<Output>, args: BenchArgs) -> Result<(), F
             Measurement::Learning => learning::measure(&plan).await?,
             Measurement::Detection => detection::speed(),
             Measurement::Canary => detection::accuracy(),
-            Measurement::Facts => facts::measure(&plan).await?,
+            Measurement::Facts => events::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,
             Measurement::Ask => ask::measure(args.corpus.as_deref())?,
             Measurement::Scale => scale::measure(&plan).await?,

@@ -21,9 +21,9 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::report::{Bar, Figure, median};
+use super::fixture::{ENVIRONMENT, failed, folder};
+use super::report::{Figure, Target, median};
 use super::seats::{Seat, found, settled};
-use super::world::{ENVIRONMENT, failed, folder};
 use crate::failure::Failure;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
@@ -35,7 +35,7 @@ const WRITERS: usize = 32;
 /// Of each kind: the leader, and another.
 const TRIALS: usize = 3;
 /// Longest wait for owners to be where they should be: a fifth of them moves 64 a second.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 /// Experiments that share a metric: 64 may.
 pub const PER_METRIC: usize = 50;
@@ -62,7 +62,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         let worst = taken_ms.iter().copied().fold(0.0, f64::max);
         Figure::new(name, "ms", worst)
             .limit("silence after which a node is down", DOWN_AFTER_MS as f64)
-            .bar(Bar::AtMost(5_000.0))
+            .target(Target::AtMost(5_000.0))
             .note(format!(
                 "{EXPERIMENTS} experiments, {TRIALS} kills, median {:.0} ms; {NODES} processes share this machine",
                 median(taken_ms)
@@ -157,8 +157,8 @@ async fn spread(seats: &[Seat]) -> Result<f64, Failure> {
                 return Ok(f64::from(most) * NODES as f64 / EXPERIMENTS as f64);
             }
         }
-        if began.elapsed() > PATIENCE {
-            return Err(Failure::internal(format!("the owners were not spread within {PATIENCE:?}")));
+        if began.elapsed() > TIMEOUT {
+            return Err(Failure::internal(format!("the owners were not spread within {TIMEOUT:?}")));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -182,8 +182,8 @@ async fn trial_of(seats: &mut [Seat], victim: usize) -> Result<Duration, Failure
         if placed && running as usize == EXPERIMENTS {
             break began.elapsed();
         }
-        if began.elapsed() > PATIENCE {
-            return Err(Failure::internal(format!("node {dead} keeps its owners for {PATIENCE:?}")));
+        if began.elapsed() > TIMEOUT {
+            return Err(Failure::internal(format!("node {dead} keeps its owners for {TIMEOUT:?}")));
         }
         tokio::time::sleep(LOOK).await;
     };

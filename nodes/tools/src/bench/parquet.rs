@@ -8,7 +8,7 @@ use featureops_datafile::Options;
 
 use super::Plan;
 use super::analyze::{ROWS, layout};
-use super::report::{Bar, Figure};
+use super::report::{Figure, Target};
 use crate::analyze::{MetricKind, read_file};
 use crate::failure::Failure;
 
@@ -63,6 +63,6 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     }
     Ok(vec![
         Figure::beside("Parquet rows analyzed", "rows/s", &ours, "DuckDB", &theirs)
-            .bar(Bar::Share(2.0 / 3.0)),
+            .target(Target::Share(2.0 / 3.0)),
     ])
 }

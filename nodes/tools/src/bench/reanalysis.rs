@@ -13,7 +13,7 @@ use featureops_decision::chance::Chance;
 use serde_json::{Value, json};
 
 use super::Plan;
-use super::report::{Bar, Figure};
+use super::report::{Figure, Target};
 use crate::analyze::{AnalyzeArgs, Layout, Read, Report, read_file};
 use crate::failure::Failure;
 use crate::session::progress;
@@ -44,15 +44,15 @@ fn arguments(path: &Path, method: &str) -> Result<AnalyzeArgs, Failure> {
 }
 
 fn write(path: &Path) -> std::io::Result<()> {
-    let mut chance = Chance::from_seed(4);
+    let mut rng = Chance::from_seed(4);
     let mut text = String::from("arm,segment");
     (0..METRICS).for_each(|metric| text.push_str(&format!(",m{metric}")));
     text.push('\n');
     for _ in 0..ROWS {
-        let bits = chance.bits();
+        let bits = rng.bits();
         text.push_str(&format!("{},{}", bits % ARMS, (bits >> 32) % SEGMENTS));
         for _ in 0..METRICS {
-            text.push_str(&format!(",{}", 100 + chance.bits() % 900));
+            text.push_str(&format!(",{}", 100 + rng.bits() % 900));
         }
         text.push('\n');
     }
@@ -151,7 +151,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             times.push(started.elapsed().as_secs_f64() * 1e3);
         }
         let measured = super::report::median(&times);
-        let mut figure = Figure::new(name, "ms", measured).bar(Bar::AtMost(most));
+        let mut figure = Figure::new(name, "ms", measured).target(Target::AtMost(most));
         if let Some(seconds) = theirs.as_ref().and_then(|all| all.get(method)).and_then(Value::as_f64) {
             figure = figure.note(format!(
                 "{:.0} times as fast as gbstats, which took {:.0} ms for the relative tests alone",

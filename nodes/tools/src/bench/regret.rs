@@ -5,7 +5,7 @@ use featureops_bandits::search::branin_regret;
 use featureops_bandits::simulate::{Drift, Scenario};
 use featureops_proto::v1::{BanditSettings, bandit_settings::Algorithm};
 
-use super::report::{Bar, Figure, median};
+use super::report::{Figure, Target, median};
 use crate::bandit::for_seeds;
 use crate::failure::Failure;
 
@@ -39,7 +39,7 @@ pub fn measure() -> Result<Vec<Figure>, Failure> {
             "standard error {:.1}, p95 {:.0}; {:.1} with a 5% control floor",
             free.sem, free.p95, floored.mean
         );
-        figures.push(Figure::new(name, "", free.mean).bar(Bar::AtMost(target)).note(note));
+        figures.push(Figure::new(name, "", free.mean).target(Target::AtMost(target)).note(note));
     }
     let settings = Some(BanditSettings { algorithm: Algorithm::TopTwo.into(), ..Default::default() });
     let race = Scenario { settings, stop_at: Some(0.98), ..Scenario::new(&THREE, 100_000) };
@@ -51,11 +51,11 @@ pub fn measure() -> Result<Vec<Figure>, Failure> {
     );
     figures.push(
         Figure::new("users to find the best arm, top-two", "", users.mean)
-            .bar(Bar::AtMost(11_000.0))
+            .target(Target::AtMost(11_000.0))
             .note(note),
     );
     let branin = median(&for_seeds(0, 20, &branin_regret)?);
     let note = format!("{branin:.4}: the median of 20 seeds after 30 evaluations");
-    figures.push(Figure::new("simple regret, Branin", "", branin).bar(Bar::AtMost(0.1)).note(note));
+    figures.push(Figure::new("simple regret, Branin", "", branin).target(Target::AtMost(0.1)).note(note));
     Ok(figures)
 }

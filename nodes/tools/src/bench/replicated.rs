@@ -1,4 +1,4 @@
-//! What three nodes replicate: facts in batches, and single writes of flags beside those of a three-member etcd.
+//! What three nodes replicate: events in batches, and single writes of flags beside those of a three-member etcd.
 //!
 //! ```text
 //!   4 producers x 4 batches in flight x 1,000 outcomes, over all nodes:    three nodes | bare log engine | … rounds
@@ -17,11 +17,11 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::etcd::{Etcds, Putting};
-use super::facts::{self, Engine, Producers, UNITS};
+use super::events::{self, Engine, Producers, UNITS};
+use super::fixture::{ENVIRONMENT, connect, define_metrics, folder, one_of, settled_units, start_experiment};
 use super::flight::{self, Caller, IN_FLIGHT, Slices};
-use super::report::{Bar, Figure, median};
+use super::report::{Figure, Target, median};
 use super::seats::{NODES, Seat, found, settled};
-use super::world::{ENVIRONMENT, connect, define_metrics, folder, one_of, settled_units, start_experiment};
 use super::{Plan, processor_seconds};
 use crate::failure::Failure;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
@@ -37,7 +37,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let channels = over(&seats.iter().map(Seat::address).collect::<Result<Vec<_>, _>>()?).await?;
     let control = one_of(&channels, leader)?;
 
-    let mut figures = vec![facts(plan, &channels, &control).await?];
+    let mut figures = vec![events(plan, &channels, &control).await?];
     let etcds = Etcds::start(place.path(), plan.etcd.as_deref()).await?;
     figures.push(writes(plan, &channels, etcds.as_ref()).await?);
     Ok(figures)
@@ -52,15 +52,15 @@ async fn over(addresses: &[SocketAddr]) -> Result<Vec<Channel>, Failure> {
     Ok(channels)
 }
 
-async fn facts(plan: &Plan, channels: &[Channel], control: &Channel) -> Result<Figure, Failure> {
+async fn events(plan: &Plan, channels: &[Channel], control: &Channel) -> Result<Figure, Failure> {
     define_metrics(control).await?;
-    start_experiment(control, facts::EXPERIMENT, Policy::Fixed).await?;
-    let receipts = facts::expose(control).await?;
-    let exposed = settled_units(control, facts::EXPERIMENT).await?;
+    start_experiment(control, events::EXPERIMENT, Policy::Fixed).await?;
+    let receipts = events::expose(control).await?;
+    let exposed = settled_units(control, events::EXPERIMENT).await?;
     if exposed < UNITS as u64 {
         return Err(Failure::internal(format!("{exposed} of {UNITS} exposures arrived in the log")));
     }
-    let producers = Producers::new("replicated", facts::outcomes(&receipts, false));
+    let producers = Producers::new("replicated", events::outcomes(&receipts, false));
     let engine = Engine::open(&plan.data)?;
     let slice = plan.slice(2 * ROUNDS as u32);
     producers.unary(channels, Duration::from_millis(300)).await?;
@@ -68,12 +68,12 @@ async fn facts(plan: &Plan, channels: &[Channel], control: &Channel) -> Result<F
     let processor_before = processor_seconds();
     for _ in 0..ROUNDS {
         ours.push(producers.unary(channels, slice).await?);
-        bare.push(engine.write(facts::command_bytes(false), slice).await?);
+        bare.push(engine.write(events::command_bytes(false), slice).await?);
     }
     let used = processor_seconds() - processor_before;
     let seconds = slice.as_secs_f64() * 2.0 * ROUNDS as f64;
     Ok(Figure::beside("facts on three nodes", "/s", &ours, "bare log engine", &bare)
-        .bar(Bar::AtLeast(100_000.0))
+        .target(Target::AtLeast(100_000.0))
         .note(format!(
             "batches go to all three nodes, each event durable on two before it is acknowledged; producers \
              and bare engine, in this process, used {:.0}% of a core meanwhile",
@@ -120,7 +120,7 @@ async fn writes(plan: &Plan, channels: &[Channel], etcds: Option<&Etcds>) -> Res
         ours.add(write(slice).await?);
         theirs.add(put(slice).await?);
     }
-    Ok(Figure::beside(name, "/s", &ours.rates, "etcd, three members", &theirs.rates).bar(Bar::Share(2.0)).note(
+    Ok(Figure::beside(name, "/s", &ours.rates, "etcd, three members", &theirs.rates).target(Target::Share(2.0)).note(
         format!(
             "{IN_FLIGHT} writers over all members, {VALUE_BYTES} bytes a write; p50 {:.1} ms, p99 {:.1} ms; etcd {:.1} and {:.1} ms",
             median(&ours.p50_ms),

@@ -1,6 +1,6 @@
-//! Figures: what was measured, its limit, its bar, and whether the bar was reached.
+//! Figures: what was measured, its limit, its target, and whether the target was reached.
 //!
-//! The limit is what the same machine gave in the same run with nothing of ours in the way; the bar is what was promised.
+//! The limit is what the same machine gave in the same run with nothing of ours in the way; the target is what was promised.
 //! A figure may have either, both or none.
 
 use serde_json::{Value, json as object};
@@ -11,7 +11,7 @@ use crate::render::{count_text, number_text};
 
 /// What was promised.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Bar {
+pub enum Target {
     /// This share of the limit, or more.
     Share(f64),
     /// This, or more.
@@ -28,14 +28,14 @@ pub struct Figure {
     measured: f64,
     limit: Option<(&'static str, f64)>,
     ratio: Option<f64>,
-    bar: Option<Bar>,
+    target: Option<Target>,
     note: String,
 }
 
 impl Figure {
-    /// A figure with neither limit nor bar.
+    /// A figure with neither limit nor target.
     pub fn new(name: &'static str, unit: &'static str, measured: f64) -> Self {
-        Self { name, unit, measured, limit: None, ratio: None, bar: None, note: String::new() }
+        Self { name, unit, measured, limit: None, ratio: None, target: None, note: String::new() }
     }
 
     /// The median of `measured` beside that of `limit`, whose slices took turns with it.
@@ -68,8 +68,8 @@ impl Figure {
     }
 
     /// With what was promised.
-    pub fn bar(mut self, bar: Bar) -> Self {
-        self.bar = Some(bar);
+    pub fn target(mut self, target: Target) -> Self {
+        self.target = Some(target);
         self
     }
 
@@ -79,29 +79,29 @@ impl Figure {
         self
     }
 
-    /// Whether the bar was reached; `None` without one.
+    /// Whether the target was reached; `None` without one.
     fn reached(&self) -> Option<bool> {
-        self.bar.map(|bar| match bar {
-            Bar::Share(share) => self.ratio.is_some_and(|ratio| ratio >= share),
-            Bar::AtLeast(least) => self.measured >= least,
-            Bar::AtMost(most) => self.measured <= most,
+        self.target.map(|target| match target {
+            Target::Share(share) => self.ratio.is_some_and(|ratio| ratio >= share),
+            Target::AtLeast(least) => self.measured >= least,
+            Target::AtMost(most) => self.measured <= most,
         })
     }
 
-    fn bar_text(&self) -> String {
-        match self.bar {
+    fn target_text(&self) -> String {
+        match self.target {
             None => String::new(),
-            Some(Bar::Share(share)) => format!("≥ {:.0}%", share * 100.0),
-            Some(Bar::AtLeast(least)) => format!("≥ {}", amount(least)),
-            Some(Bar::AtMost(most)) => format!("≤ {}", amount(most)),
+            Some(Target::Share(share)) => format!("≥ {:.0}%", share * 100.0),
+            Some(Target::AtLeast(least)) => format!("≥ {}", amount(least)),
+            Some(Target::AtMost(most)) => format!("≤ {}", amount(most)),
         }
     }
 
     fn json(&self) -> Value {
-        let bar = self.bar.map(|bar| match bar {
-            Bar::Share(share) => object!({ "share_of_limit_at_least": share }),
-            Bar::AtLeast(least) => object!({ "at_least": least }),
-            Bar::AtMost(most) => object!({ "at_most": most }),
+        let target = self.target.map(|target| match target {
+            Target::Share(share) => object!({ "share_of_limit_at_least": share }),
+            Target::AtLeast(least) => object!({ "at_least": least }),
+            Target::AtMost(most) => object!({ "at_most": most }),
         });
         object!({
             "figure": self.name,
@@ -109,7 +109,7 @@ impl Figure {
             "measured": self.measured,
             "limit": self.limit.map(|(name, value)| object!({ "of": name, "value": value })),
             "ratio": self.ratio,
-            "bar": bar,
+            "bar": target,
             "reached": self.reached(),
             "note": self.note,
         })
@@ -156,7 +156,7 @@ pub fn table(page: &mut Page, figures: &[Figure]) {
                 Cell::number(limit),
                 Cell::new(of),
                 Cell::number(figure.ratio.map_or_else(String::new, |ratio| format!("{:.0}%", ratio * 100.0))),
-                Cell::new(figure.bar_text()),
+                Cell::new(figure.target_text()),
                 Cell::new(verdict).tone(tone),
             ]
         })
@@ -191,12 +191,12 @@ mod tests {
     fn the_ratio_is_that_of_the_rounds() {
         // The machine halves its speed in the middle of the run: the ratio does not care.
         let figure = Figure::beside("evaluate", "/s", &[90.0, 45.0, 44.0], "echo", &[100.0, 50.0, 50.0])
-            .bar(Bar::Share(0.85));
+            .target(Target::Share(0.85));
         assert_eq!((figure.measured, figure.ratio), (45.0, Some(0.9)));
         assert_eq!(figure.reached(), Some(true));
-        assert_eq!(figure.clone().bar(Bar::Share(0.91)).reached(), Some(false));
-        assert_eq!(figure.clone().bar(Bar::AtMost(44.9)).reached(), Some(false));
-        assert_eq!(figure.bar(Bar::AtLeast(45.0)).reached(), Some(true));
+        assert_eq!(figure.clone().target(Target::Share(0.91)).reached(), Some(false));
+        assert_eq!(figure.clone().target(Target::AtMost(44.9)).reached(), Some(false));
+        assert_eq!(figure.target(Target::AtLeast(45.0)).reached(), Some(true));
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn a_short_figure_says_so() {
         let mut page = Page::new(false);
-        table(&mut page, &[Figure::new("lag", "ms", 2_500.0).bar(Bar::AtMost(2_000.0)).note("of 10")]);
+        table(&mut page, &[Figure::new("lag", "ms", 2_500.0).target(Target::AtMost(2_000.0)).note("of 10")]);
         let text = page.into_text();
         assert!(text.contains("2,500") && text.contains("≤ 2,000") && text.contains("missed"), "{text}");
         assert!(text.contains("lag: of 10"), "{text}");

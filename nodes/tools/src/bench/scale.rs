@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Plan;
-use super::report::{Bar, Figure};
-use super::world::{ENVIRONMENT, connect, context_of, failed, folder, one_of};
+use super::fixture::{ENVIRONMENT, connect, context_of, failed, folder, one_of};
+use super::report::{Figure, Target};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
@@ -31,7 +31,7 @@ const CONNECTIONS: usize = 4;
 /// A snapshot on the way, so that the restart reads one and a rest of the log.
 const SNAPSHOT_EVERY: usize = 6_000;
 /// How long a start may take at all.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks at /readyz.
 const LOOK: Duration = Duration::from_millis(2);
 const MIB: f64 = 1_048_576.0;
@@ -66,7 +66,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     Ok(vec![
         Figure::new("memory, 10,000 flags", "MiB", mib(used_bytes))
             .limit("the empty node", mib(empty_bytes))
-            .bar(Bar::AtMost(150.0))
+            .target(Target::AtMost(150.0))
             .note(format!(
                 "resident after the restart and an evaluation of all flags; {:.0} MiB when ready, {:.0} \
                  MiB in the process that wrote them ({:.0} flags/s)",
@@ -76,7 +76,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             )),
         Figure::new("start to ready, 10,000 flags", "s", restart.as_secs_f64())
             .limit("the empty node", first_start.as_secs_f64())
-            .bar(Bar::AtMost(2.0))
+            .target(Target::AtMost(2.0))
             .note(format!("after kill -9, from a snapshot at {SNAPSHOT_EVERY} entries and the log after it")),
     ])
 }
@@ -127,14 +127,14 @@ impl Process {
             }
             line
         });
-        let line = tokio::time::timeout(PATIENCE, line).await.ok().and_then(Result::ok).unwrap_or_default();
+        let line = tokio::time::timeout(TIMEOUT, line).await.ok().and_then(Result::ok).unwrap_or_default();
         let address = line.split_once("http://").and_then(|(_, rest)| rest.split(',').next());
         process.address = address.and_then(|address| address.trim().parse().ok()).ok_or_else(|| {
             Failure::internal(format!("the node did not say where it serves: '{}'", line.trim()))
         })?;
         while !ready(process.address).await {
-            if began.elapsed() > PATIENCE {
-                return Err(Failure::internal(format!("the node was not ready within {PATIENCE:?}")));
+            if began.elapsed() > TIMEOUT {
+                return Err(Failure::internal(format!("the node was not ready within {TIMEOUT:?}")));
             }
             tokio::time::sleep(LOOK).await;
         }

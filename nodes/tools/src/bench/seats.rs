@@ -8,15 +8,15 @@ use featureops_proto::v1::{Cluster, GetClusterRequest, PromoteMemberRequest};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use super::fixture::{connect, failed, one_of};
 use super::scale::Process;
-use super::world::{connect, failed, one_of};
 use crate::failure::Failure;
 use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
 
 /// How many are the usual cluster.
 pub const NODES: usize = 3;
 /// Longest wait for anything.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One of the nodes over its lives.
 pub struct Seat {
@@ -88,7 +88,7 @@ async fn promote(seat: &Seat, node: u64) -> Result<(), Failure> {
         let request = PromoteMemberRequest { node, ..PromoteMemberRequest::default() };
         match client.promote_member(request).await {
             Ok(_) => return Ok(()),
-            Err(status) if began.elapsed() > PATIENCE => return Err(failed(status)),
+            Err(status) if began.elapsed() > TIMEOUT => return Err(failed(status)),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
@@ -112,8 +112,8 @@ pub async fn settled(seats: &[Seat]) -> Result<usize, Failure> {
                 return Ok(usize::try_from(leading.node.saturating_sub(1)).unwrap_or(0));
             }
         }
-        if began.elapsed() > PATIENCE {
-            return Err(Failure::internal(format!("the nodes did not settle within {PATIENCE:?}")));
+        if began.elapsed() > TIMEOUT {
+            return Err(Failure::internal(format!("the nodes did not settle within {TIMEOUT:?}")));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

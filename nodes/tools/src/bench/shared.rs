@@ -1,4 +1,4 @@
-//! Facts of a metric that many experiments share: an outcome by unit counts in each of them.
+//! Events of a metric that many experiments share: an outcome by unit counts in each of them.
 //!
 //! ```text
 //!   one outcome by unit    -> 1 | 10 | 50 running experiments that declare the metric and hold the unit
@@ -13,10 +13,10 @@ use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{Exposure, GetExperimentStatusRequest, ReportExposuresRequest};
 use tonic::transport::Channel;
 
-use super::facts::{EXPERIMENT, Engine, Producers, UNITS, command_bytes, unit};
+use super::events::{EXPERIMENT, Engine, Producers, UNITS, command_bytes, unit};
+use super::fixture::{ARMS, ENVIRONMENT, failed, one_of, start_experiment};
 use super::processor_seconds;
-use super::report::{Bar, Figure};
-use super::world::{ARMS, ENVIRONMENT, failed, one_of, start_experiment};
+use super::report::{Figure, Target};
 use crate::failure::Failure;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_api::rpc::fact_service_client::FactServiceClient;
@@ -61,7 +61,7 @@ pub async fn measure(
         }
         let row = |name, measured: &[f64], cost: &Cost| {
             Figure::beside(name, "/s", measured, "bare log engine", &bare)
-                .bar(Bar::AtLeast(100_000.0))
+                .target(Target::AtLeast(100_000.0))
                 .note(format!("{:.2} µs of CPU per event, clients included", cost.microseconds()))
         };
         figures.push(row(unit_row, &unit, &unit_cost));
@@ -70,25 +70,25 @@ pub async fn measure(
     Ok(figures)
 }
 
-/// Processor time of this process over facts.
+/// Processor time of this process over events.
 #[derive(Default)]
 struct Cost {
     seconds: f64,
-    facts: f64,
+    events: f64,
 }
 
 impl Cost {
-    /// Adds a slice that says its facts a second.
+    /// Adds a slice that says its events a second.
     async fn of(&mut self, slice: impl Future<Output = Result<f64, Failure>>) -> Result<f64, Failure> {
         let (before, began) = (processor_seconds(), tokio::time::Instant::now());
         let rate = slice.await?;
-        self.facts += rate * began.elapsed().as_secs_f64();
+        self.events += rate * began.elapsed().as_secs_f64();
         self.seconds += processor_seconds() - before;
         Ok(rate)
     }
 
     fn microseconds(&self) -> f64 {
-        if self.facts > 0.0 { self.seconds / self.facts * 1e6 } else { 0.0 }
+        if self.events > 0.0 { self.seconds / self.events * 1e6 } else { 0.0 }
     }
 }
 

@@ -9,11 +9,11 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::flight::{self, Caller, Slices};
-use super::report::{Bar, Figure};
-use super::world::{
-    ARMS, CONVERSION, ENVIRONMENT, World, context_of, define_metrics, failed, one_of, start_experiment,
+use super::fixture::{
+    ARMS, CONVERSION, ENVIRONMENT, Fixture, context_of, define_metrics, failed, one_of, start_experiment,
 };
+use super::flight::{self, Caller, Slices};
+use super::report::{Figure, Target};
 use crate::failure::Failure;
 
 const STICKY: &str = "sticky";
@@ -24,8 +24,8 @@ const BATCH: u64 = 4_000;
 const ROUNDS: u32 = 15;
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let channels = world.connect(4).await?;
+    let fixture = Fixture::start(&plan.data).await?;
+    let channels = fixture.connect(4).await?;
     let control = one_of(&channels, 0)?;
     define_metrics(&control).await?;
     for (flag, policy) in [(STICKY, Policy::Thompson), (PLAIN, Policy::Fixed)] {
@@ -41,7 +41,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             slices.add(flight::unary(&channels, plan.slice(2 * ROUNDS), caller).await?);
         }
     }
-    world.stop().await;
+    fixture.stop().await;
     let note = format!(
         "{USERS} enrolled users; CPU per call {:.1} us, without {:.1} us",
         sticky.processor_us(),
@@ -49,7 +49,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     );
     Ok(vec![
         Figure::beside("evaluate, sticky", "/s", &sticky.rates, "not sticky", &plain.rates)
-            .bar(Bar::Share(0.95))
+            .target(Target::Share(0.95))
             .note(note),
     ])
 }

@@ -4,7 +4,7 @@ use featureops_uplift::synthetic::{Mode, generate, pehe};
 use featureops_uplift::{Options, fit};
 use tokio::time::Instant;
 
-use super::report::{Bar, Figure};
+use super::report::{Figure, Target};
 use crate::failure::Failure;
 
 const SEEDS: u32 = 5;
@@ -24,7 +24,7 @@ pub fn measure() -> Result<Vec<Figure>, Failure> {
         let (mean, seconds) = (total / f64::from(SEEDS), (start.elapsed() / SEEDS).as_secs_f64());
         let note =
             format!("{mean:.3}, out of fold, over {SEEDS} data sets of 5,000 users; {seconds:.1} s per fit");
-        figures.push(Figure::new(name, "", mean).bar(Bar::AtMost(target)).note(note));
+        figures.push(Figure::new(name, "", mean).target(Target::AtMost(target)).note(note));
     }
     Ok(figures)
 }

@@ -1,4 +1,4 @@
-//! `outcome send` and `exposure send`: facts from a file or standard input, each counted once.
+//! `outcome send` and `exposure send`: events from a file or standard input, each counted once.
 //!
 //! ```text
 //! table rows -> spool -> batches of 1,000 -> sender (bounded window, same sequence on every retry)
@@ -6,7 +6,7 @@
 //!
 //! A batch is named by (producer, sequence), and the server counts a name once. So that repeating the whole command after
 //! a failure counts nothing twice, both follow from the content: the producer is a hash of what is sent, the sequence the
-//! batch's place in it. The consequence is said in the help: the same events are the same facts. A file that grew is another
+//! batch's place in it. The consequence is said in the help: the same input gives the same events. A file that grew is another
 //! file; send only the new lines, or name the producer.
 
 pub mod batch;

@@ -240,22 +240,22 @@ pub(super) async fn send_judged(
 
 /// One batch, repeated under the same name until answered.
 async fn report(client: &Client, batch: Batch) -> Result<v1::ReportFactsResponse, Failure> {
-    let facts = batch.facts;
+    let events = batch.facts;
     let intent = Intent::Write { repeat_with: "" };
-    if facts.outcomes.is_empty() {
+    if events.outcomes.is_empty() {
         let request = v1::ReportExposuresRequest {
-            environment: facts.environment,
-            producer: facts.producer,
-            sequence: facts.sequence,
-            exposures: facts.exposures,
+            environment: events.environment,
+            producer: events.producer,
+            sequence: events.sequence,
+            exposures: events.exposures,
         };
         return client.call(intent, request, unary).await;
     }
     let request = v1::ReportOutcomesRequest {
-        environment: facts.environment,
-        producer: facts.producer,
-        sequence: facts.sequence,
-        outcomes: facts.outcomes,
+        environment: events.environment,
+        producer: events.producer,
+        sequence: events.sequence,
+        outcomes: events.outcomes,
     };
     client.call(intent, request, unary).await
 }

@@ -5,7 +5,7 @@
 //!              \-> analysis (n, mean, difference, SE, computed here, naively) ----- compare ------ status <-/
 //! ```
 //!
-//! The point is distrust: the second computation shares nothing with the node's, so agreement to 1e-6 says that facts
+//! The point is distrust: the second computation shares nothing with the node's, so agreement to 1e-6 says that events
 //! were counted once, joined to the right arm, and summed exactly, whatever the order and however often they were sent.
 
 mod analysis;

@@ -78,10 +78,10 @@ impl Driver {
 
     /// Sends one batch, and returns the verdicts of the events that were not counted.
     pub fn send(&mut self, fill: impl FnOnce(&mut log::Batch)) -> Vec<v1::Verdict> {
-        let mut facts = batch(&format!("sender-{}", self.log.len()), 1);
-        facts.events = Some(log::EventLog::default());
-        fill(&mut facts);
-        let reply = self.ingest(vec![facts]).remove(0);
+        let mut events = batch(&format!("sender-{}", self.log.len()), 1);
+        events.events = Some(log::EventLog::default());
+        fill(&mut events);
+        let reply = self.ingest(vec![events]).remove(0);
         assert_eq!(reply.refusal, None);
         reply.verdicts.iter().map(log::DoorVerdict::verdict).collect()
     }

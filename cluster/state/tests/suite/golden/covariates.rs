@@ -93,7 +93,7 @@ fn every_message_reads_and_writes_its_golden_bytes() {
     golden.has_nothing_else();
 }
 
-/// Before and after the fold.
+/// Before and after compaction.
 #[test]
 fn a_state_with_them_is_read_and_written_again_as_its_golden_bytes() {
     let mut driver = Driver::new();
@@ -118,7 +118,7 @@ fn a_state_with_them_is_read_and_written_again_as_its_golden_bytes() {
     let metrics = ["conversion", "revenue", "spend"].map(|name| driver.metric(name));
     let mut golden = Golden::open("sections/covariates");
     for (place, sequence) in [("before", 1), ("after", 2)] {
-        let mut facts = batch("shop", sequence);
+        let mut events = batch("shop", sequence);
         let exposure = |arm: u32, unit_hash: u64, values: &[Option<i64>]| log::ExposureFact {
             experiment: 1,
             arm,
@@ -126,7 +126,7 @@ fn a_state_with_them_is_read_and_written_again_as_its_golden_bytes() {
             covariates: told(values),
             ..log::ExposureFact::default()
         };
-        facts.exposures = vec![
+        events.exposures = vec![
             exposure(0, 5 + sequence, &[Some(40), None]),
             exposure(1, 9 + sequence, &[Some(0), Some(2_000_000)]),
             exposure(sequence as u32 % 2, 20, &[Some(-3), Some(1)]),
@@ -134,9 +134,14 @@ fn a_state_with_them_is_read_and_written_again_as_its_golden_bytes() {
         for (unit, metric, value) in [(5, 0, 1), (5, 1, 700), (9, 2, 30_000), (9, 2, -200), (20, 1, -9)] {
             let unit_hash = (if unit == 20 { unit } else { unit + sequence }) << 56;
             let metric = metrics[metric];
-            facts.outcomes.push(log::OutcomeFact { metric, unit_hash, value, ..log::OutcomeFact::default() });
+            events.outcomes.push(log::OutcomeFact {
+                metric,
+                unit_hash,
+                value,
+                ..log::OutcomeFact::default()
+            });
         }
-        driver.ingest(vec![facts]);
+        driver.ingest(vec![events]);
         if place == "after" {
             let budgets = v1::Budgets { experiment_sums: 1, ..v1::Budgets::default() };
             driver.done(entry::Command::SetBudgets(log::SetBudgets {

@@ -83,7 +83,7 @@ fn every_record_reads_and_writes_its_golden_bytes() {
     golden.keeps("header_restored", &HeaderRecord { feature_level: 2, restored: Some(restored), ..header() });
     golden.keeps("backup", &crate::golden::entries::backup());
     golden.keeps("header_budgets", &HeaderRecord { budgets: Some(budgets()), ..header() });
-    golden.keeps("ledger_folded", &ledger_folded());
+    golden.keeps("ledger_folded", &ledger_compacted());
     golden.keeps("clusters", &ClustersRecord { experiment: 3, sums: vec![vec![1, 2], Vec::new()] });
     golden.keeps("shard_packed", &ShardRecord { rows: Vec::new(), packed_rows: vec![7, 8], ..shard() });
     golden.keeps("decision_thinned", &decision_thinned());

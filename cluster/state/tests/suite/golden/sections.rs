@@ -131,7 +131,7 @@ fn a_state_is_read_and_written_again_as_its_golden_bytes() {
     for kept in &sections {
         let again = written.iter().find(|section| section.name == kept.name);
         assert_eq!(again, Some(kept), "{}: bytes changed", kept.name);
-        // Of what the fold writes only this is compared: a packing that is read and written otherwise, alike, would pass.
+        // Of what the state machine writes only this is compared: a packing that is read and written otherwise, alike, would pass.
         if kept.name.matches('/').count() == 2 {
             assert_eq!(made(&kept.name), kept.bytes, "{}: packing changed", kept.name);
         }
@@ -160,10 +160,10 @@ fn a_state_with_packed_rows_and_clusters_is_read_and_written_again_as_its_golden
     // Two shards of 300 units that are kept, one that leaves.
     let units = (0..900_u64)
         .map(|unit| ((unit % 3 * 100) << 56) | ((unit * unit * 0x1_2345_6789) & 0xffff_ffff_ffff));
-    let mut facts = batch("shop", 1);
+    let mut events = batch("shop", 1);
     for (index, unit_hash) in (0..).zip(units) {
         let (arm, minute) = (index % 2, minute - index % 50);
-        facts.exposures.push(ExposureFact {
+        events.exposures.push(ExposureFact {
             index,
             experiment,
             arm,
@@ -172,7 +172,7 @@ fn a_state_with_packed_rows_and_clusters_is_read_and_written_again_as_its_golden
             ..ExposureFact::default()
         });
         let value = i64::from(index) - 300;
-        facts.outcomes.push(OutcomeFact {
+        events.outcomes.push(OutcomeFact {
             index,
             metric: revenue,
             unit_hash,
@@ -181,7 +181,7 @@ fn a_state_with_packed_rows_and_clusters_is_read_and_written_again_as_its_golden
             ..OutcomeFact::default()
         });
     }
-    driver.ingest(vec![facts]);
+    driver.ingest(vec![events]);
     let mut golden = Golden::open("sections/full");
     let written = driver.state.sections();
     for name in [

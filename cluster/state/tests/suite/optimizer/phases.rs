@@ -76,8 +76,8 @@ fn findings(trial: &Trial) -> Vec<(&'static str, bool)> {
     others.map(|finding| (finding.id, finding.blocks)).collect()
 }
 
-fn stamped(fact: log::OutcomeFact, ms: i64) -> log::OutcomeFact {
-    log::OutcomeFact { minute: (ms / 60_000) as u32, millisecond: (ms % 60_000) as u32, ..fact }
+fn stamped(event: log::OutcomeFact, ms: i64) -> log::OutcomeFact {
+    log::OutcomeFact { minute: (ms / 60_000) as u32, millisecond: (ms % 60_000) as u32, ..event }
 }
 
 #[test]

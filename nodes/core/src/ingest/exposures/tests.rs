@@ -153,9 +153,9 @@ impl FactLog for Erasing {
     fn record(&self, batch: Batch) -> BoxFuture<'static, Result<BatchReply, Failure>> {
         // The first is erased behind its own entry, the later ones are not.
         if self.batches.fetch_add(1, Ordering::Relaxed) == 0
-            && let (Some(exposures), Some(fact)) = (self.exposures.get(), batch.exposures.first())
+            && let (Some(exposures), Some(event)) = (self.exposures.get(), batch.exposures.first())
         {
-            exposures.forget(fact.unit_hash);
+            exposures.forget(event.unit_hash);
         }
         Box::pin(async { Ok(BatchReply::default()) })
     }

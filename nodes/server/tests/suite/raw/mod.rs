@@ -6,7 +6,7 @@ use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use tokio::net::TcpStream;
 
-use crate::world::World;
+use crate::fixture::Fixture;
 
 /// One connection.
 pub struct Peer {
@@ -23,12 +23,12 @@ pub struct Stream {
 }
 
 impl Peer {
-    pub async fn connect(world: &World) -> Self {
-        Self::connect_with(world, &Builder::new()).await
+    pub async fn connect(fixture: &Fixture) -> Self {
+        Self::connect_with(fixture, &Builder::new()).await
     }
 
-    pub async fn connect_with(world: &World, builder: &Builder) -> Self {
-        let address = world.node.local_addr();
+    pub async fn connect_with(fixture: &Fixture, builder: &Builder) -> Self {
+        let address = fixture.node.local_addr();
         let socket = TcpStream::connect(address).await.unwrap();
         socket.set_nodelay(true).unwrap();
         let (requests, connection) = builder.handshake(socket).await.unwrap();

@@ -94,7 +94,7 @@ pub fn decision() -> v1::Decision {
 
 /// A decision on such moments.
 pub fn decision_thinned() -> v1::Decision {
-    let strata = ledger_folded().strata;
+    let strata = ledger_compacted().strata;
     let inputs =
         v1::DecisionInputs { strata, kept_parts: 128, thinned_units: 390, ..v1::DecisionInputs::default() };
     v1::Decision { inputs: Some(inputs), ..v1::Decision::default() }

@@ -24,14 +24,14 @@ pub fn stratum() -> v1::Stratum {
 }
 
 /// Moments of clusters, and half of the hash space.
-pub fn ledger_folded() -> LedgerRecord {
-    let mut folded = stratum();
-    let arm = &mut folded.arms[0];
+pub fn ledger_compacted() -> LedgerRecord {
+    let mut compacted = stratum();
+    let arm = &mut compacted.arms[0];
     (arm.clusters, arm.units_squared) = (9, 12);
     arm.slots[0].with_units = Some(v1::Int128::new(-7));
-    let frozen = FrozenRecord { strata: vec![folded.clone()], kept_parts: 128, thinned: 390, ..frozen() };
+    let frozen = FrozenRecord { strata: vec![compacted.clone()], kept_parts: 128, thinned: 390, ..frozen() };
     LedgerRecord {
-        strata: vec![folded],
+        strata: vec![compacted],
         frozen: vec![frozen],
         folded: true,
         kept_parts: 128,

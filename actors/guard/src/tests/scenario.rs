@@ -80,7 +80,7 @@ pub struct Request {
 }
 
 /// A flag and its recorded traffic.
-pub struct World {
+pub struct Scenario {
     pub situation: Situation,
     pub metrics: Vec<Observed>,
     pub knows_users: bool,
@@ -90,7 +90,7 @@ pub struct World {
     pub tail_ms: f64,
 }
 
-impl World {
+impl Scenario {
     /// Control first. Variants with a share below 100% are split at random, and those without one are served by rules.
     pub fn new(shares: &[(&str, u32)], rules: &[GuardRule], knows_users: bool) -> Self {
         let arm = |&(variant, basis_points): &(&str, u32)| GuardArm {

@@ -1,4 +1,4 @@
-//! What a ledger does when it is full: sums of units fold into clusters, units of half the hash space leave.
+//! What a ledger does when it is full: sums of units are compacted into clusters, units of half the hash space leave.
 //!
 //! Both are exact and the same on every replica, and neither walks the rows: the clusters count units and conversions from
 //! the start, and only as many sums are looked up as the budget lets an experiment hold (131,072 unless people set more), and
@@ -17,9 +17,9 @@ const CLUSTER_SHARDS: usize = SHARDS / CLUSTERS;
 pub const LEAST_KEPT: usize = 4 * CLUSTER_SHARDS;
 
 impl Ledger {
-    /// Folds the sums of single units into those of clusters, for good; but for capped metrics', of which a sum is not the value.
-    pub fn fold(&mut self) {
-        if self.clusters.folded() {
+    /// Compacts the sums of single units into those of clusters, for good; but for capped metrics', of which a sum is not the value.
+    pub fn compact(&mut self) {
+        if self.clusters.compacted() {
             return;
         }
         let clusters = Arc::make_mut(&mut self.clusters);
@@ -83,7 +83,7 @@ impl Ledger {
                         *sum -= value;
                         *squares -= value * value;
                     }
-                    // A pair's product once, with its first half, which is always a sum. After the fold all are written anew.
+                    // A pair's product once, with its first half, which is always a sum. After compaction all are written anew.
                     if let Some(square) = shape.square_of(slot).and_then(|pair| cell.cross.get_mut(pair)) {
                         *square -= value * value;
                     }
@@ -184,9 +184,9 @@ impl Ledger {
         self.dirty = true;
     }
 
-    /// Counts rows, sums and clusters' units anew, as a snapshot leaves that to its reader; `folded` as it says.
-    pub fn recount(&mut self, folded: bool) {
-        let mut clusters = Clusters::of_strata(&self.shape, self.strata.all().len(), folded);
+    /// Counts rows, sums and clusters' units anew, as a snapshot leaves that to its reader; `compacted` as it says.
+    pub fn recount(&mut self, compacted: bool) {
+        let mut clusters = Clusters::of_strata(&self.shape, self.strata.all().len(), compacted);
         (self.entries, self.capped) = (0, 0);
         for (number, shard) in self.shards.iter().enumerate() {
             let (sums, capped) = shard.lengths(&self.shape);
@@ -239,7 +239,7 @@ impl Shard {
         }
     }
 
-    /// Sums held that may be folded, and those of capped metrics.
+    /// Sums held that may be compacted, and those of capped metrics.
     fn lengths(&self, shape: &Shape) -> (u64, u64) {
         let mut lengths = (0, 0);
         for (slot, table) in shape.summed() {
@@ -334,7 +334,7 @@ mod tests {
             sums
         };
         assert_eq!(pooled(&ledger), pooled(&without));
-        ledger.fold();
+        ledger.compact();
         let counted = ledger.clusters.clone();
         let sums: Vec<Vec<i64>> = counted.sums().map(Iterator::collect).collect();
         ledger.recount(true);
@@ -347,7 +347,7 @@ mod tests {
         ledger.clusters.as_ref().clone().write(&ledger.shape, &mut strata);
         ledger.strata = Arc::new(strata);
         assert_eq!(opened(&ledger), before, "what was kept one by one is what a recount makes");
-        // A unit that leaves after the fold leaves its sums behind, and nothing else.
+        // A unit that leaves after compaction leaves its sums behind, and nothing else.
         let units: u64 = before.iter().map(|arm| arm.units).sum();
         let (stays, sums) = ledger.forget(hash(0));
         assert_eq!((stays, sums), (2, 0));

@@ -1,4 +1,4 @@
-//! The client for facts over a node that is killed again and again: every fact it took is counted exactly once.
+//! The client for events over a node that is killed again and again: every event it took is counted exactly once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ fn order(unit: u64) -> Event {
 }
 
 #[test]
-fn every_fact_is_counted_once_over_a_node_that_is_killed() {
+fn every_event_is_counted_once_over_a_node_that_is_killed() {
     runtime().block_on(async {
         let site = Site::new();
         let mut node = site.start().await.unwrap_or_else(|ended| panic!("start: {ended}"));
@@ -51,10 +51,10 @@ fn every_fact_is_counted_once_over_a_node_that_is_killed() {
             backoff: (Duration::from_millis(10), Duration::from_millis(200)),
             ..Settings::new(format!("http://127.0.0.1:{}", site.port), "production", "test")
         };
-        let facts = Facts::start(settings, hear).unwrap();
+        let sender = Facts::start(settings, hear).unwrap();
         for unit in 0..UNITS {
             for event in [exposure(unit), order(unit)] {
-                facts.send_when_room(event).await.unwrap();
+                sender.send_when_room(event).await.unwrap();
             }
             if unit % 1_000 == 500 {
                 tokio::time::sleep(Duration::from_millis(30)).await;
@@ -62,7 +62,7 @@ fn every_fact_is_counted_once_over_a_node_that_is_killed() {
                 node = site.start().await.unwrap_or_else(|ended| panic!("restart: {ended}"));
             }
         }
-        let counts = facts.close(Duration::from_secs(60)).await;
+        let counts = sender.close(Duration::from_secs(60)).await;
         assert_eq!((counts.taken, counts.counted), (2 * UNITS, 2 * UNITS), "{counts:?}");
         assert_eq!(heard.load(Ordering::Relaxed), 2 * UNITS);
         println!("{counts:?}");
@@ -90,10 +90,10 @@ fn without_a_node_nothing_waits_and_what_is_lost_is_said() {
             queue_events: 8,
             ..Settings::new("http://127.0.0.1:1", "production", "test")
         };
-        let facts = Facts::start(settings, hear).unwrap();
+        let sender = Facts::start(settings, hear).unwrap();
         let mut dropped = 0;
         for unit in 0..100 {
-            match facts.send(order(unit)) {
+            match sender.send(order(unit)) {
                 Ok(()) => {}
                 Err(NotTaken::Full(event)) => {
                     assert_eq!(*event, order(unit));
@@ -104,8 +104,8 @@ fn without_a_node_nothing_waits_and_what_is_lost_is_said() {
             tokio::task::yield_now().await;
         }
         assert!(dropped > 70, "{dropped}");
-        assert!(!facts.flush(Duration::from_millis(100)).await);
-        let counts = facts.close(Duration::from_millis(200)).await;
+        assert!(!sender.flush(Duration::from_millis(100)).await);
+        let counts = sender.close(Duration::from_millis(200)).await;
         assert_eq!((counts.taken, counts.dropped), (100 - dropped, dropped));
         assert_eq!((counts.unanswered, heard.load(Ordering::Relaxed)), (counts.taken, counts.taken));
     });

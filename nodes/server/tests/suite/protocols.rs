@@ -1,11 +1,11 @@
 //! flagd and OFREP clients: every row of the outcome table in every method of each protocol, plus selectors,
 //! context and ports.
 
-use crate::world;
+use crate::fixture;
 
 use std::collections::BTreeMap;
 
-use crate::world::{World, body, context, ofrep, set};
+use crate::fixture::{Fixture, body, context, ofrep, set};
 use featureops_api::flagd::evaluation::v1::service_client::ServiceClient as V1;
 use featureops_api::flagd::evaluation::v2::service_client::ServiceClient as V2;
 use featureops_api::flagd::evaluation::{v1, v2};
@@ -63,14 +63,14 @@ fn german(flag: Flag, variant: &str) -> Flag {
     Flag { rules: vec![rule], ..flag }
 }
 
-async fn write(world: &World, flags: impl IntoIterator<Item = Flag>) {
+async fn write(fixture: &Fixture, flags: impl IntoIterator<Item = Flag>) {
     for flag in flags {
-        world.flags().set_flag(set(flag)).await.unwrap();
+        fixture.flags().set_flag(set(flag)).await.unwrap();
     }
 }
 
 /// The flags of the table's rows.
-async fn table(world: &World) {
+async fn table(fixture: &Fixture) {
     let plain = [
         boolean("boolean"),
         flag("string", ValueType::String, &[("hi", "hello".into())], Some("hi")),
@@ -83,9 +83,9 @@ async fn table(world: &World) {
         german(boolean("targeted"), "off"),
         boolean("archived"),
     ];
-    write(world, plain).await;
+    write(fixture, plain).await;
     let name = "environments/production/flags/archived".to_owned();
-    world.flags().archive_flag(ArchiveFlagRequest { name, ..Default::default() }).await.unwrap();
+    fixture.flags().archive_flag(ArchiveFlagRequest { name, ..Default::default() }).await.unwrap();
 }
 
 struct Clients {
@@ -260,9 +260,9 @@ fn header<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 #[tokio::test]
 async fn the_outcome_table_row_by_row_in_every_method() {
-    let world = World::start().await;
-    table(&world).await;
-    let clients = Clients::new(world.channel.clone()).await;
+    let fixture = Fixture::start().await;
+    table(&fixture).await;
+    let clients = Clients::new(fixture.channel.clone()).await;
     let nobody = context(&[("targetingKey", "ada")]);
     let german = context(&[("targetingKey", "ada"), ("country", "DE")]);
     let own = [
@@ -315,8 +315,8 @@ async fn the_outcome_table_row_by_row_in_every_method() {
 
 #[tokio::test]
 async fn the_same_rows_over_ofrep_one_by_one_and_all_together() {
-    let world = World::start().await;
-    table(&world).await;
+    let fixture = Fixture::start().await;
+    table(&fixture).await;
     let rows = [
         (
             "archived",
@@ -365,14 +365,14 @@ async fn the_same_rows_over_ofrep_one_by_one_and_all_together() {
     for (key, status, expected) in &rows {
         for slash in ["", "/"] {
             assert_eq!(
-                ofrep(&world, &format!("{key}{slash}"), german.clone()).await,
+                ofrep(&fixture, &format!("{key}{slash}"), german.clone()).await,
                 (*status, expected.clone())
             );
         }
     }
     for path in ["/ofrep/v1/evaluate/flags", "/ofrep/v1/evaluate/flags/"] {
         let asked = json!({ "context": german }).to_string();
-        let (status, text) = world.post(path, "application/json", asked.as_bytes()).await;
+        let (status, text) = fixture.post(path, "application/json", asked.as_bytes()).await;
         let bulk = body(&text);
         // By key, and without what does not exist.
         let expected: Vec<Json> = rows.iter().filter(|row| row.1 == 200).map(|row| row.2.clone()).collect();
@@ -381,7 +381,7 @@ async fn the_same_rows_over_ofrep_one_by_one_and_all_together() {
         assert_eq!(bulk["eventStreams"][0]["type"], "sse");
         assert_eq!(bulk["eventStreams"][0]["endpoint"]["requestUri"], "/ofrep/v1/events");
     }
-    let mut all = V1::new(world.channel.clone());
+    let mut all = V1::new(fixture.channel.clone());
     let request = v1::ResolveAllRequest { context: Some(context(&[("country", "DE")])) };
     let all = all.resolve_all(request).await.unwrap().into_inner();
     let keys: Vec<&str> = all.flags.keys().map(String::as_str).collect();
@@ -397,8 +397,8 @@ async fn the_same_rows_over_ofrep_one_by_one_and_all_together() {
 
 #[tokio::test]
 async fn an_answer_is_sent_again_only_when_it_differs() {
-    let world = World::start().await;
-    table(&world).await;
+    let fixture = Fixture::start().await;
+    table(&fixture).await;
     let ask = async |context: Json, headers: &str, query: &str| {
         let body = json!({ "context": context }).to_string();
         let head = format!(
@@ -406,7 +406,7 @@ async fn an_answer_is_sent_again_only_when_it_differs() {
              content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );
-        world.http(head).await
+        fixture.http(head).await
     };
     let (status, text) = ask(json!({"country": "DE"}), "", "").await;
     let tag = header(&text, "etag").unwrap().to_owned();
@@ -422,14 +422,14 @@ async fn an_answer_is_sent_again_only_when_it_differs() {
         assert_eq!(ask(json!({"country": "DE"}), &known, query).await.0, 200, "{query}");
     }
     assert_eq!(ask(json!({"country": "DE"}), &known, "?flagConfigLastModified=1").await.0, 304);
-    write(&world, [Flag { disabled: true, ..boolean("boolean") }]).await;
+    write(&fixture, [Flag { disabled: true, ..boolean("boolean") }]).await;
     assert_eq!(ask(json!({"country": "DE"}), &known, "").await.0, 200);
 }
 
 #[tokio::test]
 async fn malformed_requests_get_each_protocols_own_error() {
-    let world = World::start().await;
-    table(&world).await;
+    let fixture = Fixture::start().await;
+    table(&fixture).await;
     let invalid = |key: Option<&str>| {
         let mut fault =
             json!({"errorCode": "INVALID_CONTEXT", "errorDetails": "Provider context is not valid"});
@@ -442,21 +442,21 @@ async fn malformed_requests_get_each_protocols_own_error() {
     for bad in ["x", "[1]", r#"{"context":"x"}"#, r#"{"context":{"#, "\u{feff}{}", &deep] {
         for (path, key) in [("", None), ("/boolean", Some("boolean"))] {
             let path = format!("/ofrep/v1/evaluate/flags{path}");
-            let (status, text) = world.post(&path, "application/json", bad.as_bytes()).await;
+            let (status, text) = fixture.post(&path, "application/json", bad.as_bytes()).await;
             assert_eq!((status, body(&text)), (400, invalid(key)), "{path}");
         }
     }
     for tolerated in ["", "{}", r#"{"context":null}"#, r#"{"context":{},"more":1}"#] {
         let path = "/ofrep/v1/evaluate/flags/boolean";
-        assert_eq!(world.post(path, "application/json", tolerated.as_bytes()).await.0, 200, "{tolerated}");
+        assert_eq!(fixture.post(path, "application/json", tolerated.as_bytes()).await.0, 200, "{tolerated}");
     }
     let large = json!({"context": {"a": "x".repeat(1_000_000)}}).to_string();
     for path in ["", "/boolean"] {
         let path = format!("/ofrep/v1/evaluate/flags{path}");
-        let (status, text) = world.post(&path, "application/json", large.as_bytes()).await;
+        let (status, text) = fixture.post(&path, "application/json", large.as_bytes()).await;
         assert!(status == 413 && body(&text)["errorDetails"].as_str().unwrap().contains("1000000"), "{text}");
     }
-    let clients = Clients::new(world.channel.clone()).await;
+    let clients = Clients::new(fixture.channel.clone()).await;
     let large = context(&[("a", &"x".repeat(1_000_000))]);
     for method in METHODS {
         for status in
@@ -468,7 +468,7 @@ async fn malformed_requests_get_each_protocols_own_error() {
     // Just below it is read.
     let context = context(&[("a", &"x".repeat(999_000))]);
     assert!(clients.v2("Boolean", "boolean", &context).await.is_ok());
-    assert_eq!(world.get("/ofrep/v1/evaluate/flags/boolean").await.0, 405);
+    assert_eq!(fixture.get("/ofrep/v1/evaluate/flags/boolean").await.0, 405);
 }
 
 fn metadata(entries: &[(&str, &str)]) -> Option<Struct> {
@@ -481,7 +481,7 @@ fn in_environment(environment: &str, flag: Flag) -> Flag {
 
 #[tokio::test]
 async fn a_selector_chooses_and_of_equal_keys_the_later_environment_wins() {
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         config.fronts.environments = vec!["base".to_owned(), "production".to_owned()];
         config.fronts.authorities = [("eu.localhost".to_owned(), vec!["eu".to_owned()])].into();
     })
@@ -493,7 +493,7 @@ async fn a_selector_chooses_and_of_equal_keys_the_later_environment_wins() {
     };
     let plain = |id: &str, variant: &str| Flag { metadata: None, ..named(id, variant, "") };
     write(
-        &world,
+        &fixture,
         [
             in_environment("base", named("both", "off", "blue")),
             in_environment("base", plain("below", "off")),
@@ -504,7 +504,7 @@ async fn a_selector_chooses_and_of_equal_keys_the_later_environment_wins() {
         ],
     )
     .await;
-    let mut client = V2::new(world.channel.clone());
+    let mut client = V2::new(fixture.channel.clone());
     let mut ask = async |key: &str, selector: Option<&str>| {
         let message = v2::ResolveBooleanRequest { flag_key: key.into(), context: None };
         let mut request = tonic::Request::new(message);
@@ -546,7 +546,7 @@ async fn a_selector_chooses_and_of_equal_keys_the_later_environment_wins() {
         let head = format!(
             "POST /ofrep/v1/evaluate/flags{path} HTTP/1.1\r\nconnection: close\r\n{extra}content-length: 0\r\n\r\n"
         );
-        let (status, text) = world.http(head).await;
+        let (status, text) = fixture.http(head).await;
         (status, body(&text))
     };
     let (status, said) = over_http("/both", "host: localhost\r\nFlagd-Selector: source=base\r\n").await;
@@ -565,7 +565,7 @@ async fn a_selector_chooses_and_of_equal_keys_the_later_environment_wins() {
     assert_eq!(over_http("/above", "host: eu.localhost\r\n").await.0, 404);
     assert_eq!(over_http("/above", "host: eu.localhost\r\nflagd-selector: production\r\n").await.0, 404);
     assert_eq!(over_http("/above", "host: us.localhost\r\n").await.0, 403);
-    let address = world.node.local_addr();
+    let address = fixture.node.local_addr();
     let european = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
     let european = european.origin("http://eu.localhost".parse().unwrap()).connect().await.unwrap();
     let message = v2::ResolveBooleanRequest { flag_key: "both".into(), context: None };
@@ -575,13 +575,13 @@ async fn a_selector_chooses_and_of_equal_keys_the_later_environment_wins() {
 
 #[tokio::test]
 async fn static_values_and_headers_win_over_the_caller() {
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         config.fronts.context_values = [("country".to_owned(), "DE".to_owned())].into();
         config.fronts.context_headers = [("x-country".to_owned(), "country".to_owned())].into();
     })
     .await;
-    write(&world, [german(boolean("targeted"), "off")]).await;
-    let mut client = V2::new(world.channel.clone());
+    write(&fixture, [german(boolean("targeted"), "off")]).await;
+    let mut client = V2::new(fixture.channel.clone());
     let own = context(&[("country", "FR"), ("$flagd", "spoofed")]);
     for (header, expected) in [(None, "TARGETING_MATCH"), (Some("FR"), "DEFAULT")] {
         let message = v2::ResolveBooleanRequest { flag_key: "targeted".into(), context: Some(own.clone()) };
@@ -591,76 +591,76 @@ async fn static_values_and_headers_win_over_the_caller() {
         }
         assert_eq!(client.resolve_boolean(request).await.unwrap().into_inner().reason, expected);
     }
-    let (_, said) = ofrep(&world, "targeted", json!({"country": "FR"})).await;
+    let (_, said) = ofrep(&fixture, "targeted", json!({"country": "FR"})).await;
     assert_eq!(said["reason"], "TARGETING_MATCH");
 }
 
 #[tokio::test]
 async fn an_experiments_arm_implies_an_exposure_and_carries_its_receipt() {
-    let world = World::start_set(|config| config.fronts.environments = vec!["test".to_owned()]).await;
-    world.run_experiment().await;
-    let exposed = || world.node.observation().exposures_implied.load(std::sync::atomic::Ordering::Relaxed);
-    let clients = Clients::new(world.channel.clone()).await;
+    let fixture = Fixture::start_set(|config| config.fronts.environments = vec!["test".to_owned()]).await;
+    fixture.run_experiment().await;
+    let exposed = || fixture.node.observation().exposures_implied.load(std::sync::atomic::Ordering::Relaxed);
+    let clients = Clients::new(fixture.channel.clone()).await;
     let ada = context(&[("targetingKey", "ada")]);
     // A type mismatch serves nothing, and a bulk evaluation is not an exposure.
     clients.v2("Int", "checkout", &ada).await.unwrap_err();
-    let mut all = V1::new(world.channel.clone());
+    let mut all = V1::new(fixture.channel.clone());
     all.resolve_all(v1::ResolveAllRequest { context: Some(ada.clone()) }).await.unwrap();
-    world
+    fixture
         .post("/ofrep/v1/evaluate/flags", "application/json", br#"{"context":{"targetingKey":"ada"}}"#)
         .await;
     assert_eq!(exposed(), 0);
     let message = v2::ResolveBooleanRequest { flag_key: "checkout".into(), context: Some(ada.clone()) };
-    let answer = V2::new(world.channel.clone()).resolve_boolean(message).await.unwrap().into_inner();
+    let answer = V2::new(fixture.channel.clone()).resolve_boolean(message).await.unwrap().into_inner();
     assert_eq!((answer.reason.as_str(), exposed()), ("SPLIT", 1));
     let Some(Kind::StringValue(receipt)) = &answer.metadata.unwrap().fields["featureopsReceipt"].kind else {
         panic!("no receipt")
     };
     assert_eq!(receipt.len(), 32);
     assert_eq!(clients.v1("Boolean", "checkout", &ada).await.unwrap().reason, "SPLIT");
-    let (_, said) = ofrep(&world, "checkout", json!({"targetingKey": "bob"})).await;
+    let (_, said) = ofrep(&fixture, "checkout", json!({"targetingKey": "bob"})).await;
     // ada was exposed only once.
     assert_eq!((said["reason"].as_str(), exposed()), (Some("SPLIT"), 2));
     assert_eq!(said["metadata"]["featureopsReceipt"].as_str().unwrap().len(), 32);
     // Sent back, it is honoured, and comes back as it was.
     let kept = json!({"targetingKey": "ada", "featureopsReceipt": receipt});
-    let (_, said) = ofrep(&world, "checkout", kept).await;
+    let (_, said) = ofrep(&fixture, "checkout", kept).await;
     assert_eq!(said["metadata"]["featureopsReceipt"].as_str(), Some(receipt.as_str()));
 }
 
 #[tokio::test]
 async fn flagds_ports_serve_what_its_clients_look_for_and_nothing_else() {
-    let world = World::start_set(|config| {
+    let fixture = Fixture::start_set(|config| {
         let any = "127.0.0.1:0".parse().unwrap();
         config.fronts.ports = Some(Ports { evaluation: any, management: any, sync: any, ofrep: any });
     })
     .await;
-    write(&world, [boolean("boolean")]).await;
-    let ports = world.node.flagd_addrs().unwrap();
+    write(&fixture, [boolean("boolean")]).await;
+    let ports = fixture.node.flagd_addrs().unwrap();
     let message = v2::ResolveBooleanRequest { flag_key: "boolean".into(), context: None };
-    let evaluation = world::channel(ports.evaluation).await;
+    let evaluation = fixture::channel(ports.evaluation).await;
     assert!(V2::new(evaluation.clone()).resolve_boolean(message.clone()).await.is_ok());
     let mut elsewhere = featureops_api::rpc::flag_service_client::FlagServiceClient::new(evaluation);
     assert_eq!(elsewhere.set_flag(set(boolean("x"))).await.unwrap_err().code(), Code::Unimplemented);
-    let sync = world::channel(ports.sync).await;
+    let sync = fixture::channel(ports.sync).await;
     assert_eq!(V2::new(sync).resolve_boolean(message).await.unwrap_err().code(), Code::Unimplemented);
     let get = |address, path: &str| {
-        world::http(address, format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"))
+        fixture::http(address, format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"))
     };
     for path in ["/healthz", "/readyz", "/metrics"] {
         assert_eq!(get(ports.management, path).await.0, 200, "{path}");
         assert_eq!(get(ports.ofrep, path).await.0, 404, "{path}");
     }
     for address in [ports.evaluation, ports.management, ports.sync] {
-        let mut health = tonic_health::pb::health_client::HealthClient::new(world::channel(address).await);
+        let mut health = tonic_health::pb::health_client::HealthClient::new(fixture::channel(address).await);
         let check = tonic_health::pb::HealthCheckRequest { service: String::new() };
         assert_eq!(health.check(check).await.unwrap().into_inner().status, 1);
     }
     let head = "POST /ofrep/v1/evaluate/flags/boolean HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
                 content-length: 0\r\n\r\n";
-    assert_eq!(world::http(ports.ofrep, head).await.0, 200);
+    assert_eq!(fixture::http(ports.ofrep, head).await.0, 200);
     let foreign = head.replace("localhost", "evil.example");
-    assert_eq!(world::http(ports.ofrep, foreign).await.0, 403);
+    assert_eq!(fixture::http(ports.ofrep, foreign).await.0, 403);
 
     let folder = tempfile::tempdir().unwrap();
     let public = |config: &mut featureops_server::config::NodeConfig| {
@@ -668,6 +668,6 @@ async fn flagds_ports_serve_what_its_clients_look_for_and_nothing_else() {
         let open = "0.0.0.0:0".parse().unwrap();
         config.fronts.ports = Some(Ports { evaluation: any, management: any, sync: open, ofrep: any });
     };
-    let refused = world::start_set(&folder, public).await.err().unwrap();
+    let refused = fixture::start_set(&folder, public).await.err().unwrap();
     assert!(refused.message.starts_with("flagd_ports: '0.0.0.0:0'"), "{refused}");
 }

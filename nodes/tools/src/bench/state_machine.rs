@@ -1,4 +1,4 @@
-//! The fold alone, fed encoded entries: what the ledger's measurements share.
+//! The state machine alone, fed encoded entries: what the ledger's measurements share.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ pub fn outcomes(metric: u32, first: u64, count: u64) -> Vec<OutcomeFact> {
 }
 
 /// A state and the next position of its log.
-pub struct Fold {
+pub struct StateMachine {
     /// The product's own.
     pub state: State,
     position: u64,
@@ -62,18 +62,18 @@ pub struct Fold {
     now_ms: i64,
 }
 
-impl Fold {
+impl StateMachine {
     pub fn new() -> Result<Self, Failure> {
-        let mut fold = Self { state: State::new(), position: 0, sequence: 0, now_ms: NOW_MS };
-        fold.command(entry::Command::Initialize(Initialize {
+        let mut machine = Self { state: State::new(), position: 0, sequence: 0, now_ms: NOW_MS };
+        machine.command(entry::Command::Initialize(Initialize {
             cluster: "bench".to_owned(),
             unit_key_id: UNIT_KEY,
             receipt_key: Some(ReceiptKey { id: 1, key: vec![1; 16] }),
             now_ms: 0,
             feature_level: 0,
         }))?;
-        fold.tick(0)?;
-        Ok(fold)
+        machine.tick(0)?;
+        Ok(machine)
     }
 
     pub fn tick(&mut self, forward_ms: i64) -> Result<(), Failure> {
@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn every_event_of_a_batch_counts() {
-        let mut fold = Fold::new().unwrap();
-        let (experiment, metrics) = fold.experiment("e", &[Kind::Mean]).unwrap();
-        fold.ingest(Batch { exposures: exposures(experiment, 0, BATCH), ..Batch::default() }).unwrap();
+        let mut machine = StateMachine::new().unwrap();
+        let (experiment, metrics) = machine.experiment("e", &[Kind::Mean]).unwrap();
+        machine.ingest(Batch { exposures: exposures(experiment, 0, BATCH), ..Batch::default() }).unwrap();
         for _ in 0..2 {
-            fold.ingest(Batch { outcomes: outcomes(metrics[0], 0, BATCH), ..Batch::default() }).unwrap();
+            machine.ingest(Batch { outcomes: outcomes(metrics[0], 0, BATCH), ..Batch::default() }).unwrap();
         }
-        assert!(fold.view("e").unwrap().bytes > 0);
+        assert!(machine.view("e").unwrap().bytes > 0);
     }
 }

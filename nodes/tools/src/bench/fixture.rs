@@ -28,12 +28,12 @@ pub const REVENUE: &str = "revenue";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node of this process and the folder it writes to, removed with it.
-pub struct World {
+pub struct Fixture {
     pub node: Node,
     _folder: TempDir,
 }
 
-impl World {
+impl Fixture {
     /// Starts a node as `serve` would, on a free port.
     pub async fn start(data: &Path) -> Result<Self, Failure> {
         let folder = folder(data)?;

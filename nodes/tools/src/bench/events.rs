@@ -1,13 +1,13 @@
-//! Durable facts a second over gRPC, beside the bare log engine.
+//! Durable events a second over gRPC, beside the bare log engine.
 //!
 //! ```text
 //!   4 producers x 4 batches in flight x 1,000 outcomes:   by unit | by receipt | streamed | bare engine | … rounds
 //!   the first two again, with 10 and 50 experiments that share the metric: see `shared`
 //! ```
 //!
-//! A fact counts here when its batch was acknowledged as counted: durable in the log, applied, and joined to its unit's
+//! An event counts here when its batch was acknowledged as counted: durable in the log, applied, and joined to its unit's
 //! exposure. The bare engine writes commands as long as such a batch's, as many at once as the node does, through the same
-//! group commit, and nothing else: no gRPC, no raft, no fold.
+//! group commit, and nothing else: no gRPC, no raft, no state machine.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,11 +29,11 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use super::report::{Bar, Figure};
-use super::world::{
-    ENVIRONMENT, REVENUE, World, context_of, define_metrics, failed, folder, one_of, settled_units,
+use super::fixture::{
+    ENVIRONMENT, Fixture, REVENUE, context_of, define_metrics, failed, folder, one_of, settled_units,
     start_experiment,
 };
+use super::report::{Figure, Target};
 use super::{Plan, shared};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
@@ -49,8 +49,8 @@ pub const UNITS: usize = 40_000;
 const ROUNDS: usize = 5;
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
-    let world = World::start(&plan.data).await?;
-    let channels = world.connect(PRODUCERS).await?;
+    let fixture = Fixture::start(&plan.data).await?;
+    let channels = fixture.connect(PRODUCERS).await?;
     let control = one_of(&channels, 0)?;
     define_metrics(&control).await?;
     start_experiment(&control, EXPERIMENT, Policy::Fixed).await?;
@@ -78,20 +78,20 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     }
     let shared = shared::measure(&channels, &by_unit, &by_receipt, &engine, slice).await?;
     drop(engine);
-    world.stop().await;
+    fixture.stop().await;
 
     let bytes = |receipts| command_bytes(receipts) as f64 / BATCH as f64;
     let name = "bare log engine";
-    let bar = Bar::AtLeast(100_000.0);
+    let target = Target::AtLeast(100_000.0);
     let mut figures = vec![
-        Figure::beside("facts by unit", "/s", &unit, name, &bare).bar(bar).note(format!(
+        Figure::beside("facts by unit", "/s", &unit, name, &bare).target(target).note(format!(
             "{PRODUCERS} producers, {BATCHES_IN_FLIGHT} batches of {BATCH} each in flight, {UNITS} units \
              exposed before; {:.1} bytes per event in the log, {:.1} with a receipt",
             bytes(false),
             bytes(true)
         )),
-        Figure::beside("facts by receipt", "/s", &receipt, name, &bare).bar(bar),
-        Figure::beside("facts streamed", "/s", &stream, name, &bare).bar(bar),
+        Figure::beside("facts by receipt", "/s", &receipt, name, &bare).target(target),
+        Figure::beside("facts streamed", "/s", &stream, name, &bare).target(target),
     ];
     figures.extend(shared);
     Ok(figures)
@@ -189,7 +189,7 @@ impl Producers {
         }
     }
 
-    /// Facts counted a second by single calls.
+    /// Events counted a second by single calls.
     pub async fn unary(&self, channels: &[Channel], slice: Duration) -> Result<f64, Failure> {
         let began = Instant::now();
         let until = began + slice;
@@ -211,7 +211,7 @@ impl Producers {
         rate(tasks, began).await
     }
 
-    /// Facts counted a second by one stream a producer, its answer included.
+    /// Events counted a second by one stream a producer, its answer included.
     async fn streamed(&self, channels: &[Channel], slice: Duration) -> Result<f64, Failure> {
         let began = Instant::now();
         let until = began + slice;
@@ -241,7 +241,7 @@ impl Producers {
     }
 }
 
-/// Facts a second over all tasks.
+/// Events a second over all tasks.
 async fn rate(mut tasks: JoinSet<Result<u64, tonic::Status>>, began: Instant) -> Result<f64, Failure> {
     let mut counted = 0;
     while let Some(joined) = tasks.join_next().await {
@@ -273,7 +273,7 @@ impl Engine {
         Ok(Self { lane, disk, next: Arc::default(), _folder: folder })
     }
 
-    /// Facts a second in entries of `bytes`, as many in flight as the node has fact commands.
+    /// Events a second in entries of `bytes`, as many in flight as the node has ingest commands.
     pub async fn write(&self, bytes: usize, slice: Duration) -> Result<f64, Failure> {
         let began = Instant::now();
         let until = began + slice;
@@ -283,7 +283,7 @@ impl Engine {
             let (lane, log, next) = (self.lane.clone(), Arc::clone(&self.disk.log), Arc::clone(&self.next));
             let payload = payload.clone();
             tasks.spawn(async move {
-                let mut facts = 0;
+                let mut events = 0;
                 while Instant::now() < until {
                     let (done, durable) = oneshot::channel();
                     {
@@ -294,17 +294,17 @@ impl Engine {
                         lane.appended(position, Box::new(move |result| drop(done.send(result)))).await?;
                     }
                     durable.await.map_err(std::io::Error::other)??;
-                    facts += BATCH as u64;
+                    events += BATCH as u64;
                 }
-                Ok::<_, std::io::Error>(facts)
+                Ok::<_, std::io::Error>(events)
             });
         }
-        let mut facts = 0;
+        let mut events = 0;
         while let Some(joined) = tasks.join_next().await {
             let task = joined.map_err(|error| Failure::internal(error.to_string()))?;
-            facts += task.map_err(|error| Failure::internal(format!("the bare engine failed: {error}")))?;
+            events += task.map_err(|error| Failure::internal(format!("the bare engine failed: {error}")))?;
         }
-        Ok(facts as f64 / began.elapsed().as_secs_f64())
+        Ok(events as f64 / began.elapsed().as_secs_f64())
     }
 }
 
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fact_takes_about_twenty_bytes_in_the_log() {
+    fn an_event_takes_about_twenty_bytes_in_the_log() {
         assert!((15..=30).contains(&(command_bytes(false) / BATCH)));
         assert!(command_bytes(true) > command_bytes(false));
     }

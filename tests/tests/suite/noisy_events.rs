@@ -5,7 +5,7 @@
 //! integers of the frozen position, units, sums, squares and products by arm. `FEATUREOPS_UNITS` and `FEATUREOPS_SEED` make
 //! it larger or other.
 //!
-//! Once with room for every unit's sums, and once with a budget that is passed on the way: then sums fold into clusters, and the
+//! Once with room for every unit's sums, and once with a budget that is passed on the way: then sums are compacted into clusters, and the
 //! node is killed just before and just after.
 
 use std::collections::BTreeMap;
@@ -37,9 +37,9 @@ const POLL: Duration = Duration::from_millis(20);
 enum Trouble {
     /// A kill when half of the first act is told.
     Kill,
-    /// Sums beyond so many fold; a kill before they do, and one after.
-    Fold(u64),
-    /// A planted fault: what got no answer goes out again as something new.
+    /// Sums beyond so many are compacted; a kill before that, and one after.
+    Compaction(u64),
+    /// An injected fault: what got no answer goes out again as something new.
     Renames,
 }
 
@@ -128,7 +128,7 @@ fn wide(number: Option<&Int128>) -> i128 {
 }
 
 /// What the record says of an arm, over all strata.
-fn held(inputs: &DecisionInputs, arm: usize, folds: bool) -> ArmTotals {
+fn held(inputs: &DecisionInputs, arm: usize, compacts: bool) -> ArmTotals {
     let input = |key: &str| -> &MetricInput {
         let known = || inputs.metrics.iter().map(|held| &held.metric).collect::<Vec<_>>();
         inputs
@@ -158,7 +158,7 @@ fn held(inputs: &DecisionInputs, arm: usize, folds: bool) -> ArmTotals {
         inputs.strata.iter().map(|stratum| of(&stratum.arms[arm])).sum()
     };
     let clusters = over_strata(&|arm| i128::from(arm.clusters));
-    assert_eq!(clusters > 0, folds, "squares are of clusters once folded, else of units");
+    assert_eq!(clusters > 0, compacts, "squares are of clusters once compacted, else of units");
     ArmTotals {
         units: u64::try_from(over_strata(&|arm| i128::from(arm.units))).unwrap(),
         converted: seen(converted),
@@ -175,13 +175,13 @@ fn faults(
     visits: &Visits,
     inputs: &DecisionInputs,
     verdicts: &BTreeMap<String, u64>,
-    folds: bool,
+    compacts: bool,
 ) -> Vec<String> {
     let totals = &visits.totals;
     let mut faults = Vec::new();
     for (arm, (variant, expected)) in ARMS.iter().zip(&totals.arms).enumerate() {
-        let (held, mut expected) = (held(inputs, arm, folds), *expected);
-        if folds {
+        let (held, mut expected) = (held(inputs, arm, compacts), *expected);
+        if compacts {
             // Squares and products are of clusters, whose units this test does not know. Everything else stays exact.
             expected.clicks_by_views = held.clicks_by_views;
             for (of_units, of_clusters) in [
@@ -230,7 +230,7 @@ enum Moment {
     /// So many sums are held.
     Sums(u64),
     /// Sums are held by cluster.
-    Folded,
+    Compacted,
 }
 
 impl Moment {
@@ -239,10 +239,14 @@ impl Moment {
             Self::Answered(batches) => happened.answered.load(Ordering::Relaxed) >= batches,
             Self::Sums(sums) => {
                 let status = status(client).await;
-                assert!(!status.folded, "folded before it was looked at: {} units are too few", status.rows);
+                assert!(
+                    !status.folded,
+                    "compacted before it was looked at: {} units are too few",
+                    status.rows
+                );
                 status.entries >= sums
             }
-            Self::Folded => status(client).await.folded,
+            Self::Compacted => status(client).await.folded,
         }
     }
 }
@@ -255,12 +259,12 @@ struct Told {
 
 /// Everything from an empty folder to the comparison.
 async fn tell(seed: u64, units: u32, trouble: Trouble) -> Told {
-    // Snapshots and purges among the facts.
+    // Snapshots and purges among the events.
     let site = Site::new().with("FEATUREOPS_SNAPSHOT_EVERY_ENTRIES", "2000");
     let mut node = site.start().await.unwrap_or_else(|ended| panic!("first start: {ended}"));
     prepare(&site.client()).await;
-    // Folded sums have squares of clusters: with room enough they stay those of units.
-    let room = if let Trouble::Fold(most) = trouble { most } else { 16 << 20 };
+    // Compacted sums have squares of clusters: with room enough they stay those of units.
+    let room = if let Trouble::Compaction(most) = trouble { most } else { 16 << 20 };
     Line(&site).ends(0, &["budget", "set", "--experiment-sums", &room.to_string()]);
     let begin = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
     let mut visits = Visits::new(seed, units);
@@ -295,7 +299,7 @@ async fn tell(seed: u64, units: u32, trouble: Trouble) -> Told {
         let mut ended = Vec::new();
         let kills: &[Moment] = match trouble {
             Trouble::Kill if act == 0 => &[Moment::Answered(half)],
-            Trouble::Fold(most) if act == 0 => &[Moment::Sums(most / 2), Moment::Folded],
+            Trouble::Compaction(most) if act == 0 => &[Moment::Sums(most / 2), Moment::Compacted],
             _ => &[],
         };
         for moment in kills {
@@ -324,9 +328,9 @@ async fn tell(seed: u64, units: u32, trouble: Trouble) -> Told {
     let decision = trip(&client).await;
     let status = status(&client).await;
     println!("{happened:?}\n{} entries, {:?}", status.entries, status.verdicts);
-    let folds = matches!(trouble, Trouble::Fold(_));
-    assert_eq!(status.folded, folds, "{status:?}");
-    let faults = faults(&visits, decision.inputs.as_ref().unwrap(), &status.verdicts, folds);
+    let compacts = matches!(trouble, Trouble::Compaction(_));
+    assert_eq!(status.folded, compacts, "{status:?}");
+    let faults = faults(&visits, decision.inputs.as_ref().unwrap(), &status.verdicts, compacts);
     drop(node);
     Told { visits, happened, faults }
 }
@@ -364,11 +368,11 @@ fn what_is_held_is_what_single_units_did() {
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn what_is_held_after_the_fold_is_what_single_units_did() {
+fn compacted_sums_equal_what_single_units_did() {
     let (units, seed) = (count("FEATUREOPS_UNITS", 12_000), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_UNITS={units} FEATUREOPS_SEED={seed}");
     runtime().block_on(async {
-        let told = tell(seed, u32::try_from(units).unwrap(), Trouble::Fold(units)).await;
+        let told = tell(seed, u32::try_from(units).unwrap(), Trouble::Compaction(units)).await;
         assert!(told.faults.is_empty(), "{:#?}", told.faults);
         assert!(told.visits.totals.crossed > 0 && told.happened.broken.load(Ordering::Relaxed) > 0);
     });
