@@ -1,6 +1,7 @@
 //! `change submit|list|show|approve|reject|cancel|refresh|policy`.
 
 use clap::{Args, Subcommand};
+use featureops_api::internal::unary;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
@@ -99,25 +100,22 @@ pub struct ReviewArgs {
     write: WriteArgs,
 }
 
-macro_rules! method {
-    ($name:ident) => {
-        |channel, request| async move { ChangeServiceClient::new(channel).$name(request).await }
-    };
-}
-
 fn name(session: &Session, id: &str) -> String {
     if id.contains('/') { id.to_owned() } else { format!("{}/changes/{id}", session.parent()) }
 }
 
 async fn get(session: &Session, id: &str) -> Result<ChangeRequest, Failure> {
-    session.client.read(v1::GetChangeRequest { name: name(session, id) }, method!(get_change)).await
+    session.client.read(v1::GetChangeRequest { name: name(session, id) }, unary).await
 }
 
 pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failure> {
     macro_rules! review {
         ($args:ident, $method:ident) => {{
             let (id, request) = review_request(session, &$args)?;
-            (session.client.write(&id, request, method!($method)).await?, Some($args.write))
+            // These methods share one request type, so `unary` cannot tell them apart.
+            let call =
+                |channel, request| async move { ChangeServiceClient::new(channel).$method(request).await };
+            (session.client.write(&id, request, call).await?, Some($args.write))
         }};
     }
     let (change, write) = match command {
@@ -143,7 +141,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
             let (parent, flag) = (session.parent(), flag.unwrap_or_default());
             let request =
                 v1::ListChangesRequest { parent, flag, state, page_size: limit, page_token: String::new() };
-            let all = session.client.read(request, method!(list_changes)).await?;
+            let all = session.client.read(request, unary).await?;
             return session.show(&all, |page| list(page, &all.changes));
         }
         ChangeCommand::Policy { require_approval, write } => {
@@ -214,7 +212,7 @@ pub async fn send(
         request_id: request_id.clone(),
         validate_only: write.dry_run,
     };
-    session.client.write(&request_id, request, method!(submit_change)).await
+    session.client.write(&request_id, request, unary).await
 }
 
 /// The newest changes to a flag that wait for approval, with their operations.
@@ -227,7 +225,7 @@ pub async fn pending(session: &Session, flag: &str) -> Result<Vec<ChangeRequest>
         page_token: String::new(),
     };
     let mut changes = Vec::new();
-    for listed in session.client.read(request, method!(list_changes)).await?.changes {
+    for listed in session.client.read(request, unary).await?.changes {
         changes.push(get(session, &listed.name).await?);
     }
     Ok(changes)
@@ -250,9 +248,7 @@ fn review_request(
 async fn policy(session: &Session, require_approval: Option<bool>, write: &WriteArgs) -> Result<(), Failure> {
     let (parent, id) = (session.parent(), write.id()?);
     let policy = match require_approval {
-        None => {
-            session.client.read(v1::GetChangePolicyRequest { parent }, method!(get_change_policy)).await?
-        }
+        None => session.client.read(v1::GetChangePolicyRequest { parent }, unary).await?,
         Some(require_approval) => {
             let policy = Some(v1::ChangePolicy { require_approval });
             let request = v1::SetChangePolicyRequest {
@@ -261,7 +257,7 @@ async fn policy(session: &Session, require_approval: Option<bool>, write: &Write
                 request_id: id.clone(),
                 validate_only: write.dry_run,
             };
-            session.client.write(&id, request, method!(set_change_policy)).await?
+            session.client.write(&id, request, unary).await?
         }
     };
     session.show(&policy, |page| {

@@ -13,7 +13,7 @@ use super::render::{count_text, word_of};
 use super::session::{RequestArgs, Session, WriteArgs, principal_text, rehearsed, verb};
 use super::upgrade::fetch_plan;
 use featureops_api::internal::unary;
-use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
+use featureops_proto::internal::Rpc;
 use featureops_text::span::moment_text;
 
 /// Between two looks at a member that drains.
@@ -125,19 +125,14 @@ pub struct NodeArgs {
     request: RequestArgs,
 }
 
-/// A write of one method of the service.
-macro_rules! write {
-    ($session:expr, $request:expr, $method:ident, $message:expr) => {{
-        let request_id = $request.id()?;
-        let mut message = $message;
-        message.request_id.clone_from(&request_id);
-        $session
-            .client
-            .write(&request_id, message, |channel, request| async move {
-                ClusterServiceClient::new(channel).$method(request).await
-            })
-            .await?
-    }};
+/// Sends a write under the given request id.
+async fn write<R: Rpc + Default>(
+    session: &Session,
+    request_id: String,
+    mut message: R,
+) -> Result<R::Response, Failure> {
+    message.set_request_id(request_id.clone());
+    session.client.write(&request_id, message, unary).await
 }
 
 pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failure> {
@@ -153,23 +148,23 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
     };
     let cluster = match command {
         ClusterCommand::Init(request) => {
-            write!(session, request, initialize_cluster, v1::InitializeClusterRequest::default())
+            write(session, request.id()?, v1::InitializeClusterRequest::default()).await?
         }
         ClusterCommand::Join { addresses, request } => {
             let message = v1::JoinClusterRequest { addresses, ..v1::JoinClusterRequest::default() };
-            write!(session, request, join_cluster, message)
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::AddLearner { node, address, request } => {
             let message = v1::AddLearnerRequest { node, address, ..v1::AddLearnerRequest::default() };
-            write!(session, request, add_learner, message)
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::Promote(NodeArgs { node, request }) => {
             let message = v1::PromoteMemberRequest { node, ..v1::PromoteMemberRequest::default() };
-            write!(session, request, promote_member, message)
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::Remove(NodeArgs { node, request }) => {
             let message = v1::RemoveMemberRequest { node, ..v1::RemoveMemberRequest::default() };
-            write!(session, request, remove_member, message)
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::Replace { old, new, request } => {
             let message = v1::ReplaceMemberRequest {
@@ -177,17 +172,17 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
                 new_node: new,
                 ..v1::ReplaceMemberRequest::default()
             };
-            write!(session, request, replace_member, message)
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::TransferLeader(NodeArgs { node, request }) => {
             let message = v1::TransferLeadershipRequest { node, ..v1::TransferLeadershipRequest::default() };
-            write!(session, request, transfer_leadership, message)
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::Drain { node, undo, wait, request } => {
             let validate_only = request.dry_run;
             let message =
                 v1::DrainMemberRequest { node, undo, validate_only, ..v1::DrainMemberRequest::default() };
-            let cluster = write!(session, request, drain_member, message);
+            let cluster = write(session, request.id()?, message).await?;
             if undo || validate_only {
                 return session.show(&cluster, |page| {
                     members(page, &cluster);
@@ -203,7 +198,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
                 validate_only: request.dry_run,
                 ..v1::SetOwnerWeightRequest::default()
             };
-            let cluster = write!(session, request, set_owner_weight, message);
+            let cluster = write(session, request.id()?, message).await?;
             return session.show(&cluster, |page| {
                 members(page, &cluster);
                 rehearsed(page, &request);
@@ -214,7 +209,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
                 validate_only: request.dry_run,
                 ..v1::RebalanceOwnersRequest::default()
             };
-            let response = write!(session, request, rebalance_owners, message);
+            let response = write(session, request.id()?, message).await?;
             return session.show(&response, |page| moves(page, &response, request.dry_run));
         }
         ClusterCommand::Members => {
