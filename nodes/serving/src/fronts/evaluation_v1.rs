@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use arc_swap::Guard;
-use featureops_core::streaming::Streamed;
 use featureops_evaluation::{CompiledFlag, Evaluation};
 use featureops_proto::v1::ValueType;
 use prost_types::value::Kind;
@@ -12,10 +11,9 @@ use prost_types::{Struct, Value};
 use tonic::{Request, Response, Status};
 
 use crate::connectors::features::{self, Flags};
-use crate::fronts::events::{self, Event};
+use crate::fronts::flagd_service::flagd_service;
 use crate::fronts::outcome::{self, Failure, Outcome, bad_selector};
-use crate::fronts::values::{as_boolean, as_float, as_integer, as_object, as_text};
-use crate::fronts::{Resolved, ask_flagd, resolve_all};
+use crate::fronts::resolve_all;
 use crate::host::Host;
 use featureops_api::flagd::evaluation::v1::{
     AnyFlag, EventStreamRequest, EventStreamResponse, ResolveAllRequest, ResolveAllResponse,
@@ -29,35 +27,13 @@ use featureops_api::flagd::evaluation::v1::{
 pub struct EvaluationV1(pub Arc<Host>);
 
 impl EvaluationV1 {
-    async fn ask<Q, T>(
-        &self,
-        request: Request<Q>,
-        split: impl FnOnce(Q) -> (String, Option<Struct>),
-        read: impl FnOnce(&Value) -> Option<T>,
-    ) -> Result<Resolved<T>, Status> {
-        let resolved = ask_flagd(&self.0, request, split, read).await?;
-        if resolved.served.is_none() && !resolved.disabled {
-            return Err(self.0.fronts.status(Failure::NotFound));
-        }
-        Ok(resolved)
+    fn served<T: Default>(&self, served: Option<(T, String)>, disabled: bool) -> Result<(T, String), Status> {
+        served
+            .or_else(|| disabled.then(Default::default))
+            .ok_or_else(|| self.0.fronts.status(Failure::NotFound))
     }
-}
 
-macro_rules! answer {
-    ($self:ident, $request:ident, $read:expr, $response:ident) => {{
-        let resolved = $self.ask($request, |asked| (asked.flag_key, asked.context), $read).await?;
-        let (value, variant) = resolved.served.unwrap_or_default();
-        let (reason, metadata) = (resolved.reason.to_owned(), resolved.metadata);
-        Ok(Response::new($response { value, reason, variant, metadata }))
-    }};
-}
-
-#[tonic::async_trait]
-impl Service for EvaluationV1 {
-    async fn resolve_all(
-        &self,
-        request: Request<ResolveAllRequest>,
-    ) -> Result<Response<ResolveAllResponse>, Status> {
+    async fn all(&self, request: Request<ResolveAllRequest>) -> Result<Response<ResolveAllResponse>, Status> {
         let (headers, extensions, message) = request.into_parts();
         let fronts = &self.0.fronts;
         let scope = fronts.scope(headers.as_ref(), &extensions, "").map_err(|fault| bad_selector(&fault))?;
@@ -69,55 +45,16 @@ impl Service for EvaluationV1 {
         let flags = resolve_all(&self.0, &published, &selection, asked, any_flag).await?;
         Ok(Response::new(ResolveAllResponse { flags, metadata: selection.metadata(&scope) }))
     }
-
-    async fn resolve_boolean(
-        &self,
-        request: Request<ResolveBooleanRequest>,
-    ) -> Result<Response<ResolveBooleanResponse>, Status> {
-        answer!(self, request, as_boolean, ResolveBooleanResponse)
-    }
-
-    async fn resolve_string(
-        &self,
-        request: Request<ResolveStringRequest>,
-    ) -> Result<Response<ResolveStringResponse>, Status> {
-        answer!(self, request, as_text, ResolveStringResponse)
-    }
-
-    async fn resolve_float(
-        &self,
-        request: Request<ResolveFloatRequest>,
-    ) -> Result<Response<ResolveFloatResponse>, Status> {
-        answer!(self, request, as_float, ResolveFloatResponse)
-    }
-
-    async fn resolve_int(
-        &self,
-        request: Request<ResolveIntRequest>,
-    ) -> Result<Response<ResolveIntResponse>, Status> {
-        answer!(self, request, as_integer, ResolveIntResponse)
-    }
-
-    async fn resolve_object(
-        &self,
-        request: Request<ResolveObjectRequest>,
-    ) -> Result<Response<ResolveObjectResponse>, Status> {
-        let resolved = self.ask(request, |asked| (asked.flag_key, asked.context), as_object).await?;
-        let (value, variant) = resolved.served.unwrap_or_default();
-        let (reason, metadata) = (resolved.reason.to_owned(), resolved.metadata);
-        Ok(Response::new(ResolveObjectResponse { value: Some(value), reason, variant, metadata }))
-    }
-
-    type EventStreamStream = Streamed<EventStreamResponse>;
-
-    async fn event_stream(
-        &self,
-        request: Request<EventStreamRequest>,
-    ) -> Result<Response<Self::EventStreamStream>, Status> {
-        let (metadata, extensions, _) = request.into_parts();
-        events::stream(&self.0, metadata.as_ref(), &extensions).map(Response::new)
-    }
 }
+
+flagd_service!(EvaluationV1 {
+    async fn resolve_all(
+        &self,
+        request: Request<ResolveAllRequest>,
+    ) -> Result<Response<ResolveAllResponse>, Status> {
+        self.all(request).await
+    }
+});
 
 /// One flag of a bulk response. A flag without a value is omitted, because v1 cannot express that. An error
 /// has a reason and no value.
@@ -152,11 +89,5 @@ fn zero(value_type: ValueType) -> Option<any_flag::Value> {
         ValueType::Number => Some(any_flag::Value::DoubleValue(0.0)),
         ValueType::Object => Some(any_flag::Value::ObjectValue(Struct::default())),
         ValueType::Unspecified => None,
-    }
-}
-
-impl From<Event> for EventStreamResponse {
-    fn from(event: Event) -> Self {
-        Self { r#type: event.name.to_owned(), data: event.data }
     }
 }

@@ -17,6 +17,7 @@ pub mod cors;
 pub mod evaluation_v1;
 pub mod evaluation_v2;
 pub mod events;
+mod flagd_service;
 pub mod in_process;
 pub use featureops_text::json;
 mod mismatches;
