@@ -94,15 +94,7 @@ pub fn part_text(fraction: f64) -> String {
 /// 12345678 → `12,345,678`.
 #[must_use]
 pub fn count_text(count: u64) -> String {
-    let digits = count.to_string();
-    let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    featureops_proto::internal::number::count(count)
 }
 
 /// A count and its noun: `1 flag`, `1,200 flags`.

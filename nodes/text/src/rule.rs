@@ -545,7 +545,7 @@ pub fn describe_rule(rule: &v1::Rule) -> String {
 /// The same with a split's weights in percent, for people.
 #[must_use]
 pub fn describe_rule_in_percent(rule: &v1::Rule) -> String {
-    describe_with(rule, |basis_points| format!("{}%", f64::from(basis_points) / 100.0))
+    describe_with(rule, crate::format::share_text)
 }
 
 fn describe_with(rule: &v1::Rule, weight: fn(u32) -> String) -> String {

@@ -9,7 +9,7 @@ use featureops_proto::v1::{Condition, Flag, Rule, Segment};
 use prost_types::Timestamp;
 use prost_types::value::Kind;
 
-use crate::format::{plural, value_text};
+use crate::format::{plural, share_text, value_text};
 use crate::span::{moment_text, span_text};
 
 pub const CODE_DEFAULT: &str = "the default in code";
@@ -22,7 +22,7 @@ pub fn percent(share: f64) -> String {
 
 #[must_use]
 pub fn basis_points(points: u32) -> String {
-    percent(f64::from(points) / 10_000.0)
+    share_text(points)
 }
 
 #[must_use]

@@ -1,6 +1,7 @@
 //! What the crates of featureops share about the messages. Not a stable interface.
 
 pub mod flag;
+pub mod number;
 pub mod operation;
 pub mod token;
 

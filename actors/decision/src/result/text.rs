@@ -1,5 +1,7 @@
 //! A result's sentences. They are written last, from its numbers, and no decision records them.
 
+pub(super) use featureops_proto::internal::number::count;
+pub use featureops_proto::internal::number::lift as percent;
 use featureops_proto::timestamp;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, MetricResult, ResultNote};
@@ -11,21 +13,6 @@ use crate::estimator;
 use crate::follow_up::span;
 use crate::harm::Harm;
 use crate::verdict::USERS_MIN;
-
-/// A relative change with its sign, such as `+12.3%`.
-#[must_use]
-pub fn percent(lift: f64) -> String {
-    let places = if lift.abs() >= 0.9995 { 0 } else { 1 + usize::from(lift.abs() < 0.001) };
-    format!("{:+.places$}%", 100.0 * lift)
-}
-
-/// With a comma after each thousand.
-pub(super) fn count(number: u64) -> String {
-    match number {
-        ..1_000 => number.to_string(),
-        _ => format!("{},{:03}", count(number / 1_000), number % 1_000),
-    }
-}
 
 /// With about four significant digits.
 pub(super) fn amount(value: f64) -> String {

@@ -9,6 +9,7 @@ use featureops_proto::v1::rollout_status::Wait;
 use featureops_proto::v1::{GuardAction, GuardStatus, Rollout, RolloutStatus};
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
+use featureops_text::format::share_text;
 
 use super::inputs::Assessed;
 use super::read::Window;
@@ -120,7 +121,7 @@ pub fn measure(core: &Core, environment: &str, flag: &str, rollout: &Rollout) ->
     });
     let next = match stage.next_basis_points {
         0 => "It completes when its watch period has passed".to_owned(),
-        share => format!("It goes to {}% when this stage's time has passed", f64::from(share) / 100.0),
+        share => format!("It goes to {} when this stage's time has passed", share_text(share)),
     };
     let (wait, next_step, until_ms) = for_person(rollout, &plan)
         .map(|text| (Wait::Person, text, None))

@@ -15,6 +15,7 @@ use featureops_proto::v1::{
     experiment,
 };
 use featureops_state::{ArmTotals, ExperimentView};
+use featureops_text::format::share_text;
 
 use super::outcome::Outcome;
 use super::{Material, hygiene, phases};
@@ -223,11 +224,10 @@ fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Optio
     let held =
         new(&allocation.weights) == cap && wanted > cap.saturating_add(thompson::MOVE_MIN_BASIS_POINTS);
     held.then(|| {
-        let percent = |points: u32| f64::from(points) / 100.0;
         format!(
-            "new-arm cap: new variants are limited to {}% of traffic and would otherwise get {}%",
-            percent(cap),
-            percent(wanted)
+            "new-arm cap: new variants are limited to {} of traffic and would otherwise get {}",
+            share_text(cap),
+            share_text(wanted)
         )
     })
 }

@@ -2,7 +2,7 @@
 
 use featureops_evaluation::lint;
 use featureops_proto::v1::{Flag, Guard, GuardRule, Rollout, Schedule, Webhook};
-use featureops_text::format::{key_of, plural, shell_word, value_text};
+use featureops_text::format::{key_of, plural, share_text, shell_word, value_text};
 use featureops_text::rule::describe_rule;
 use featureops_text::span::moment_text;
 use featureops_text::words;
@@ -68,9 +68,9 @@ impl Setup {
             .allocation
             .iter()
             .flat_map(|allocation| allocation.variants.iter().zip(&allocation.weights_basis_points));
-        lines.extend(arms.map(|(variant, weight)| {
-            format!("experiment arm: {variant} at {}%", f64::from(*weight) / 100.0)
-        }));
+        lines.extend(
+            arms.map(|(variant, weight)| format!("experiment arm: {variant} at {}", share_text(*weight))),
+        );
         lines.push(format!("default: {}", flag.default_variant()));
         lines.push(format!("safe variant: {}", flag.safe_variant()));
         lines.extend(self.guard.rules.iter().map(|rule| format!("guardrail: {}", guardrail_text(rule))));
@@ -156,11 +156,7 @@ pub fn guardrail_text(rule: &GuardRule) -> String {
     }
     let statistic =
         if rule.statistic.starts_with('p') { format!("{} ", rule.statistic) } else { String::new() };
-    format!(
-        "{statistic}{} is more than {}% {direction} than in control",
-        rule.metric,
-        f64::from(limit) / 100.0
-    )
+    format!("{statistic}{} is more than {} {direction} than in control", rule.metric, share_text(limit))
 }
 
 pub fn diff(before: &[String], after: &[String]) -> String {

@@ -8,6 +8,7 @@ use featureops_proto::internal::flag::on_variant;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::{Condition, Flag, Rule};
+use featureops_text::format::share_text;
 use featureops_text::rule::{describe_clause, describe_rule};
 
 use super::catalog::{Values, plain_text};
@@ -204,11 +205,8 @@ impl Target {
             .filter(|conditions| !conditions.is_empty())
             .map(|conditions| describe_clause(conditions))
             .collect();
-        let share = if basis_points == ALL {
-            "all".to_owned()
-        } else {
-            format!("{}% of", f64::from(basis_points) / 100.0)
-        };
+        let share =
+            if basis_points == ALL { "all".to_owned() } else { format!("{} of", share_text(basis_points)) };
         let audience =
             if clauses.is_empty() { String::new() } else { format!(" where {}", clauses.join(" or ")) };
         format!(

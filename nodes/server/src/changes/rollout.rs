@@ -14,6 +14,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name};
 use featureops_state::guards::shares;
 use featureops_state::{State, rollouts};
+use featureops_text::format::share_text;
 use tonic::Status;
 
 use super::edit;
@@ -181,8 +182,8 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
     let stages = stages(&given.stages, present, is_guarded, state.telemetry_period_ms());
     let Some(first) = stages.first().map(|first| first.basis_points.clamp(1, ALL - 1)) else {
         return refuse(format!(
-            "{}% of these users already get {variant} of {key}, so no stage is left",
-            f64::from(present) / 100.0
+            "{} of these users already get {variant} of {key}, so no stage is left",
+            share_text(present)
         ));
     };
     let mut flag = definition::flag(at(first)?);

@@ -46,8 +46,7 @@ pub fn reading_title(reading: Reading) -> String {
 /// A relative change such as `+12.3%`, rounded as in the result's sentences.
 #[must_use]
 pub fn lift_text(lift: f64) -> String {
-    let places = if lift.abs() >= 0.9995 { 0 } else { 1 + usize::from(lift.abs() < 0.001) };
-    if lift.is_finite() { format!("{:+.places$}%", 100.0 * lift) } else { MISSING.to_owned() }
+    if lift.is_finite() { featureops_proto::internal::number::lift(lift) } else { MISSING.to_owned() }
 }
 
 /// `+1.2% to +8.0%`. An absent end is unbounded.

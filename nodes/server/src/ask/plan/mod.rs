@@ -11,7 +11,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
     self, AskPlan, AskResponse, AskStep, Flag, GuardRule, Schedule, metric, schedule,
 };
-use featureops_text::format::key_of;
+use featureops_text::format::{key_of, share_text};
 use prost_types::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -453,7 +453,7 @@ impl Planner<'_> {
         rollout.set_state(to);
         let (verb, action) =
             if to == v1::rollout::State::Paused { ("Pause", Pause) } else { ("Resume", Resume) };
-        let description = format!("{verb} the rollout at {}%", f64::from(rollout.basis_points) / 100.0);
+        let description = format!("{verb} the rollout at {}", share_text(rollout.basis_points));
         let request = v1::ChangeRolloutRequest {
             name: rollout.name.clone(),
             action: action.into(),

@@ -6,6 +6,7 @@ use featureops_language::{Action, Intent};
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::{self, Flag, schedule};
+use featureops_text::format::share_text;
 use prost_types::value::Kind;
 
 use super::later::Overtaking;
@@ -93,7 +94,7 @@ impl Planner<'_> {
         }
         let parts: Vec<_> = variants
             .iter()
-            .map(|own| format!("\"{}\" to {}%", own.variant, f64::from(own.weight_basis_points) / 100.0))
+            .map(|own| format!("\"{}\" to {}", own.variant, share_text(own.weight_basis_points)))
             .collect();
         let flag = edited(&flag, &Edit::TurnOn(Share { split: variants, ..Share::default() }))?;
         self.overtake(Overtaking::Start);
