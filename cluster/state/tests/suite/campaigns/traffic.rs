@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_decision::campaign::{self, Situation, Step, results};
 use featureops_decision::chance::Chance;
-use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner};
+use featureops_decision::owner::{Config, Owner};
 use featureops_evaluation::{Context, compile, experiment_bucket};
 use featureops_proto::log::change_campaign::Change;
 use featureops_proto::log::{self, entry::Command};
@@ -16,7 +16,7 @@ use featureops_state::{Enrollments, FEATURE_LEVEL};
 use featureops_testkit::count;
 
 use super::{START, Site, change, definition};
-use crate::driver::{batch, done, system};
+use crate::driver::{done, system};
 
 const IDEA: &str = "idea";
 const HOURS_PER_LOOK: u32 = 6;
@@ -146,32 +146,15 @@ impl Run {
             }
         }
         let outcomes = self.purchases.remove(&(self.hour / HOURS_PER_LOOK)).unwrap_or_default();
-        let batch =
-            log::Batch { exposures, outcomes, ..batch("app", u64::from(self.hour / HOURS_PER_LOOK) + 1) };
-        assert_eq!(self.site.0.ingest(vec![batch])[0].refusal, None);
+        self.site.0.deliver(u64::from(self.hour / HOURS_PER_LOOK) + 1, exposures, outcomes);
     }
 
     fn step_owner(&mut self, flag: &v1::Flag) {
         let Some(allocation) = &flag.allocation else { return };
-        let state = &self.site.0.state;
-        let view = state.owner_view(allocation.experiment_number).unwrap();
-        let frozen = FrozenView {
-            experiment: state.experiment_by_number(allocation.experiment_number).unwrap().name,
-            state: v1::experiment::State::Running,
-            inputs: view.inputs,
-            growth: view.reallocate,
-            protection: view.trip,
-            last_decision_ms: view.last_decision_ms,
-            epoch: view.epoch,
-            last_sequence: view.last_sequence,
-            ..Default::default()
-        };
-        let rng = &mut Chance::from_seed(view.seed);
-        for action in Owner::new(Config::default()).step(Event::Frozen(Box::new(frozen)), 0, rng) {
-            if let Action::Submit { stamp, decision } = action {
-                done(self.site.0.submit(stamp, *decision));
-            }
-        }
+        self.site.0.look(&mut Owner::new(Config::default()), allocation.experiment_number, |frozen, view| {
+            frozen.last_decision_ms = view.last_decision_ms;
+            view.seed
+        });
     }
 
     /// Runs until the idea's runoff is over, the idea has shipped, or that day ends. Returns whether it shipped.

@@ -1,5 +1,7 @@
 //! Drives a state as a log would: builds entries, applies them at rising positions, keeps them for a replay.
 
+mod traffic;
+
 use std::collections::BTreeMap;
 
 use featureops_proto::log::{self, Entry, Reply, entry, reply};

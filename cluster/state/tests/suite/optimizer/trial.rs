@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_decision::chance::Chance;
-use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner, Recent};
+use featureops_decision::owner::{Action, Config, Owner, Recent};
 use featureops_decision::traffic::{Audience, Behavior, Traffic};
 use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
@@ -11,9 +10,9 @@ use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel};
 use featureops_state::history::HISTORY;
 use featureops_state::store::{CLUSTER, put_record};
-use featureops_state::{Enrollments, ExperimentView, FEATURE_LEVEL, State};
+use featureops_state::{Enrollments, ExperimentView, FEATURE_LEVEL};
 
-use crate::driver::{Driver, batch, boolean_flag, done};
+use crate::driver::{Driver, boolean_flag};
 
 pub const NAME: &str = "environments/production/experiments/e";
 pub const HOUR_MS: i64 = 3_600_000;
@@ -231,18 +230,14 @@ impl Trial {
 
     /// Continues on a node that has only a snapshot, with a new owner.
     pub fn fail_over(&mut self) {
-        let restored = State::from_sections(&self.driver.state.sections()).unwrap();
-        assert_eq!(restored.digest(), self.driver.state.digest());
-        restored.check().unwrap();
-        (self.driver.state, self.enrollments, self.owner) =
-            (restored, Enrollments::default(), Owner::new(Config::default()));
+        self.driver.restart();
+        self.driver.state.check().unwrap();
+        (self.enrollments, self.owner) = (Enrollments::default(), Owner::new(Config::default()));
     }
 
     pub fn send(&mut self, exposures: Vec<log::ExposureFact>, outcomes: Vec<log::OutcomeFact>) {
         self.sequence += 1;
-        let replies =
-            self.driver.ingest(vec![log::Batch { exposures, outcomes, ..batch("app", self.sequence) }]);
-        assert_eq!(replies[0].refusal, None);
+        self.driver.deliver(self.sequence, exposures, outcomes);
     }
 
     /// Runs until the end of that day, or of the experiment.
@@ -315,8 +310,6 @@ impl Trial {
     }
 
     fn look(&mut self) {
-        let view = self.driver.state.owner_view(self.number).unwrap();
-        self.inputs = view.inputs.clone();
         let recent = self.decisions().map(|made| Recent {
             action: made.action(),
             status: made.status(),
@@ -325,28 +318,16 @@ impl Trial {
             weights_after: made.weights_after.clone(),
             time_ms: featureops_proto::unix_ms(&made.time.unwrap()),
         });
-        let frozen = FrozenView {
-            experiment: self.experiment().name,
-            state: Phase::Running,
-            inputs: view.inputs,
-            growth: view.reallocate,
-            protection: view.trip,
-            cool_down_until_ms: view.cool_down_until_ms,
-            last_decision_ms: view.last_decision_ms,
-            recent: recent.collect(),
-            epoch: view.epoch,
-            last_sequence: view.last_sequence,
-            ..Default::default()
-        };
-        let rng = &mut Chance::from_seed(view.seed);
-        for action in self.owner.step(Event::Frozen(Box::new(frozen)), 0, rng) {
-            match action {
-                Action::Submit { stamp, decision } => {
-                    done(self.driver.submit(stamp, *decision));
-                    self.owner.step(Event::Replied { sequence: stamp.sequence, accepted: Ok(()) }, 0, rng);
-                }
-                Action::Note(note) => assert!(!note.contains("inputs refused"), "{note}"),
-            }
+        let recent = recent.collect();
+        let actions = self.driver.look(&mut self.owner, self.number, |frozen, view| {
+            self.inputs = frozen.inputs.clone();
+            (frozen.cool_down_until_ms, frozen.last_decision_ms) =
+                (view.cool_down_until_ms, view.last_decision_ms);
+            frozen.recent = recent;
+            view.seed
+        });
+        for action in actions {
+            assert!(!matches!(&action, Action::Note(note) if note.contains("inputs refused")), "{action:?}");
         }
     }
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_bandits::{Example, live};
-use featureops_decision::chance::Chance;
-use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner};
+use featureops_decision::owner::{Action, Config, Owner};
 use featureops_decision::policy::engine::{Evidence, Trainer};
 use featureops_decision::traffic::{Audience, Behavior, Traffic};
 use featureops_decision::{replay::replay, verdict::assess};
@@ -16,7 +15,7 @@ use featureops_proto::v1::{self, experiment::State as Phase};
 use featureops_state::{ContextLog, Enrollments, LoggedUser, State};
 use prost_types::{Struct, Value};
 
-use crate::driver::{Driver, batch, done};
+use crate::driver::Driver;
 
 const NAME: &str = "environments/production/experiments/e";
 const HOURS_PER_LOOK: u32 = 3;
@@ -144,13 +143,11 @@ impl Site {
 
     /// Continues from a snapshot of the state.
     pub fn fail_over(&mut self) {
-        let restored = State::from_sections(&self.driver.state.sections()).unwrap();
-        restored.check().unwrap();
         let users = |state: &State| state.context_log(1).map(|log| log.users().collect::<Vec<_>>());
-        assert!(
-            restored.digest() == self.driver.state.digest() && users(&restored) == users(&self.driver.state)
-        );
-        self.driver.state = restored;
+        let before = users(&self.driver.state);
+        self.driver.restart();
+        self.driver.state.check().unwrap();
+        assert!(users(&self.driver.state) == before);
     }
 
     /// Runs for so many days, or until the experiment ends. `behavior` takes (mobile, flag value).
@@ -207,33 +204,19 @@ impl Site {
         }
         let outcomes = self.delayed.remove(&self.hour).unwrap_or_default();
         self.hour += 1;
-        let replies =
-            self.driver.ingest(vec![log::Batch { exposures, outcomes, ..batch("app", self.hour.into()) }]);
-        assert_eq!(replies[0].refusal, None);
+        self.driver.deliver(self.hour.into(), exposures, outcomes);
         self.driver.tick(3_600_000);
     }
 
     /// A new owner looks each time, so nothing can depend on its memory. Every decision must replay.
     fn look(&mut self) {
-        let view = self.driver.state.owner_view(1).unwrap();
-        let trainer = LogTrainer(self.driver.state.context_log(1), view.seed);
-        let frozen = FrozenView {
-            experiment: NAME.to_owned(),
-            state: Phase::Running,
-            inputs: view.inputs,
-            growth: view.reallocate,
-            protection: view.trip,
-            epoch: view.epoch,
-            last_sequence: view.last_sequence,
-            ..Default::default()
-        };
+        let seed = self.driver.state.owner_view(1).unwrap().seed;
+        let trainer = LogTrainer(self.driver.state.context_log(1), seed);
         let mut owner = Owner::new(Config::default()).with_trainer(Arc::new(trainer));
-        for action in owner.step(Event::Frozen(Box::new(frozen)), 0, &mut Chance::from_seed(1)) {
-            if let Action::Submit { stamp, decision } = action {
-                done(self.driver.submit(stamp, *decision));
-                let stored = self.driver.state.flag_decisions("production", "e").next().unwrap();
-                assert_eq!(replay(stored).as_ref(), Ok(stored));
-            }
+        let actions = self.driver.look(&mut owner, 1, |_, _| 1);
+        let submitted = actions.iter().filter(|action| matches!(action, Action::Submit { .. })).count();
+        for stored in self.driver.state.flag_decisions("production", "e").take(submitted) {
+            assert_eq!(replay(stored).as_ref(), Ok(stored));
         }
     }
 }
