@@ -159,7 +159,7 @@ impl Runner {
             .automation
             .replica
             .read(|state| state.flag(&self.environment, &campaign.flag))
-            .unwrap_or_default();
+            .ok_or_else(|| featureops_core::refusal::not_found("flag", &campaign.flag))?;
         plan.retain(|variant| check_variant(campaign, &flag, variant).is_ok());
         let generated = if campaign.no_generation || plan.vacancies() == 0 {
             Vec::new()

@@ -90,7 +90,10 @@ fn finish(
     let sums = |(metric, unavailable): (ResultMetric, Option<String>)| {
         let sums = match unavailable {
             Some(unavailable) => MetricSums { unavailable, ..MetricSums::default() },
-            None => computed.next().unwrap_or_default(),
+            None => computed.next().unwrap_or_else(|| MetricSums {
+                unavailable: "the history returned no sums for it".to_owned(),
+                ..MetricSums::default()
+            }),
         };
         MetricSums { metric: Some(metric), ..sums }
     };

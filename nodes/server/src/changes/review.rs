@@ -563,8 +563,10 @@ fn describe_schedule(
     };
     let mut old = state.flag(environment, key).unwrap_or_default();
     change.base.iter().for_each(|base| old.rules.clone_from(&base.rules));
-    let [old, new] = [Some(old.clone()), featureops_core::definition::changed(old, change).ok()]
-        .map(|flag| flag.as_ref().map(words::flag).unwrap_or_default());
+    let Ok(new) = featureops_core::definition::changed(old.clone(), change) else {
+        return format!("change the flag {key} on {time} in a way that cannot be shown");
+    };
+    let [old, new] = [old, new].map(|flag| words::flag(&flag));
     let only = |own: &str, other: &str| {
         own.lines().filter(|line| !other.lines().any(|known| known == *line)).collect::<Vec<_>>().join("; ")
     };
