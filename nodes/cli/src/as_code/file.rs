@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use featureops_proto::Collection::{Flags, Metrics, Segments};
 use featureops_proto::internal::flag::definition;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{self, Environment, Flag, Guard, Metric, Rule, Segment, ValueType};
+use featureops_proto::v1::{Environment, Flag, Guard, Metric, Rule, Segment, ValueType};
+use featureops_text::internal::rule_text::{self, default_id};
 use featureops_text::json;
 use featureops_text::rule::{describe_clause, describe_rule_in_percent, parse_clause, parse_rule};
 use serde_json::{Map, Value as Json, json};
@@ -46,10 +47,6 @@ fn inferred_type(flag: &Flag) -> ValueType {
         Some(Kind::StructValue(_)) => ValueType::Object,
         _ => ValueType::Unspecified,
     }
-}
-
-fn default_id(at: usize) -> String {
-    format!("rule-{}", at + 1)
 }
 
 /// Text; or text with the name and the buckets that it has no place for; or else `whole`, the message.
@@ -141,29 +138,6 @@ fn take_texts(entry: &mut Json, field: &str) -> Vec<(usize, Json)> {
         .collect()
 }
 
-fn read_rule(at: usize, given: &Json) -> Result<Rule, String> {
-    #[derive(serde::Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Written {
-        rule: String,
-        #[serde(default)]
-        name: String,
-        #[serde(default)]
-        buckets: Vec<[u32; 2]>,
-    }
-    let written: Written =
-        serde_json::from_value(if given.is_string() { json!({ "rule": given }) } else { given.clone() })
-            .map_err(|error| error.to_string())?;
-    let mut rule = Rule {
-        name: written.name,
-        ..parse_rule(&written.rule, &default_id(at)).map_err(|error| error.to_string())?
-    };
-    if let Some(Serve::Split(split)) = &mut rule.serve {
-        split.runs = written.buckets.into_iter().map(|[arm, length]| v1::Run { arm, length }).collect();
-    }
-    Ok(rule)
-}
-
 fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     let has_type = entry.get("type").is_some();
     let has_point =
@@ -172,7 +146,7 @@ fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     crate::flag::definition::easier(&mut entry);
     let mut flag = definition(&Flag { name, ..render::message_of(entry)? });
     for (at, given) in texts {
-        let rule = read_rule(at, &given).map_err(|error| format!("rule {}: {error}", at + 1))?;
+        let rule = rule_text::read(at, &given).map_err(|error| format!("rule {}: {error}", at + 1))?;
         flag.rules.get_mut(at).into_iter().for_each(|own| *own = rule.clone());
     }
     flag.float_variants =

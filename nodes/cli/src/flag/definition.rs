@@ -244,7 +244,7 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
                 place + 1
             )));
         }
-        rule.id = id.unwrap_or_else(|| format!("rule-{}", place + 1));
+        rule.id = id.unwrap_or_else(|| featureops_text::internal::rule_text::default_id(place));
         flag.rules.push(rule);
     }
     if !args.rule.is_empty() {

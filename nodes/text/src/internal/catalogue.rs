@@ -10,7 +10,8 @@ use featureops_proto::v1;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value as Json, json};
 
-use crate::rule::{parse_clause, parse_rule};
+use super::rule_text;
+use crate::rule::parse_clause;
 
 pub const SHORTHANDS: &str = "A `name` may be the resource's id. `conditions`, each rule and each clause may be text: \
 `plan in [\"pro\"] and appVersion >= \"5.2.0\"`, `in-segment(beta) -> on`, `always -> sticky a=10%,b=90%`. Basis points may be \"25%\".";
@@ -115,8 +116,8 @@ fn as_json(message: &impl prost::Message, descriptor: MessageDescriptor) -> Resu
 /// One value of a field, without shorthands. `at` is its place in a list.
 fn expand_value(field: &FieldDescriptor, at: usize, value: Json) -> Result<Json, String> {
     match (field.kind(), value) {
-        (Kind::Message(own), Json::String(text)) if own.name() == "Rule" => {
-            as_json(&parse_rule(&text, &format!("rule-{}", at + 1)).map_err(|error| error.to_string())?, own)
+        (Kind::Message(own), text @ Json::String(_)) if own.name() == "Rule" => {
+            as_json(&rule_text::read(at, &text)?, own)
         }
         (Kind::Message(own), Json::String(text)) if own.name() == "SegmentClause" => {
             expand(&own, Map::from_iter([("conditions".to_owned(), text.into())])).map(Json::from)

@@ -4,4 +4,5 @@ pub mod catalogue;
 pub mod fallback;
 pub mod result;
 pub mod review;
+pub mod rule_text;
 pub mod segment;
