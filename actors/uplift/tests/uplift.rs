@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use featureops_proto::v1::rule::Serve;
-use featureops_testkit::{count, shared_data};
+use featureops_testkit::{count, data_set};
 use featureops_uplift::metrics::{Ranked, qini};
 use featureops_uplift::synthetic::{Mode, generate, pehe};
 use featureops_uplift::{Column, Data, Error, Fit, Options, Values, fit};
@@ -151,17 +151,17 @@ fn qini_and_auuc_match_the_reference() {
 }
 
 #[test]
-#[ignore = "run by .ci/long"]
+#[ignore = "needs TEST_DATA_SETS"]
 fn qini_and_auuc_equal_scikit_uplift() {
-    let Some(path) = shared_data("golden/uplift_metrics.json") else { return };
+    let path = data_set("golden/uplift_metrics.json");
     let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     assert_ranking_metrics(&file["metric_golden"], &file["metric_golden"]["sklift"]);
 }
 
 #[test]
-#[ignore = "run by .ci/long"]
+#[ignore = "needs TEST_DATA_SETS"]
 fn hillstrom_womens_email_has_uplift_on_visits() {
-    let Some(path) = shared_data("uplift/hillstrom_even_rows.csv") else { return };
+    let path = data_set("uplift/hillstrom_even_rows.csv");
     // The only quoted commas are in "$1,000".
     let text = std::fs::read_to_string(path).unwrap().replace("$1,000", "$1000");
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split(',').collect()).collect();

@@ -25,24 +25,31 @@ pub fn skip(missing: impl Display) {
     notice(missing);
 }
 
-/// A file or folder of the optional public data sets, which are not part of the repository.
+/// A file or folder of the public data sets, which are not part of the repository. Mark the calling test
+/// `#[ignore = "needs TEST_DATA_SETS"]`.
 ///
 /// # Panics
-/// In CI, if the data sets are present and this one is not among them.
+/// `TEST_DATA_SETS` does not name a folder that holds it.
+#[must_use]
+#[track_caller]
+pub fn data_set(name: &str) -> PathBuf {
+    let path = shared_data(name).unwrap_or_default();
+    assert!(path.exists(), "this test needs the data set {name}");
+    path
+}
+
+/// As [`data_set`], but `None` if it is missing.
+///
+/// # Panics
+/// In CI, if `TEST_DATA_SETS` is set and lacks this one.
 #[must_use]
 #[track_caller]
 pub fn shared_data(name: &str) -> Option<PathBuf> {
-    let root = std::env::var_os("TEST_DATA_SETS")
-        .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/data"), PathBuf::from);
-    let path = root.join(name);
-    if path.exists() {
-        return Some(path);
-    }
     let missing = format!("no data set {name}; set TEST_DATA_SETS to the folder that holds it");
-    if root.exists() {
-        skip(missing)
-    } else {
-        notice(missing)
+    match std::env::var_os("TEST_DATA_SETS").map(|root| Path::new(&root).join(name)) {
+        Some(path) if path.exists() => return Some(path),
+        Some(_) => skip(missing),
+        None => notice(missing),
     }
     None
 }

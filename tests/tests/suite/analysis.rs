@@ -345,8 +345,9 @@ fn statistics_match_scipy_and_statsmodels() {
 }
 
 #[test]
+#[ignore = "needs TEST_DATA_SETS"]
 fn golden_numbers_are_within_their_tolerance() {
-    let Some(folder) = featureops_testkit::shared_data("golden") else { return };
+    let folder = featureops_testkit::data_set("golden");
     let desk = Desk::new();
     let all = desk.json(&["analyze", "--golden", folder.to_str().unwrap()]);
     assert_eq!(all["outside"], serde_json::json!([]));
@@ -367,8 +368,9 @@ fn golden_numbers_are_within_their_tolerance() {
 }
 
 #[test]
+#[ignore = "needs TEST_DATA_SETS"]
 fn a_published_experiment() {
-    let Some(file) = featureops_testkit::shared_data("experiments/cookie_cats.csv") else { return };
+    let file = featureops_testkit::data_set("experiments/cookie_cats.csv");
     let desk = Desk::new();
     let file = file.to_str().unwrap();
     let arguments = [

@@ -236,9 +236,9 @@ fn a_generated_file() {
 }
 
 #[test]
-#[ignore = "run by .ci/long"]
+#[ignore = "needs TEST_DATA_SETS"]
 fn cookie_cats() {
-    let Some(file) = featureops_testkit::shared_data("experiments/cookie_cats.csv") else { return };
+    let file = featureops_testkit::data_set("experiments/cookie_cats.csv");
     let text = std::fs::read_to_string(&file).unwrap();
     runtime().block_on(async {
         let site = Site::new();

@@ -47,9 +47,9 @@ fn single_stratum_contrasts_match_the_reference() {
 }
 
 #[test]
-#[ignore = "run by .ci/long"]
+#[ignore = "needs TEST_DATA_SETS"]
 fn growthbook_and_confseq_agree() {
-    let Some(folder) = featureops_testkit::shared_data("golden") else { return };
+    let folder = featureops_testkit::data_set("golden");
     check_best_arm(&folder);
     check_boundaries(&folder);
     check_sample_ratio(&folder);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use featureops_learning::stale::{self, FlagHistory, FlagType, Lifetime};
 use featureops_learning::{Error, Kind, Model, Scores, generate};
-use featureops_testkit::shared_data;
+use featureops_testkit::data_set;
 
 use crate::{NEVER, TODAY};
 
@@ -43,9 +43,10 @@ fn kaplan_meier(known: &[Observed], horizon: i64) -> f64 {
 
 /// Every 30 days, trains on what was known then and predicts the flags created in the next 30.
 #[test]
+#[ignore = "needs TEST_DATA_SETS"]
 fn forward_calibration_on_real_histories_is_close_to_kaplan_meier() {
     for project in ["unleash", "bitwarden"] {
-        let Some(path) = shared_data(&format!("flags/{project}.csv")) else { return };
+        let path = data_set(&format!("flags/{project}.csv"));
         let flags = read(&path);
         let created = || flags.iter().map(|flag| flag.0);
         let mut model = Model::prior(Kind::Stale);

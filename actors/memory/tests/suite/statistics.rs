@@ -4,7 +4,7 @@ use featureops_memory::Memory;
 use featureops_memory::meta::{Method, Study, pool};
 use featureops_memory::stats::stats;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry};
-use featureops_testkit::{count, shared_data};
+use featureops_testkit::{count, data_set};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use rand_distr::{StandardNormal, StudentT};
@@ -103,21 +103,19 @@ fn stats_respect_direction_and_compare_with_benchmarks() {
 }
 
 /// Each test's values by arm, without the months in which the archive's randomization was faulty.
-fn upworthy(file: &str) -> Option<Vec<Vec<f64>>> {
-    let text = std::fs::read_to_string(shared_data(file)?).unwrap();
+fn upworthy(file: &str) -> Vec<Vec<f64>> {
+    let text = std::fs::read_to_string(data_set(file)).unwrap();
     let is_sound =
         |line: &&str| !(1_372_118_400..1_389_398_400).contains(&u64::from_str_radix(&line[..8], 16).unwrap());
     let values = |line: &str| line.split(',').skip(1).map(|value| value.parse().unwrap()).collect();
-    Some(text.lines().skip(1).filter(is_sound).map(values).collect())
+    text.lines().skip(1).filter(is_sound).map(values).collect()
 }
 
 /// Picks each test's best arm on a random half of its clicks, and measures the same lift on the other half.
 #[test]
+#[ignore = "needs TEST_DATA_SETS"]
 fn shrinkage_removes_the_winners_curse_on_upworthy() {
-    let Some((views, clicks)) = upworthy("experiments/upw_n.csv").zip(upworthy("experiments/upw_y.csv"))
-    else {
-        return;
-    };
+    let (views, clicks) = (upworthy("experiments/upw_n.csv"), upworthy("experiments/upw_y.csv"));
     let (mut rng, mut sums, mut errors) = (StdRng::seed_from_u64(3), [0.0; 3], [0.0; 2]);
     for round in 0..count(1, 5) {
         let (mut entries, mut replications) = (Vec::new(), Vec::new());
