@@ -93,8 +93,9 @@ fn rollout(
     scenario.play(minutes)
 }
 
+/// The long tier checks a rate of at most 5% for each nuisance. The quick tier only allows one failure in 21 rollouts.
 #[test]
-fn at_most_five_percent_of_harmless_rollouts_lose_traffic_or_stall() {
+fn harmless_rollouts_rarely_lose_traffic_or_stall() {
     let (mut all, mut failed) = (0, 0);
     for nuisance in NUISANCES {
         let results: Vec<_> =
@@ -117,8 +118,9 @@ fn at_most_five_percent_of_harmless_rollouts_lose_traffic_or_stall() {
     assert!(failed * 20 <= all);
 }
 
+/// The long tier checks a rate of at least 95%. The quick tier runs each harm once per nuisance.
 #[test]
-fn at_least_95_percent_of_harmful_rollouts_lose_traffic() {
+fn harmful_rollouts_lose_traffic() {
     for (name, harm) in [
         ("10 points more errors", (0.1, 1.0)),
         ("50% slower", (0.0, 1.5)),

@@ -17,8 +17,9 @@ pub fn converts(conversion_rate: f64) -> Behavior {
     Behavior { conversion_rate, ..Behavior::default() }
 }
 
-/// Asserts that at most `percent` of the seeds fail, rounded up.
-pub fn at_most(percent: usize, what: &str, setup: Setup, mut fails: impl FnMut(Trial) -> bool) {
+/// In the long tier, asserts that at most `percent` of the seeds fail. In the quick tier, any `percent` above 0 only
+/// asserts that two of three seeds pass.
+pub fn check_seeds(percent: usize, what: &str, setup: Setup, mut fails: impl FnMut(Trial) -> bool) {
     let seeds = count(3, 200);
     let failed: Vec<usize> = (0..seeds).filter(|seed| fails(Trial::new(*seed as u64, setup))).collect();
     println!("{what}: {} of {seeds}", failed.len());
@@ -51,7 +52,7 @@ fn finds_an_effect(mut trial: Trial) -> bool {
 
 fn equal_arms(name: &str, setup: Setup) {
     for kind in [Kind::Proportion, Kind::Count] {
-        at_most(
+        check_seeds(
             5,
             &format!("A/A, {name}, {kind:?}: false findings"),
             Setup { kind, ..setup },
@@ -83,7 +84,7 @@ fn equal_arms_under_a_ramp() {
 
 #[test]
 fn equal_arms_when_all_traffic_arrives_in_two_minutes() {
-    at_most(
+    check_seeds(
         5,
         "A/A in two minutes: false findings",
         Setup { kind: Kind::Count, hour_ms: 500, ..Setup::default() },
@@ -107,7 +108,7 @@ fn a_harmful_arm_trips_although_it_converts_better() {
             ..Setup::default()
         };
         let mut users = Vec::new();
-        at_most(
+        check_seeds(
             count(0, 1),
             &format!("error rate {error_rate}, established {established}: missed"),
             setup,
@@ -126,7 +127,7 @@ fn a_harmful_arm_trips_although_it_converts_better() {
 #[test]
 fn a_leader_that_breaks_late_trips() {
     let mut users = Vec::new();
-    at_most(
+    check_seeds(
         count(0, 1),
         "late regression: missed",
         Setup { autonomy: AutonomyLevel::A4Bounded, ..Setup::default() },
@@ -144,7 +145,7 @@ fn a_leader_that_breaks_late_trips() {
 #[test]
 fn the_bandit_recovers_after_the_best_arm_swaps() {
     let setup = Setup { autonomy: AutonomyLevel::A4Bounded, hours_per_look: 6, ..Setup::default() };
-    at_most(5, "swap: under 70% on the new best arm", setup, |mut trial| {
+    check_seeds(5, "swap: under 70% on the new best arm", setup, |mut trial| {
         trial.run_until(10, [converts(0.1), converts(0.15)]);
         trial.run_until(20, [converts(0.15), converts(0.1)]);
         trial.view().weights[0] < 7_000
@@ -154,7 +155,7 @@ fn the_bandit_recovers_after_the_best_arm_swaps() {
 #[test]
 fn young_cohorts_do_not_take_traffic_from_a_steady_winner() {
     let setup = Setup { autonomy: AutonomyLevel::A4Bounded, hours_per_look: 6, ..Setup::default() };
-    at_most(5, "steady winner: under 80% on it", setup, |mut trial| {
+    check_seeds(5, "steady winner: under 80% on it", setup, |mut trial| {
         trial.run_until(10, [converts(0.1), converts(0.15)]);
         trial.view().weights[1] < 8_000
     });
@@ -164,7 +165,7 @@ fn young_cohorts_do_not_take_traffic_from_a_steady_winner() {
 fn heavy_tailed_revenue_does_not_lock_in_the_worse_arm() {
     let setup = Setup { kind: Kind::Mean, autonomy: AutonomyLevel::A4Bounded, ..Setup::default() };
     let mut majorities = 0;
-    at_most(5, "heavy tails: over 90% on the worse arm", setup, |mut trial| {
+    check_seeds(5, "heavy tails: over 90% on the worse arm", setup, |mut trial| {
         trial.run_until(
             10,
             [40.0, 48.0].map(|order_value| Behavior { order_value, order_spread: 2.0, ..converts(0.05) }),
@@ -179,7 +180,7 @@ fn heavy_tailed_revenue_does_not_lock_in_the_worse_arm() {
 #[test]
 fn a_winner_ships_and_no_user_changes_variant_across_a_failover() {
     let mut hours = Vec::new();
-    at_most(5, "+50% conversions: not shipped in 21 days", Setup::default(), |mut trial| {
+    check_seeds(5, "+50% conversions: not shipped in 21 days", Setup::default(), |mut trial| {
         let arms = [converts(0.1), converts(0.15)];
         trial.run_until(2, arms);
         trial.fail_over();

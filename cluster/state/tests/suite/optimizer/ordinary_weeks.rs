@@ -9,7 +9,7 @@ use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::Policy;
 use featureops_testkit::count;
 
-use super::error_rates::{at_most, converts, median};
+use super::error_rates::{check_seeds, converts, median};
 use super::trial::{Setup, Trial, exposure};
 
 const POLICIES: [Policy; 2] = [Policy::Fixed, Policy::Thompson];
@@ -98,7 +98,7 @@ fn timing_alone(wrong: Verdict, arms: [Buys; 2]) {
     for policy in POLICIES {
         for cohorts in [Cohorts::Alike, Cohorts::WeekendsConvertBetter, Cohorts::RegularsEnrollFirst] {
             let what = format!("{wrong:?} for timing alone, {policy:?}, {cohorts:?}");
-            at_most(5, &what, setup(policy), ever(wrong, cohorts, arms, 28));
+            check_seeds(5, &what, setup(policy), ever(wrong, cohorts, arms, 28));
         }
     }
 }
@@ -127,7 +127,7 @@ fn a_shorter_trial_that_sells_less_does_not_ship() {
     for policy in POLICIES {
         let arms = [Buys::AfterTrial(0.1, 14), Buys::AfterTrial(0.08, 7)];
         let setup = Setup { window_days: 21, hours_per_look: 12, ..setup(policy) };
-        at_most(
+        check_seeds(
             5,
             &format!("shorter trial ships, {policy:?}"),
             setup,
@@ -140,11 +140,18 @@ fn a_shorter_trial_that_sells_less_does_not_ship() {
 fn a_winner_that_converts_later_ships() {
     for policy in POLICIES {
         let mut hours = Vec::new();
-        at_most(5, &format!("later but 40% better, {policy:?}: not shipped"), setup(policy), |mut trial| {
-            run(&mut trial, Cohorts::Alike, [Buys::After(0.1, 5.0), Buys::After(0.14, 72.0)], 42, |_| false);
-            hours.push(trial.hour as usize);
-            trial.experiment().shipped_variant != "on"
-        });
+        check_seeds(
+            5,
+            &format!("later but 40% better, {policy:?}: not shipped"),
+            setup(policy),
+            |mut trial| {
+                run(&mut trial, Cohorts::Alike, [Buys::After(0.1, 5.0), Buys::After(0.14, 72.0)], 42, |_| {
+                    false
+                });
+                hours.push(trial.hour as usize);
+                trial.experiment().shipped_variant != "on"
+            },
+        );
         println!("  median hours: {}", median(hours));
     }
 }
@@ -196,7 +203,12 @@ fn do_lasting_harm(trial: &mut Trial) {
 fn identical_variants_after(what: &str, change: fn(&mut Trial)) {
     for policy in POLICIES {
         let setup = Setup { policy, hours_per_look: 6, ..Setup::default() };
-        at_most(5, &format!("A/A after {what}, {policy:?}: false findings"), setup, decides_after(change));
+        check_seeds(
+            5,
+            &format!("A/A after {what}, {policy:?}: false findings"),
+            setup,
+            decides_after(change),
+        );
     }
 }
 
@@ -265,9 +277,9 @@ fn a_proven_leader_keeps_its_traffic_at_constant_rates() {
     for autonomy in [AutonomyLevel::A4Bounded, AutonomyLevel::A5Autopilot] {
         let returning = Setup { autonomy, ..Setup::default() };
         let what = |case: &str| format!("leader falls, {autonomy:?}, {case}");
-        at_most(2, &what("two arms"), returning, falls_among_returning_users([0.1, 0.15].map(converts)));
+        check_seeds(2, &what("two arms"), returning, falls_among_returning_users([0.1, 0.15].map(converts)));
         let four = Setup { arms: 4, audience: Audience::of(3_000.0), ..returning };
-        at_most(
+        check_seeds(
             2,
             &what("four arms"),
             four,
@@ -275,7 +287,7 @@ fn a_proven_leader_keeps_its_traffic_at_constant_rates() {
         );
         for cohorts in [Cohorts::Alike, Cohorts::DailyCycle] {
             let setup = Setup { autonomy, hours_per_look: 3, ..setup(Policy::Thompson) };
-            at_most(2, &what(&format!("prompt conversions, {cohorts:?}")), setup, |mut trial| {
+            check_seeds(2, &what(&format!("prompt conversions, {cohorts:?}")), setup, |mut trial| {
                 let (mut leader, mut fell) = (Leader::default(), false);
                 run(&mut trial, cohorts, [Buys::After(0.1, 0.0), Buys::After(0.14, 0.0)], 14, |trial| {
                     fell = leader.has_fallen(trial);
