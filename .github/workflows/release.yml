@@ -7,6 +7,9 @@ on:
 permissions:
   contents: read
 
+env:
+  SOURCE_COMMIT: ${{ github.sha }}
+
 defaults:
   run:
     shell: bash
@@ -56,7 +59,7 @@ jobs:
           persist-credentials: false
       - name: Build the image
         run: |
-          docker build --file nodes/deploy/Dockerfile --tag featureops \
+          docker build --file nodes/deploy/Dockerfile --tag featureops --build-arg SOURCE_COMMIT \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
           docker run --rm featureops --version
           docker save --output image.tar featureops

@@ -1,8 +1,10 @@
-# From the top of the repository: docker build -f nodes/deploy/Dockerfile -t featureops:0.1.0 .
+# From the top of the repository: docker build -f nodes/deploy/Dockerfile -t featureops:0.1.1 .
 FROM rust:1.90-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends g++ make perl
 WORKDIR /source
 COPY . .
+# The commit for --version, since .git is not copied.
+ARG SOURCE_COMMIT
 RUN cargo build --release --locked -p featureops
 
 FROM debian:bookworm-slim

@@ -5,5 +5,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    featureops::cli::run()
+    featureops::cli::internal::run_built_from(env!("BUILT_FROM_COMMIT"))
 }

@@ -266,10 +266,26 @@ fn with_exit_codes(command: clap::Command, depth: usize) -> clap::Command {
     command.mut_subcommands(|sub| with_exit_codes(sub, depth + 1))
 }
 
-/// Runs the command line and says how it ended. Called once, by `main`.
+/// Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    /// As [`crate::run`], and `--version` also names this commit and the feature level.
+    #[must_use]
+    pub fn run_built_from(commit: &str) -> std::process::ExitCode {
+        let (version, level) = (env!("CARGO_PKG_VERSION"), featureops_state::FEATURE_LEVEL);
+        let text: &'static str = format!("{version} (commit {commit}, feature level {level})").leak();
+        crate::execute(crate::command().long_version(text))
+    }
+}
+
+/// Runs the command line and says how it ended. Call it once, from `main`.
 #[must_use]
 pub fn run() -> ExitCode {
-    let matches = match command().try_get_matches() {
+    execute(command())
+}
+
+fn execute(command: clap::Command) -> ExitCode {
+    let matches = match command.try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
             // Help and version are not errors; clap knows which stream each belongs on.

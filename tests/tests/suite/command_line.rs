@@ -18,6 +18,26 @@ const SET: &[&str] =
     &["flag", "set", "banner", "--type", "boolean", "--variant", "on=true", "--variant", "off=false"];
 
 #[test]
+fn the_version_names_the_commit_and_the_feature_level() {
+    let printed = |option| {
+        let output =
+            std::process::Command::new(featureops_tests::binary::featureops()).arg(option).output().unwrap();
+        assert!(output.status.success());
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let short = concat!("featureops ", env!("CARGO_PKG_VERSION"));
+    assert_eq!(printed("-V"), format!("{short}\n"));
+    let long = printed("--version");
+    let commit = long.split([' ', ',']).nth(3).unwrap();
+    assert_eq!(
+        long,
+        format!("{short} (commit {commit}, feature level {})\n", featureops_state::FEATURE_LEVEL)
+    );
+    let is_hash = commit.len() == 7 && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
+    assert!(is_hash || commit == "unknown", "{long}");
+}
+
+#[test]
 fn flags_and_exit_codes() {
     runtime().block_on(async {
         let site = Site::new();

@@ -1,0 +1,57 @@
+//! Finds the commit for `--version`. Only this small package depends on it, so a new commit rebuilds little.
+//!
+//! Neither variable starts with `FEATUREOPS_`: both can reach a running node, which rejects unknown ones.
+
+use std::path::Path;
+use std::process::Command;
+
+/// Names the commit where git cannot, as in a container build.
+const OVERRIDE: &str = "SOURCE_COMMIT";
+
+fn abbreviated(commit: &str) -> Option<String> {
+    commit
+        .trim()
+        .get(..7)
+        .filter(|short| short.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        .map(str::to_owned)
+}
+
+fn from_override() -> Option<String> {
+    abbreviated(&std::env::var(OVERRIDE).ok()?)
+}
+
+/// `cargo package` records the commit in this file.
+fn from_package() -> Option<String> {
+    let info = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    abbreviated(info.split_once("\"sha1\"")?.1.split('"').nth(1)?)
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git")
+        .args(arguments)
+        .env_remove("GIT_DIR")
+        .env_remove("GIT_WORK_TREE")
+        .output()
+        .ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn from_git() -> Option<String> {
+    // A copy of the sources inside another repository must not report that repository's commit.
+    git(&["ls-files", "--full-name", "Cargo.toml"]).filter(|path| path == "nodes/Cargo.toml")?;
+    let branch = git(&["symbolic-ref", "HEAD"]);
+    for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
+        // Cargo would run the script on every build if a watched file did not exist.
+        if let Some(path) = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists()) {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    abbreviated(&git(&["rev-parse", "HEAD"])?)
+}
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-env-changed={OVERRIDE}");
+    let commit = from_override().or_else(from_package).or_else(from_git);
+    println!("cargo::rustc-env=BUILT_FROM_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+}
