@@ -30,7 +30,8 @@ fuzz_target!(|input: &[u8]| {
     });
     published.receipt_keys = Key::new(1, [7; 16]).into_iter().collect();
     let unit_key = UnitKey::new([1; 16]);
-    let validator = Door { published: &published, unit_key: &unit_key, now_ms: 1_800_000_000_000 };
+    let unusable = std::sync::atomic::AtomicU64::new(0);
+    let validator = Door { published: &published, unit_key: &unit_key, unusable: &unusable, now_ms: 1_800_000_000_000 };
     if let Ok(admitted) = validator.admit(&batch) {
         // Each event is admitted or rejected, none twice.
         let events = batch.exposures.len() + batch.outcomes.len();
