@@ -37,7 +37,7 @@ fn healthy_rollouts_are_left_alone() {
 
 /// Records a known shortfall: with drifting arms, false rollbacks exceed the target of 5%.
 ///
-/// These are the seeds of `featureops bench canary`. If the counts change, update docs/methods/detection-accuracy.md.
+/// These are the seeds of `featureops bench canary`. If the counts change, update docs/methods/guardrails.md.
 #[test]
 fn drifting_arms_miss_the_false_rollback_target() {
     const RUNS: u64 = 420;
