@@ -36,7 +36,9 @@ def documented_totals(sandbox: Sandbox) -> list[tuple[Any, ...]]:
     return query(
         sandbox,
         re.findall(
-            r"```sql(.*?)```", (ROOT / "docs/reference/export.md").read_text(), re.DOTALL
+            r"```sql(.*?)```",
+            (ROOT / "docs/reference/connectors.md").read_text(),
+            re.DOTALL,
         )[0],
     )
 

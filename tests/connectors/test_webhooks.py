@@ -34,7 +34,9 @@ class Webhooks(unittest.TestCase):
             "flag set cart --type boolean --variant on=true --variant off=false --default on --safe off"
         )
         templates = re.findall(
-            r"```json\n(.*?)```", (ROOT / "docs/guides/webhooks.md").read_text(), re.DOTALL
+            r"```json\n(.*?)```",
+            (ROOT / "docs/reference/webhooks.md").read_text(),
+            re.DOTALL,
         )
         for name, template in zip(["pagerduty", "teams"], templates, strict=True):
             (sandbox.folder / name).write_text(template)
