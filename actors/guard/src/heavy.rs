@@ -1,4 +1,7 @@
 //! What the tests leave out: very large users. Readings include them, and they are checked one by one.
+//!
+//! Four who keep failing in the variant, and none in control, are harm. Two or three usually lead to a proposal, and one
+//! holds growth without reducing traffic.
 
 use featureops_proto::v1::{GuardRule, GuardSeries};
 

@@ -1,6 +1,9 @@
 //! Turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
 //!
 //! This is `guard/2`. `guard/3` also reads the gate and advances rollouts; inputs without its fields give the same decisions.
+//!
+//! A hold lasts at least five periods, and a variant is stepped down at most once in 15. Unless a failure rate is gross, a
+//! rollback follows a step-down by a quarter of a period. Below autonomy A3 nothing is held.
 
 use featureops_detection::canary::next_stage;
 use featureops_proto::unix_ms;

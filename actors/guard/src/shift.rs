@@ -1,4 +1,8 @@
 //! Compares totals before and after a flag changed or grew. Only timing links such a shift to the flag.
+//!
+//! A shift must begin while a ramp grows, or within 15 periods with data after a change of the flag, its segments or its
+//! prerequisites. It leads only to a proposal if it began in the middle of a ramp, if another flag changed then, or if more
+//! requests fail than the flag reaches.
 
 use featureops_proto::timestamp;
 use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardTotals};

@@ -1,4 +1,9 @@
 //! Chooses the best evidence that a guardrail has: a randomized split, tagged variants, totals, or an absolute limit.
+//!
+//! If control is not served, each variant is compared with the others. Telemetry tells split traffic from that of a fixed
+//! rule by the attributes that the rules read, or by `feature_flag.result.reason`. Without either, under splits with
+//! different shares, or under a bandit, its variants count as tagged. Tagged variants may differ anyway, so a slower one is
+//! rolled back unasked only if the difference is new.
 
 use std::ops::Range;
 

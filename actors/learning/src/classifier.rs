@@ -1,4 +1,7 @@
 //! A calibrated binary classifier that explains its predictions.
+//!
+//! A factor is a contribution in log-odds: weight times value for a linear model, and the changes along each tree's path
+//! for boosting. It shows association, not cause.
 
 use linfa::ParamGuard;
 use linfa::platt_scaling::{PlattParams, platt_newton_method};

@@ -1,4 +1,8 @@
 //! The champion/challenger rule: a model is replaced only by one that wins on held-out data.
+//!
+//! Challengers are fitted on the older 70% of the examples, in the order in which their outcomes became known. The winner
+//! is not refitted, so the next comparison also uses data that it has not seen. The test does not correct for repeated
+//! runs.
 
 use serde::{Deserialize, Serialize};
 use statrs::statistics::Statistics;

@@ -1,4 +1,7 @@
 //! Builds memory entries from experiment summaries, and validates imported ones.
+//!
+//! An experiment that ran here keeps the verdict and interval of its summary, and an import is judged by a fixed-horizon
+//! test. Early readings and lifts of -100% are listed, but left out of all statistics.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Finds what is worth testing: weak segments, the weakest funnel step, and patterns that won before.
+//!
+//! A segment is weak if it trails all other control users at a Bonferroni-corrected 5%. The weakest step of a funnel has
+//! the largest relative drop.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -2,6 +2,9 @@
 //!
 //! A flag stores one entry per holdout, made by the first ship under it. An entry applies while the flag's default is one that
 //! was shipped since, so a default that a person chooses reaches everyone, and a revert between two ships keeps the holdout.
+//!
+//! Held-out users do not enroll in a later experiment on the flag, even if it does not name the holdout. They also keep
+//! their variant when a prerequisite fails.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,13 @@
 //! Types: `proportion` (n, sum), `mean`, `count` and `winsorised` (n, sum, `sum_squares`), `ratio` (n, num, den, `sum_products`),
 //! `regression_adjusted` (n, post, pre, `sum_products`), `quantile` (n, level, estimate, lower, upper). Instead of the two arms
 //! there may be `strata`, a list of such pairs.
+//!
+//! The results follow the `gbstats` engine, except that:
+//! - An arm without conversions still gives an absolute difference, and a small arm with few events gets at least the
+//!   pooled variance.
+//! - A negative control mean does not flip the lift.
+//! - A two-sided interval of the lift that contradicts the test of the difference is replaced by Fieller's. One-sided and
+//!   Bayesian lifts always use the delta method, so the absolute results are safer when events are rare.
 
 use featureops_decision::analysis::arm::{Arm, Part, pooled_theta};
 use featureops_decision::analysis::bayes::{Prior, posterior};

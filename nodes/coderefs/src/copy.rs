@@ -1,4 +1,7 @@
 //! Writes a patched copy of a project, for a check that must not touch the original.
+//!
+//! The copy has no ignored files, except for links to installed Node.js packages. npm workspaces, and Python packages with
+//! a `pyproject.toml` or `setup.py`, resolve to the copy.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,9 @@
 //! Removes one flag from a repository and reports what is left.
+//!
+//! The rules assume that the evaluation succeeds, and that reading a property, building an evaluation context and importing
+//! another project's module have no side effect. A wrapper that does more than return the value stays until `--wrapper`
+//! declares that its calls can be dropped. In Rust, calls inside macros other than the standard ones are only listed, and a
+//! variable whose type was inferred from the removed code may need an annotation.
 
 use std::collections::BTreeSet;
 

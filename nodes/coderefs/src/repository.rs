@@ -1,4 +1,8 @@
 //! Reads the text files of a folder.
+//!
+//! Installed dependencies and binary files are named, but not searched. Generated, minified and very large files are
+//! searched as text, and never patched. After an unreadable file, a link to outside the folder or a missing submodule, no
+//! flag counts as absent.
 
 use std::fs::File;
 use std::io::Read as _;

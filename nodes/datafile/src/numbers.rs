@@ -2,6 +2,10 @@
 //!
 //! `1.361` alone could be either of two numbers, so the decimal mark is chosen once per column, from
 //! the first batch that contains a point or a comma. A later value that contradicts it is an error.
+//!
+//! If every mark is followed by exactly three digits, the column is ambiguous. `1,361` is then an error, except beside
+//! whole numbers in a comma-separated file. `1.361` is a decimal, except beside whole numbers in a semicolon-separated
+//! file, or beside at least five from 100 to 999, where it is an error.
 
 use std::sync::OnceLock;
 

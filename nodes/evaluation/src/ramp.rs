@@ -14,6 +14,9 @@
 //! The growing variant has the first range of the hash, `[0, weight)`. That range only grows and the sum is
 //! constant, so a unit that has the variant keeps it. The arithmetic is flagd's `fractional`, which limits
 //! the sum to 2^31 − 1.
+//!
+//! A ramp from 0 to 100% may therefore last 68 years, one between whole percents 248 days, and one between arbitrary basis
+//! points 2.5 days.
 
 use featureops_proto::v1;
 use prost_types::Timestamp;

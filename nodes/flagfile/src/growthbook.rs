@@ -1,4 +1,7 @@
 //! Converts GrowthBook SDK payloads and REST API feature lists.
+//!
+//! Where the vendor's SDKs differ, this follows the JavaScript one. Older SDKs give a rollout one more bucket, up to 0.1%
+//! of users.
 
 use std::collections::BTreeMap;
 

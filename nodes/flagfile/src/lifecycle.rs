@@ -1,4 +1,7 @@
 //! Reads a flag's type, owner and dates from an export, for the stale-flag report.
+//!
+//! Kill switches, permissions, and flags marked as not temporary or as `neverStale` become permanent. A later import never
+//! makes an operational or permanent flag temporary.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,7 @@
 //! What is remembered of senders: the last value of each cumulative stream, and recent points.
+//!
+//! After a reset, the new value is the increase. After a change of leader, each cumulative stream loses one export
+//! interval.
 
 use std::collections::{BTreeMap, BTreeSet};
 

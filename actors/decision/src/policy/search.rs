@@ -2,6 +2,9 @@
 //!
 //! Each tried value is an arm of its own, so guardrails, sticky assignment and promotion work as for any variant. A round
 //! serves a few new values beside control and the best value so far. After the last round the finalists compete.
+//!
+//! The last trial is the model's optimum, and the winner's evidence is corrected for the number of trials. If a harmful
+//! trial cannot be retired at once (below A4, in a cool-down or in a freeze), the flag trips.
 
 use featureops_proto::v1;
 

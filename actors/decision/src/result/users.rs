@@ -3,6 +3,10 @@
 //! Counting everyone so far rewards a variant that only makes people convert sooner. So a user counts once their window is
 //! complete. If those users show that nearly all conversions come sooner, users count after that shorter time, and the
 //! intervals widen by what the remaining conversions could explain. Before any of that, a reading is early.
+//!
+//! Secondary metrics use the same users as the primary one, and are early until these have completed a longer window. A
+//! stopped phase that is undecided, with under half of its users complete, shows the half that was followed longest, as an
+//! early reading.
 
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsGroup};

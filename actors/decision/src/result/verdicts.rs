@@ -1,4 +1,7 @@
 //! From a scorecard to each treatment's reading and verdict. The first case of [`Ruling`] that holds decides.
+//!
+//! A better variant keeps running while a guardrail suspects it, or while another treatment may be better still; from the
+//! planned size on, the leader will do. A guardrail whose interval lies within its limit does not make a result mixed.
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::Policy;

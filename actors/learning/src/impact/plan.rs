@@ -1,4 +1,9 @@
 //! Recommended stages, guardrails and start time.
+//!
+//! A stage lasts until 1,000 users are affected: at least 4, 12 or 24 hours by risk level, and at most a week. A
+//! guardrail's limit is 5, 3 or 2% by risk level, widened to what a week at an even split detects. Both assume new users
+//! each day and a fixed-horizon test. The start is in the quietest four hours from Monday to Thursday that have at least
+//! average traffic.
 
 use serde::{Deserialize, Serialize};
 

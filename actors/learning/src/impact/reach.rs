@@ -1,4 +1,7 @@
 //! Affected users, estimated from a sample that was replayed through the draft.
+//!
+//! The 90% interval is Wilson's with a finite-population correction, widened for hashing into the stage and for error in
+//! the user count. It does not cover changes in traffic.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

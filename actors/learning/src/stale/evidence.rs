@@ -1,4 +1,11 @@
 //! Turns a flag's history into features, and into the safety rules that no model can override.
+//!
+//! Teams remove a flag's code first and archive it weeks later. An archive's example therefore describes the last day on
+//! which the flag was in the code. Only a change of what a flag serves counts as a change.
+//!
+//! A flag that somebody kept is safe only once it changes or leaves the code. An imported flag waits 14 days if it has no
+//! references, because its clients may not have moved yet, or if its export has neither a date of its last change nor a
+//! stale mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 

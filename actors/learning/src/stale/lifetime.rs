@@ -1,4 +1,8 @@
 //! A discrete-time survival model: the probability that a flag is removed in each 30 days of its life.
+//!
+//! Live flags count as censored, and those imported with a past are left out. The prior removes 10% of release flags per
+//! period, 20% of experiment flags and 2% of operational flags. A healthy flag's stale date is the median for its type and
+//! age.
 
 use serde::{Deserialize, Serialize};
 

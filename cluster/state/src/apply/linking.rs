@@ -1,4 +1,7 @@
 //! Applies links to the ledgers, and drops events whose message id was seen before.
+//!
+//! A link always points at an enrolled unit, so an event counts at most once even if links form a chain or a cycle. A link
+//! that arrives before its device is enrolled is remembered among the latest 65,536.
 
 use featureops_proto::log::{Batch, DoorVerdict, ExperimentRecord, GroupFact, HistoryIdentity, OutcomeFact};
 use featureops_proto::v1::Verdict;

@@ -1,4 +1,6 @@
 //! One scan of the history, and what it makes of each phase's stored sums.
+//!
+//! If a switch to the ledger costs the result a metric, only a person can ship.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

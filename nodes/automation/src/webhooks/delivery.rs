@@ -1,4 +1,7 @@
 //! Sends one webhook's events, signed as the Standard Webhooks specification describes.
+//!
+//! After a `Retry-After`, nothing is sent to the webhook until that time. A status that is not retried fails the event at
+//! once, redirects are not followed, and an event that has waited a day is given up.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -19,6 +19,9 @@
 //! | segments | their clauses put in, their lists left out, as [`super::segments`] says |
 //! | forced units, prerequisites | put before the rule, as [`super::prerequisites`] says |
 //! | a safe variant, staleness, owner, tags, description | no word for them |
+//!
+//! A client may evaluate these differently: NaN, infinities, attributes below `$flagd`, and keys with a backslash or named
+//! `constructor` or `__proto__`. Node.js hashes user keys beyond ASCII as UTF-16 under version 2 of `fractional`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Collects the names that the parser may match, and turns its conditions into the API's.
+//!
+//! Audiences come from segments and the values in existing rules, and for a caller who may edit also from sampled contexts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Adds attributes from Redis to the context of a request whose flags use them.
+//!
+//! A request makes at most one lookup, and only for a declared attribute that the caller did not send. Targeting with
+//! `missing` or a computed `var` counts as reading all of them. A value of the wrong type or over 1 KiB is ignored.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Reads events from Kafka. Fetching, parsing and committing overlap, and commits keep the order of the records.
+//!
+//! A dead letter is cut at 256 KiB, has the key `topic/partition/offset`, and may repeat after a failover. If that topic
+//! fails, copying pauses for 30 seconds and reading continues.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The steps that change who gets which variant: at once, in stages, or for a while.
+//!
+//! Enabling a killed flag for an audience asks back, because a resume applies the old rules, which may serve everyone. A
+//! rollout with a later start, an end time or several audiences becomes schedules, and its guardrails stay on the flag.
 
 use featureops_evaluation::lint;
 use featureops_language::request::Verb;

@@ -1,4 +1,8 @@
 //! Turns Segment's messages into exposures, outcomes and links, whether they came over HTTP or from Kafka.
+//!
+//! Over HTTP, a time is corrected by the difference between `sentAt` and the node's clock, unless the message has
+//! `receivedAt`. The intakes differ in one case: a proportion that has the event's name and no definition counts the value
+//! 0 as a conversion over HTTP, but not from Kafka.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
