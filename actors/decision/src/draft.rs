@@ -139,11 +139,7 @@ pub fn units_to_plan(mut draft: Draft<'_>) -> Option<u64> {
 pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<Point> {
     let mut found = vec![hypothesis(draft.hypothesis, draft.metric)];
     found.push(match draft.guardrails {
-        0 => point(
-            "guardrails",
-            true,
-            "no guardrail metric would stop a harmful arm; add one with --guardrail",
-        ),
+        0 => point("guardrails", true, "no guardrail metric would stop a harmful arm; add one to the draft"),
         1 => point("guardrails", false, "one guardrail metric is set"),
         count => point("guardrails", false, format!("{count} guardrail metrics are set")),
     });

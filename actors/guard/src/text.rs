@@ -209,46 +209,78 @@ pub fn describe(incident: &mut Incident) {
         if incident.state() == State::Resolved { Vec::new() } else { next_actions(incident) };
 }
 
-fn next_actions(incident: &Incident) -> Vec<String> {
+/// Where in the console a step is taken.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Place {
+    Flag,
+    Decision(String),
+    Elsewhere,
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Step {
+    pub text: String,
+    /// Without the program's name. Empty if no command takes the step.
+    pub command: String,
+    pub place: Place,
+}
+
+/// The kind of the related event of an incident about a shipped variant.
+#[doc(hidden)]
+pub const SHIPPED: &str = "shipped";
+
+/// What to do about an open incident.
+#[doc(hidden)]
+#[must_use]
+pub fn next_steps(incident: &Incident) -> Vec<Step> {
     let flag = &incident.flag;
+    let advice = |text: String| Step { text, command: String::new(), place: Place::Elsewhere };
+    let on_flag = |text: &str, command: String| Step { text: text.to_owned(), command, place: Place::Flag };
+    let on_decision = |text: String, verb: &str, decision: &str| {
+        let number = id(decision);
+        Step { text, command: format!("decision {verb} {number}"), place: Place::Decision(number.to_owned()) }
+    };
+    if incident.related.iter().any(|event| event.kind == SHIPPED) {
+        return vec![on_flag("To go back, make the earlier variant the flag's default", String::new())];
+    }
     let waiting = incident.actions.iter().filter(|action| action.status == "proposed");
-    let mut next: Vec<String> = waiting
-        .map(|proposal| {
-            format!(
-                "Review the proposal to {}: featureops decision approve {}",
-                action(proposal.action()),
-                id(&proposal.decision)
-            )
+    let mut next: Vec<Step> = waiting
+        .map(|own| {
+            on_decision(format!("Review the proposal to {}", action(own.action())), "approve", &own.decision)
         })
         .collect();
     if flag.is_empty() || incident.recovery() == Recovery::NotRecovered {
         let changes = incident.related.iter().filter(|event| event.kind != "alert").take(3);
-        next.extend(changes.map(|event| format!("Check this change: {}", event.description)));
-        next.push("Check the infrastructure and dependencies that all variants share".to_owned());
+        next.extend(changes.map(|event| advice(format!("Check this change: {}", event.description))));
+        next.push(advice("Check the infrastructure and dependencies that all variants share".to_owned()));
     }
-    next.extend(incident.segments.first().map(|first| format!("Reproduce it with {}", segment(first))));
     next.extend(
-        incident
-            .similar
-            .first()
-            .map(|past| format!("Try what resolved incident {}: {}", id(&past.incident), past.resolution)),
+        incident.segments.first().map(|first| advice(format!("Reproduce it with {}", segment(first)))),
     );
-    match incident.actions.iter().rfind(|action| action.status == "applied") {
+    let past = incident.similar.first();
+    next.extend(past.map(|past| {
+        advice(format!("Try what resolved incident {}: {}", id(&past.incident), past.resolution))
+    }));
+    next.extend(match incident.actions.iter().rfind(|action| action.status == "applied") {
         Some(last) if last.action() == GuardAction::Rollback => {
-            next.push(format!("After the fix, resume the flag: featureops resume {flag} --reason TEXT"))
+            Some(on_flag("After the fix, resume the flag", format!("resume {flag} --reason TEXT")))
         }
-        Some(last) => next.push(format!(
-            "After the fix, restore its share: featureops decision revert {}",
-            id(&last.decision)
-        )),
-        None if !flag.is_empty() && incident.actions.is_empty() => {
-            next.push(format!("Roll the flag back: featureops trip {flag} --reason TEXT"))
+        Some(last) => {
+            Some(on_decision("After the fix, restore its share".to_owned(), "revert", &last.decision))
         }
-        None => {}
-    }
-    next.push(format!(
-        "Record the fix: featureops incident resolve {} --resolution TEXT",
-        id(&incident.name)
-    ));
+        None => (!flag.is_empty() && incident.actions.is_empty())
+            .then(|| on_flag("Roll the flag back", format!("trip {flag} --reason TEXT"))),
+    });
+    let command = format!("incident resolve {} --resolution TEXT", id(&incident.name));
+    next.push(Step { command, ..advice("Record the fix".to_owned()) });
     next
+}
+
+fn next_actions(incident: &Incident) -> Vec<String> {
+    let line = |Step { text, command, .. }| {
+        if command.is_empty() { text } else { format!("{text}: featureops {command}") }
+    };
+    next_steps(incident).into_iter().map(line).collect()
 }

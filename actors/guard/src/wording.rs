@@ -1,5 +1,6 @@
 //! Readings in the words of those who run a service: "45% of GET /cart failed, against 0%".
 
+use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GateCheck, GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardStage};
 
 use crate::quantile_of;
@@ -13,11 +14,18 @@ fn is_errors(rule: &GuardRule) -> bool {
         && !rule.higher_is_better()
 }
 
+/// Whether the rule's values are shares of its events, and so read as percentages.
+#[must_use]
+pub fn is_share(rule: &GuardRule) -> bool {
+    let is_rate = rule.statistic == "rate" && rule.source() == Source::Outcomes && rule.per.is_empty();
+    is_rate || is_errors(rule)
+}
+
 /// A value with its unit, as far as that is known.
 #[must_use]
 pub fn amount(rule: &GuardRule, value: f64) -> String {
     match seconds_per_unit(&rule.metric).map(|unit| unit * value) {
-        _ if is_errors(rule) => format!("{}%", digits(100.0 * value, if value < 0.995 { 2 } else { 3 })),
+        _ if is_share(rule) => format!("{}%", digits(100.0 * value, if value < 0.995 { 2 } else { 3 })),
         Some(seconds) if seconds.abs() < 1.0 => format!("{} ms", digits(1e3 * seconds, 3)),
         Some(seconds) => format!("{} s", digits(seconds, 3)),
         None => digits(value, 3),

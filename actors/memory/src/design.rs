@@ -312,7 +312,7 @@ impl Plan<'_> {
         note(
             self.baseline.is_none(),
             &format!(
-                "No experiment has measured {metric}, so sample size and duration are unknown. Pass --baseline and --daily-users."
+                "No experiment has measured {metric}, so sample size and duration are unknown. Give a baseline and the daily users."
             ),
         );
         note(
@@ -325,13 +325,15 @@ impl Plan<'_> {
         note(
             self.effect.is_some() && request.minimum_effect == 0.0,
             match typical_win(self.memory, metric) {
-                Some(_) => "The minimum effect is the median past win on this metric. Change it with --lift.",
-                None => "The minimum effect of 5% is a default, not a forecast. Change it with --lift.",
+                Some(_) => {
+                    "The minimum effect is the median past win on this metric. You can give another lift."
+                }
+                None => "The minimum effect of 5% is a default, not a forecast. You can give another lift.",
             },
         );
         note(
             self.baseline.is_some() && days().next().is_none(),
-            "No traffic is on record. Pass --daily-users for a duration.",
+            "No traffic is on record. Give the daily users for a duration.",
         );
         note(
             days().next().is_some() && request.daily_users == 0.0 && observed.days < 1.0,
@@ -339,11 +341,11 @@ impl Plan<'_> {
         );
         note(
             days().any(|days| days > MAX_DAYS),
-            "A test of more than eight weeks is rarely worth it. Consider a larger --lift.",
+            "A test of more than eight weeks is rarely worth it. Consider a larger lift.",
         );
         note(
             request.funnel.is_empty() && self.funnel.len() > 1,
-            "The funnel's order is inferred from its rates. Set it with --funnel.",
+            "The funnel's order is inferred from its rates.",
         );
         note(
             self.funnel.len() < request.funnel.len(),
@@ -499,7 +501,7 @@ pub fn design_with_ideas(
     }
     if existing.is_none() {
         notes.push(format!(
-            "No metric matches the goal, so {} would be created. Choose another with --metric.",
+            "No metric matches the goal, so {} would be created. You can name another metric.",
             key(metric)
         ));
     }

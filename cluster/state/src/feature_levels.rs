@@ -40,7 +40,7 @@ const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
 pub const FEATURE_LEVELS: [(u32, &str); 6] = [
-    (FIRST_FEATURE_LEVEL, "everything up to release 0.1"),
+    (FIRST_FEATURE_LEVEL, "flags, experiments and the cluster"),
     (
         2,
         "owners are placed over the members by marks of who is up (cluster.liveness); backups are noted in the log \

@@ -13,7 +13,7 @@ pub struct McpArgs {
     /// Serve Streamable HTTP at /mcp on this loopback address instead of stdio. Clients send their own bearer token.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
-    /// Also offer the tools that draft an experiment and raise an alarm. No tool applies a plan or approves a decision.
+    /// Also offer the tools that create a flag, draft an experiment, queue a change for approval and raise an alarm. No tool applies a plan or approves a decision.
     #[arg(long)]
     allow_writes: bool,
 }

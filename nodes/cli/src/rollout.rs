@@ -6,6 +6,7 @@ use featureops_guard::{text, wording};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action;
 use featureops_proto::v1::rollout::{Stage, State};
+use featureops_proto::v1::rollout_status::Wait;
 use featureops_proto::v1::{self, ChangeRequest, Rollout};
 use featureops_proto::{Collection, unix_ms};
 use featureops_state::rollouts::DEFAULT_STAGES;
@@ -311,8 +312,15 @@ fn describe(page: &mut Page, rollout: &Rollout) {
     });
     let time =
         |time: Option<prost_types::Timestamp>| time.map(|time| words::time(Some(&time))).unwrap_or_default();
+    let command = match (rollout.state(), status.wait()) {
+        (State::RolledBack, _) => format!("featureops resume {flag} --reason TEXT"),
+        (State::Paused, _) => format!("featureops rollout resume {flag}"),
+        (_, Wait::Evidence | Wait::Person | Wait::Guardrail) => format!("featureops rollout advance {flag}"),
+        (_, Wait::Time | Wait::Freeze | Wait::Unspecified) => String::new(),
+    };
     page.facts([
         ("next", status.next_step),
+        ("by hand", command),
         ("stage ends", expected.unwrap_or_default()),
         ("stages", stages(&rollout.stages)),
         ("control", rollout.control.clone()),

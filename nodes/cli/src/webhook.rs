@@ -52,7 +52,7 @@ pub enum WebhookCommand {
         /// Send Slack messages instead of JSON events.
         #[arg(long)]
         slack: bool,
-        /// An event type, or a group: campaign, change, decision, digest, experiment, flag, guardrail, incident, rollout [default: all but decision.reallocate].
+        /// An event type, or a group: campaign, change, decision, digest, experiment, flag, guardrail, incident, rollout, stale [default: all but decision.reallocate].
         #[arg(long, value_name = "TYPE", value_delimiter = ',')]
         event: Vec<String>,
         /// Only events about these flags.

@@ -147,9 +147,8 @@ fn resolve_price(brief: &mut VariationBrief) -> Result<(), Error> {
         "price bounds must be between 0 and 1e12",
     )?;
     let current = brief.current.as_ref().and_then(number_of).filter(is_price);
-    let current = current.ok_or_else(|| {
-        Error("price variations need the current price as a positive number; pass --current".to_owned())
-    })?;
+    let current = current
+        .ok_or_else(|| Error("price variations need the current price as a positive number".to_owned()))?;
     let low = brief.min_price.unwrap_or(0.8 * current.min(brief.max_price.unwrap_or(current)));
     let high = brief.max_price.unwrap_or(1.2 * current.max(low));
     (brief.min_price, brief.max_price) = (Some(low), Some(high));

@@ -92,12 +92,14 @@ pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<()
             .or((is_button(brief) && mentions(&spaced(&brief.element), OTHER_ACTIONS) == 0)
                 .then_some("Continue"))
     {
-        notes.push(format!("The current text is assumed to be \"{usual}\". Set it with --current."));
+        notes.push(format!(
+            "The current text is assumed to be \"{usual}\". Give the current value to change that."
+        ));
         brief.current = Some(usual.into());
     }
     require(
         !current_text(brief).trim().is_empty(),
-        "copy variations need the current text; pass --current, or --flag with a string flag",
+        "copy variations need the current text; give it, or name a string flag",
     )
 }
 

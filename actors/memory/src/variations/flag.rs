@@ -65,7 +65,7 @@ pub fn configure(
     });
     require(
         flag.r#type() == value_type,
-        "the flag's type does not fit this kind of variation; name another with --flag",
+        "the flag's type does not fit this kind of variation; name another flag",
     )?;
     for variation in &set.variations {
         let (variant, value) = (&variation.variant, variation.value.clone().unwrap_or_default());

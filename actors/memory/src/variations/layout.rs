@@ -58,7 +58,10 @@ pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<()
     let mut current = brief.current.as_ref().and_then(fields).cloned().unwrap_or_default();
     if brief.factors.is_empty() {
         if current.is_empty() {
-            notes.push("The parameters are examples. Name your own with --factor or --current.".to_owned());
+            notes.push(
+                "The parameters are examples. You can give your own factors, or the current layout."
+                    .to_owned(),
+            );
             let example =
                 [("columns", 2.0.into()), ("density", "comfortable".into()), ("sticky_action", false.into())];
             current = example.map(|(name, value): (&str, Value)| (name.to_owned(), value)).into();

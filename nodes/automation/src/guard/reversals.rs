@@ -1,13 +1,11 @@
 //! Finds shipped variants that later evidence shows to be worse: late events, a guardrail's window, or a campaign's holdout.
 
 use featureops_decision::internal::result::{harm_text, judge};
+use featureops_guard::text::SHIPPED;
 use featureops_proto::v1::{Campaign, Experiment, Incident, IncidentEvent};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_text::format::percent_text;
-
-/// The kind of the related event that names what was shipped. It also tells such an incident from others.
-const SHIPPED: &str = "shipped";
 
 /// A shipped variant that is still its flag's default, and worse than what it replaced.
 pub(super) struct Reversal {

@@ -15,40 +15,29 @@ use super::inputs::Assessed;
 use super::read::Window;
 use super::{health, status};
 
-/// What it waits for, the same in words, and until when.
+/// What it waits for, the same in words, and until when. The words name no command, because the console shows them too.
 type Waiting = (Wait, String, Option<i64>);
 
-fn by_hand(flag: &str) -> String {
-    format!("To go on anyway: featureops rollout advance {flag}")
-}
+const BY_HAND: &str = "To go on anyway, advance the rollout";
 
 fn for_person(rollout: &Rollout, plan: &GuardPlan) -> Option<String> {
-    let flag = &plan.flag;
     match rollout.state() {
-        Phase::RolledBack => Some(format!(
-            "After the fix, start again from the first stage: featureops resume {flag} --reason TEXT"
-        )),
-        Phase::Paused => {
-            Some(format!("It is paused ({}). To go on: featureops rollout resume {flag}", rollout.note))
+        Phase::RolledBack => {
+            Some("After the fix, resume the flag. It starts again from the first stage".to_owned())
         }
+        Phase::Paused => Some(format!("It is paused ({}). To go on, resume the rollout", rollout.note)),
         _ if plan.progress.action() > GuardAction::Hold => Some(format!(
-            "A guardrail has lowered its share, by decision {}. {}",
-            plan.progress.last_decision,
-            by_hand(flag)
+            "A guardrail has lowered its share, by decision {}. {BY_HAND}",
+            plan.progress.last_decision
         )),
         _ => None,
     }
 }
 
-fn for_guardrails(
-    flag: &str,
-    guard: &GuardStatus,
-    Assessed { inputs, assessment, .. }: &Assessed,
-) -> Option<Waiting> {
+fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Assessed) -> Option<Waiting> {
     if inputs.proposal_pending {
-        let recorded = format!(
-            "A guardrail has found harm, and may only record it; see 'featureops decision list --flag {flag}'"
-        );
+        let recorded =
+            "A guardrail has found harm, and may only record it; see the flag's decisions".to_owned();
         return Some((
             Wait::Person,
             if guard.state == "observing" { recorded } else { guard.next_step.clone() },
@@ -70,7 +59,7 @@ fn for_guardrails(
             .is_some_and(protect::is_held)
             .then(|| (Wait::Guardrail, text.to_owned(), None));
     };
-    let problem = format!("{}. {}", text::problem(obstacle), by_hand(flag));
+    let problem = format!("{}. {BY_HAND}", text::problem(obstacle));
     Some(match obstacle.problem() {
         Problem::Unproven => {
             let name = obstacle.rule.as_ref().map(wording::name).unwrap_or_default();
@@ -79,7 +68,7 @@ fn for_guardrails(
                 periods.map(|periods| inputs.log_time_ms + periods.ceil() as i64 * inputs.period_ms);
             (
                 Wait::Evidence,
-                format!("It needs more data on the {name}: {}. {}", obstacle.detail, by_hand(flag)),
+                format!("It needs more data on the {name}: {}. {BY_HAND}", obstacle.detail),
                 until_ms,
             )
         }
@@ -117,7 +106,7 @@ pub fn measure(core: &Core, environment: &str, flag: &str, rollout: &Rollout) ->
     })?;
     let guarded = guard.as_mut().and_then(|guard| {
         let assessed = status::measure_evidence(&Window::last(core, environment, 0), &plan, guard);
-        for_guardrails(flag, guard, &assessed)
+        for_guardrails(guard, &assessed)
     });
     let next = match stage.next_basis_points {
         0 => "It completes when its watch period has passed".to_owned(),

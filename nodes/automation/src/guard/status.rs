@@ -41,18 +41,14 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
     let growth =
         if plan.progress.held_ms != 0 { "Growth is held, and resumes by itself" } else { "This ends" };
     match (name, proposal(state, plan)) {
-        ("rolled_back", _) => {
-            format!("A person must resume the flag: featureops resume {flag} --reason TEXT")
-        }
+        ("rolled_back", _) => "A person must resume the flag".to_owned(),
         (_, Some((number, _))) => {
             let grows = if plan.grows && plan.progress.held_ms == 0 {
                 ". The rollout keeps growing until then"
             } else {
                 ""
             };
-            format!(
-                "A person must approve or reject decision {number} (featureops decision show {number}){grows}"
-            )
+            format!("A person must approve or reject decision {number}{grows}")
         }
         ("stepped_down" | "arm_removed", _) => {
             format!("Growth waits until a person sets the flag's shares or reverts decision {last}")

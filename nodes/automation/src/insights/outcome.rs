@@ -210,7 +210,12 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
             let open = result.open_guardrails.join(", ");
             let until = found
                 .guardrails_complete_ms
-                .map(|ms| format!(", until {}", timestamp(ms)))
+                .map(|ms| {
+                    format!(
+                        ", until {}",
+                        featureops_text::words::time(Some(&timestamp(ms / 60_000 * 60_000)))
+                    )
+                })
                 .unwrap_or_default();
             let afterwards = match is_from_history(&view.inputs) {
                 true => "harm that shows later opens an incident",
@@ -225,10 +230,6 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
                 ),
             }
         }
-        (_, Reading::Early) => match result.verdict_time {
-            Some(time) => format!("Keep it running. The first verdict is possible at {time}."),
-            None => "Keep it running.".to_owned(),
-        },
         (_, Reading::Inconclusive) => {
             "Keep it running, or stop it if no change within the interval would matter.".to_owned()
         }

@@ -326,7 +326,7 @@ impl Replay {
     fn why_unknown(&self) -> String {
         match self.sampled.missing.join(",") {
             missing if missing.is_empty() || self.from_listed_users => {
-                "Too few users were sampled to say who is affected. Pass --users FILE, or try again when there is more \
+                "Too few users were sampled to say who is affected. Try again when there is more \
                  traffic."
                     .to_owned()
             }
@@ -468,7 +468,7 @@ pub fn assess_with(
                 "Revenue of {each:.2} per user and day is estimated from the metric `{metric}`."
             ));
         } else if named.is_empty() {
-            notes.push("Pass --revenue-per-user to estimate the revenue at risk.".to_owned());
+            notes.push("The revenue at risk needs a revenue per user, so it is not estimated.".to_owned());
         } else {
             let message = "has no recorded values in the last 14 days; see 'featureops event list'";
             return Err(refusal::invalid("revenue_metric", named, message));

@@ -77,7 +77,7 @@ pub async fn design(
         }
         if is_early.get() && request.baseline == 0.0 {
             let note =
-                "The baseline is an early reading, so it may be too low. Pass --baseline if you know it.";
+                "The baseline is an early reading, so it may be too low. Give the baseline if you know it.";
             design.notes.push(note.to_owned());
         }
         if state.rules_version() >= WAITING_RULES {

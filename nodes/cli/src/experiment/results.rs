@@ -28,7 +28,7 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
         page.blank();
         page.line(tone(result.reading()), format!("Result: {}", text::reading_text(result.reading())));
     }
-    for (tone, sentence) in [(Tone::Strong, &result.headline), (Tone::Plain, &result.action)] {
+    for (tone, sentence) in [(Tone::Strong, &result.headline), (Tone::Plain, &text::action(result))] {
         if !sentence.is_empty() {
             page.line(tone, sentence);
         }

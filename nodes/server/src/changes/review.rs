@@ -51,8 +51,11 @@ pub fn of(
 ) -> ChangeReview {
     let environment = caller.environment.as_str();
     let mut review = ChangeReview::default();
+    // A schedule writes to the flag as the rest of the change leaves it.
+    let seen_by =
+        |command: &Command| if matches!(command, Command::CreateSchedule(_)) { after } else { before };
     let mut actions: Vec<String> =
-        commands.iter().map(|command| action(environment, before, command)).collect();
+        commands.iter().map(|command| action(environment, seen_by(command), command)).collect();
     actions.dedup();
     review.summary = actions.join(", then ").replace(char::is_control, " ") + ".";
     if let Some(first) = review.summary.get_mut(..1) {

@@ -66,7 +66,7 @@ impl CampaignService for Campaigns {
         {
             if flag.r#type() == ValueType::Boolean {
                 let hint =
-                    "is a boolean flag, so no variants can be generated; use 'experiment create' for it";
+                    "is a boolean flag, so no variants can be generated; run an experiment on it instead";
                 return Err(refusal::invalid("flag", &campaign.flag, hint));
             }
             // Reports a brief that cannot be used now, rather than in a later round.

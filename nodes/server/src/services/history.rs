@@ -159,6 +159,19 @@ impl Histories {
     }
 }
 
+/// Each guarded flag, with the metrics whose events its guardrails read.
+fn guarded_metrics(state: &featureops_state::State, environment: &str) -> Vec<(String, Vec<String>)> {
+    let flags = state.guarded_flags().into_iter().filter(|(own, _)| own == environment);
+    let metrics = |plan: featureops_state::guards::GuardPlan| {
+        let rules = plan
+            .rules
+            .into_iter()
+            .filter(|rule| rule.source() == featureops_proto::v1::guard_rule::Source::Outcomes);
+        (plan.flag, rules.flat_map(|rule| [rule.metric, rule.per]).collect())
+    };
+    flags.filter_map(|(_, flag)| state.guard_plan(environment, &flag)).map(metrics).collect()
+}
+
 #[tonic::async_trait]
 impl HistoryService for Histories {
     async fn get_history(&self, _: Request<GetHistoryRequest>) -> Result<Response<History>, Status> {
@@ -173,7 +186,7 @@ impl HistoryService for Histories {
                 .check(&settings.url)
                 .map_err(|fix| refusal::invalid("url", &settings.url, fix))?;
         } else if settings.enabled && !host.replica.member().is_alone() {
-            return Err(unavailable("a cluster needs a shared folder or S3 for its history; add --url"));
+            return Err(unavailable("a cluster needs a shared folder or S3 for its history; give its URL"));
         }
         if !settings.clickhouse_url.is_empty() {
             featureops_connectors::clickhouse::check(&settings.clickhouse_url)
@@ -271,13 +284,24 @@ impl HistoryService for Histories {
         let (mut received, published) =
             (self.0.replica.read(|state| state.received_events(environment)), self.0.publisher.load());
         let definitions = published.registry.intake().definitions(environment);
+        let guarded = self.0.replica.read(|state| guarded_metrics(state, environment));
         for event in &mut received.events {
             event.metrics = definitions
                 .iter()
                 .flat_map(|own| own.readers(&event.name))
                 .map(|metric| metric.key.clone())
                 .collect();
-            event.reasons.iter_mut().for_each(|reason| detail(reason.verdict).clone_into(&mut reason.detail));
+            event.guarded_flags = guarded
+                .iter()
+                .filter(|(_, metrics)| metrics.iter().any(|own| event.metrics.contains(own)))
+                .map(|(flag, _)| flag.clone())
+                .collect();
+            for reason in &mut event.reasons {
+                let is_read = reason.verdict() == featureops_proto::v1::Verdict::Unused
+                    && !event.guarded_flags.is_empty();
+                (if is_read { "only guardrails read it" } else { detail(reason.verdict) })
+                    .clone_into(&mut reason.detail);
+            }
         }
         Ok(Response::new(ListEventsResponse {
             events: received.events,

@@ -31,7 +31,7 @@ pub fn environments(state: &State, after: &str, limit: usize) -> Vec<String> {
     all.into_iter().take(limit).collect()
 }
 
-fn visible(state: &State, grant: Option<&Grant>) -> Vec<String> {
+pub fn visible(state: &State, grant: Option<&Grant>) -> Vec<String> {
     grant.and_then(Grant::environments).map_or_else(|| environments(state, "", usize::MAX), <[_]>::to_vec)
 }
 
@@ -100,7 +100,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             if let Some(end_time) = finished(state, record) {
                 let name = format!("environments/{environment}/stale/{}", record.flag);
                 let detail = format!(
-                    "Its rollout is complete. 'featureops stale remove . --flag {}' writes the patch.",
+                    "Its rollout is complete. In your repository, `featureops stale remove . --flag {}` writes the patch.",
                     record.flag
                 );
                 add(

@@ -21,6 +21,7 @@ pub mod decision;
 pub mod environment;
 pub mod experiment;
 pub mod flag;
+mod flag_search;
 pub mod guardrail;
 pub mod health;
 pub mod history;

@@ -1,11 +1,10 @@
 //! Overviews: the caller, counts, flag search and change notifications.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::overview_service_server::OverviewService;
-use featureops_core::{offload, search};
+use featureops_core::offload;
 use featureops_decision::draft::{Draft, units_to_plan};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
@@ -21,14 +20,12 @@ use crate::campaigns::awaits_approval;
 use crate::host::Host;
 use crate::refusal;
 use crate::services::page::Page;
-use crate::services::{Streamed, inbox, name, until_drain};
+use crate::services::{Streamed, flag_search, inbox, name, until_drain};
 
 const WEEK_MS: i64 = 7 * 86_400_000;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 const ENVIRONMENTS_MAX: usize = 100;
 const WEEKLY_DECISIONS_MAX: usize = 10;
-const QUERY_WORDS_MAX: usize = 16;
-const LABELS_MAX: usize = 200;
 const POINTS_MAX: usize = 1_000;
 
 /// The service.
@@ -98,41 +95,14 @@ impl OverviewService for Overviews {
         &self,
         request: Request<v1::ListFlagMatchesRequest>,
     ) -> Result<Response<v1::ListFlagMatchesResponse>, Status> {
-        let prefix = granted(request.extensions()).map_or("", |grant| grant.flag_prefix());
-        let request = request.get_ref();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
-        let (query, filter) = (request.query.to_lowercase(), request.filter());
-        let words: Vec<&str> = query.split_whitespace().collect();
-        if words.len() > QUERY_WORDS_MAX {
-            return Err(refusal::invalid("query", &query, format!("has more than {QUERY_WORDS_MAX} words")));
+        let (grant, request) = (granted(request.extensions()).cloned(), request.into_inner());
+        if request.summaries {
+            featureops_core::usage::flush(&self.0).await;
         }
-        let scope = ["flag matches", environment, &query, filter.as_str_name(), &request.owner, &request.tag];
-        let page = Page::of(request.page_size, &request.page_token, &scope)?;
-        Ok(Response::new(self.0.replica.read(|state| {
-            let mut keys = search::flag_keys(state, environment, prefix, filter, &words);
-            let (mut owners, mut tags, mut labelled) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-            for record in
-                state.environment_flags(environment).filter(|record| record.flag.starts_with(prefix))
-            {
-                let Some(flag) = &record.definition else { continue };
-                owners.extend(Some(&flag.owner).filter(|owner| !owner.is_empty()));
-                tags.extend(&flag.tags);
-                if (request.owner.is_empty() || flag.owner == request.owner)
-                    && (request.tag.is_empty() || flag.tags.contains(&request.tag))
-                {
-                    labelled.insert(record.flag.as_str());
-                }
-            }
-            keys.retain(|key| request.owner.is_empty() && request.tag.is_empty() || labelled.contains(key));
-            let [owners, tags] =
-                [owners, tags].map(|labels| labels.into_iter().take(LABELS_MAX).cloned().collect());
-            let remaining = keys.iter().filter(|key| **key > page.after.as_str());
-            let (flags, next_page_token) = page
-                .cut(remaining.filter_map(|key| state.flag(environment, key)), |flag| {
-                    key_of(&flag.name).to_owned()
-                });
-            v1::ListFlagMatchesResponse { flags, next_page_token, total: keys.len() as u64, owners, tags }
-        })))
+        offload(&self.0, move |host| {
+            flag_search::matches(&host.replica.copy(), grant.as_deref(), &request).map(Response::new)
+        })
+        .await
     }
 
     async fn get_allocation_history(

@@ -32,8 +32,7 @@ async fn new_flags_are_announced_counted_and_found() {
         filter: filter.into(),
         page_size: 1,
         page_token,
-        owner: Default::default(),
-        tag: Default::default(),
+        ..Default::default()
     };
     let first =
         client.list_flag_matches(search(Filter::Unspecified, String::new())).await.unwrap().into_inner();

@@ -5,4 +5,5 @@ pub mod fallback;
 pub mod result;
 pub mod review;
 pub mod rule_text;
+pub mod run;
 pub mod segment;

@@ -192,6 +192,20 @@ pub fn planned_users(experiment: &Experiment) -> Option<u64> {
     Some(experiment.planned_units).filter(|users| !matches!(*users, 0 | DEFAULT_PLANNED_USERS))
 }
 
+/// When an experiment that is still early can have its first verdict.
+#[must_use]
+pub fn first_verdict_time(result: &ExperimentResult) -> Option<Timestamp> {
+    result.verdict_time.filter(|_| result.reading() == Reading::Early && !result.action.is_empty())
+}
+
+/// What to do next, and when to expect a verdict.
+#[must_use]
+pub fn action(result: &ExperimentResult) -> String {
+    let expected = first_verdict_time(result)
+        .map(|time| format!(" The first verdict is possible at {}.", words::time(Some(&time))));
+    result.action.clone() + &expected.unwrap_or_default()
+}
+
 /// One sentence for each time.
 pub fn outlook(result: &ExperimentResult) -> impl Iterator<Item = String> {
     result.outlook.iter().map(|effect| {
@@ -278,7 +292,7 @@ pub fn lines(result: &ExperimentResult, now: Option<Timestamp>) -> Vec<String> {
             format!("Result: {}", reading_text(result.reading()))
         },
         result.headline.clone(),
-        result.action.clone(),
+        action(result),
     ];
     lines.extend(result.warnings.iter().map(|note| format!("Warning: {}", note.text)));
     lines.extend(other_variants(result).map(|own| own.text.clone()));

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use featureops_proto::check_id;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{EventSummary, Metric};
+use featureops_text::internal::run::{free_key, stem_of};
 use featureops_text::nearest::nearest;
 use featureops_text::window::{window_seconds, window_text};
 
 use crate::failure::Failure;
 use crate::render::key_of;
-
-/// Leaves room for a suffix within a key's 128 bytes.
-const STEM_CHARS: usize = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -235,23 +232,6 @@ impl Catalog {
         };
         events.into_iter().map(warning).collect()
     }
-}
-
-/// `Order Completed` becomes `order-completed`.
-pub fn stem_of(name: &str) -> String {
-    if check_id(name).is_ok() {
-        return name.chars().take(STEM_CHARS).collect();
-    }
-    let words = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let stem: String =
-        words.collect::<Vec<_>>().join("-").to_ascii_lowercase().chars().take(STEM_CHARS).collect();
-    if stem.is_empty() { "metric".to_owned() } else { stem }
-}
-
-/// `stem`, or else `stem-2`, `stem-3` and so on.
-pub fn free_key(stem: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let numbered = (2..u32::MAX).map(|number| format!("{stem}-{number}"));
-    std::iter::once(stem.to_owned()).chain(numbered).find(|key| !is_taken(key)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,23 +11,21 @@ use std::time::Duration;
 use clap::Args;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::experiment::{Policy, State};
+use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::{self, AutonomyLevel, ChangeRequest, Experiment};
 use featureops_terminal::recording::Recording;
+use featureops_text::internal::run;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{days_to_verdict, window_text};
 use featureops_text::words;
 
-use self::metrics::{Catalog, Role, free_key, stem_of};
+use self::metrics::{Catalog, Role};
 use super::{allocation_text, check, state, status};
 use crate::failure::{Exit, Failure};
 use crate::page::{Cell, Page, Tone};
 use crate::render::{key_of, plural, share_text};
 use crate::session::{Session, WriteArgs, progress, rehearsed, verb};
 use crate::{change, event, metric};
-
-/// No stored metric has this etag, so a write with it never replaces one.
-const NEW_METRIC: &str = "m0";
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -94,16 +92,16 @@ fn parse_window(text: &str) -> Result<Duration, String> {
 
 pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
     let flag = crate::flag::fetch(session, &args.flag).await?;
-    let variants = flag::variants(&flag)?;
+    flag::check(&flag)?;
     let mut catalog = choose_metrics(session, args).await?;
     let telemetry = Box::pin(telemetry::choose(session, args, &mut catalog)).await?;
     let all = super::all(session).await?.experiments;
     let is_taken = |key: &str| all.iter().any(|own| key_of(&own.name) == key);
     let key = match &args.name {
         Some(key) => key.clone(),
-        None => free_key(&format!("{}-test", stem_of(key_of(&flag.name))), is_taken),
+        None => run::free_key(&run::experiment_stem(&flag), is_taken),
     };
-    let experiment = definition(args, session.name(Experiments, &key)?, &flag, &variants, &catalog);
+    let experiment = definition(args, session.name(Experiments, &key)?, &flag, &catalog);
     let plan = Plan { args, flag: &flag, catalog, experiment, telemetry };
 
     let holds_flag = |own: &&Experiment| {
@@ -140,27 +138,14 @@ async fn choose_metrics(session: &Session, args: &RunArgs) -> Result<Catalog, Fa
     Ok(catalog)
 }
 
-fn definition(
-    args: &RunArgs,
-    name: String,
-    flag: &v1::Flag,
-    variants: &[&str],
-    catalog: &Catalog,
-) -> Experiment {
+fn definition(args: &RunArgs, name: String, flag: &v1::Flag, catalog: &Catalog) -> Experiment {
     let with = |role| catalog.chosen.iter().filter(move |own| own.role == role);
     let guardrail = |own: &metrics::Chosen| v1::Guardrail {
         metric: own.key().to_owned(),
         limit_basis_points: own.limit_basis_points,
         ..Default::default()
     };
-    // The person's start authorizes the even split. A bandit's later growth stays within the environment's budget.
-    let arm = |variant: &&str| v1::Arm { variant: (*variant).to_owned(), established: !args.autopilot };
     Experiment {
-        name,
-        flag: key_of(&flag.name).to_owned(),
-        arms: variants.iter().map(arm).collect(),
-        new_arm_cap_basis_points: Some(featureops_state::BUCKETS),
-        policy: if args.autopilot { Policy::Thompson } else { Policy::Fixed }.into(),
         primary_metric: with(Role::Primary).map(metrics::Chosen::key).collect(),
         secondary_metrics: with(Role::Secondary).map(|own| own.key().to_owned()).collect(),
         guardrails: with(Role::Guardrail).map(guardrail).collect(),
@@ -168,7 +153,7 @@ fn definition(
         holdouts: args.holdout.clone(),
         unit_attribute: args.randomize_by.clone().unwrap_or_default(),
         hypothesis: args.hypothesis.clone().unwrap_or_default(),
-        ..Experiment::default()
+        ..run::definition(name, flag, args.autopilot)
     }
 }
 
@@ -200,33 +185,15 @@ impl Plan<'_> {
     }
 
     fn record(&self, recording: &Recording, dry_run: bool) -> Result<(), Failure> {
-        let metrics = self.catalog.chosen.iter().filter(|own| own.is_new).map(|own| {
-            let (metric, etag) = (Some(own.metric.clone()), NEW_METRIC.to_owned());
-            Operation::SetMetric(v1::SetMetricRequest { metric, etag, ..Default::default() })
-        });
-        let create =
-            v1::CreateExperimentRequest { experiment: Some(self.experiment.clone()), ..Default::default() };
-        let autonomy =
-            if self.args.autopilot { AutonomyLevel::A5Autopilot } else { AutonomyLevel::Unspecified };
-        let start = v1::StartExperimentRequest {
-            name: self.experiment.name.clone(),
-            autonomy: autonomy.into(),
-            ..Default::default()
-        };
-        let operations = flag::safe_variant(self.flag)?.map(Operation::SetFlag).into_iter().chain(metrics);
-        let guard = (!self.telemetry.is_empty()).then(|| {
-            let guard =
-                v1::ExperimentGuard { name: self.experiment.name.clone(), rules: self.telemetry.clone() };
-            Operation::SetExperimentGuard(v1::SetExperimentGuardRequest {
-                guard: Some(guard),
-                ..Default::default()
-            })
-        });
-        operations
-            .chain([Operation::CreateExperiment(create)])
-            .chain(guard)
-            .chain([Operation::StartExperiment(start)])
-            .try_for_each(|operation| recording.push(operation, dry_run))
+        let metrics = self.catalog.chosen.iter().filter(|own| own.is_new).map(|own| own.metric.clone());
+        let operations = run::operations(
+            self.flag,
+            metrics,
+            &self.experiment,
+            self.telemetry.clone(),
+            self.args.autopilot,
+        );
+        operations.into_iter().try_for_each(|operation| recording.push(operation, dry_run))
     }
 
     async fn already_running(&self, session: &Session, holder: &Experiment) -> Result<(), Failure> {

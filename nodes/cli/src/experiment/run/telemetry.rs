@@ -2,7 +2,7 @@
 
 use featureops_api::internal::unary;
 use featureops_guard::suggest::with_defaults;
-use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{self, GuardRule};
 
 use super::RunArgs;
@@ -48,12 +48,13 @@ pub async fn choose(
             _ => catalog.choose(text, Role::Guardrail)?,
         }
     }
-    let mut defaults = if args.no_default_guardrails {
+    let defaults = if args.no_default_guardrails {
         Vec::new()
     } else {
         guardrail::settings(session).await?.effective_rules
     };
-    // An experiment in a browser has no spans, and must still be able to ship.
-    defaults.iter_mut().for_each(|rule| rule.set_on_missing(OnMissing::Ignore));
-    Ok(with_defaults(guardrail::resolved(session, chosen).await?, defaults))
+    Ok(with_defaults(
+        guardrail::resolved(session, chosen).await?,
+        featureops_text::internal::run::default_guardrails(defaults),
+    ))
 }
