@@ -13,6 +13,7 @@ use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_text::stored::display;
 use tokio::time::Instant;
 
+use super::offer::Offer;
 use super::shop::{self, BEST, BUTTONS};
 use super::traffic::{Traffic, outcome};
 use super::{PARENT, TIMEOUT, Tour, reply};
@@ -22,7 +23,9 @@ use crate::failure::Failure;
 pub const START_DAYS_AGO: i64 = 13;
 const FLAG: &str = "buy-button";
 const NAME: &str = "environments/production/experiments/buy-button";
-const STEP_HOURS: u32 = 6;
+pub const STEP_HOURS: u32 = 6;
+/// The last one ends six hours before the present.
+const STEPS: u32 = START_DAYS_AGO as u32 * 24 / STEP_HOURS - 1;
 const VISITS_PER_STEP: u64 = 750;
 /// The share of new users that the best button must reach, in basis points.
 const CONVERGED: u32 = 8_000;
@@ -116,8 +119,14 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         rates.join(", ")
     ));
     start(tour).await?;
-    let (mut traffic, mut users, mut peak) = (Traffic::new(tour, FLAG), Users::default(), 0_u32);
-    for step in 0..START_DAYS_AGO as u32 * 24 / STEP_HOURS - 1 {
+    // The test of the next part runs during the same days.
+    let mut offer = Offer::start(tour).await?;
+    // The first visitor must already see the experiments.
+    tour.skip_to(START_DAYS_AGO * DAY_MS - 1_000).await?;
+    let (mut traffic, mut users, mut peak) = (Traffic::new(tour, FLAG, 0), Users::default(), 0_u32);
+    let mut steps = 0..STEPS;
+    for step in steps.by_ref() {
+        offer.visit(step).await?;
         users.visit(&mut traffic, step).await?;
         let (status, hours) = (users.counted(tour).await?, (step + 1) * STEP_HOURS);
         tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from(hours) * HOUR_MS).await?;
@@ -144,6 +153,11 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     let shipped = traffic.all_get(BUTTONS.get(BEST).map_or("", |button| button.variant)).await?;
     tour.check(peak > CONVERGED, "the best button gets over 80% of new users");
     tour.check(shipped, "the best button ships to everyone");
+    for step in steps {
+        offer.visit(step).await?;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from((step + 1) * STEP_HOURS) * HOUR_MS).await?;
+    }
     Ok(())
 }
 
@@ -193,7 +207,5 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
         autonomy: AutonomyLevel::A5Autopilot as i32,
         ..Default::default()
     };
-    reply(client.start_experiment(request).await)?;
-    // The first visitor must already see the experiment.
-    tour.skip_to(START_DAYS_AGO * DAY_MS).await
+    reply(client.start_experiment(request).await).map(drop)
 }

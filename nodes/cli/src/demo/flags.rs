@@ -1,4 +1,4 @@
-//! Parts 3 and 4 of the tour: which of the shop's older flags are stale, and whom a change would affect.
+//! Parts 5 and 6 of the tour: which of the shop's older flags are stale, and whom a change would affect.
 
 use std::ops::Range;
 
@@ -132,9 +132,12 @@ pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
     let mut scan = v1::CodeScan::default();
     let older =
         FLAGS.iter().flat_map(|older| older.references.iter().map(move |location| (older.key, *location)));
-    for (key, location) in
-        older.chain([("buy-button", "web/product.tsx:53"), ("wallet-pay", "api/payments.py:112")])
-    {
+    for (key, location) in older.chain([
+        ("buy-button", "web/product.tsx:53"),
+        ("wallet-pay", "api/payments.py:112"),
+        ("free-shipping", "web/cart.tsx:71"),
+        ("quick-reorder", "web/orders.tsx:20"),
+    ]) {
         let references = scan.references.entry(key.to_owned()).or_default();
         references.count += 1;
         references.locations.push(location.to_owned());
@@ -147,7 +150,7 @@ pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
     };
     reply(client.upload_code_scan(request).await)?;
 
-    tour.screen.heading("3. Six months of usage reveal stale flags");
+    tour.screen.heading("5. Six months of usage reveal stale flags");
     tour.show(&["stale", "report"]).await?;
     let request = v1::GetStaleReportRequest { parent: PARENT.to_owned(), ..Default::default() };
     let report = reply(client.get_stale_report(request).await)?;
@@ -160,7 +163,7 @@ pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
 }
 
 pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen.heading("4. The impact of the next rollout is estimated first");
+    tour.screen.heading("6. The impact of the next rollout is estimated first");
     tour.screen.say("new-checkout is on in Germany. What if everyone got it?");
     tour.show(&["impact", "assess", "new-checkout", "--stages", "5,25,100"]).await?;
     let request =

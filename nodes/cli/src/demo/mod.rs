@@ -6,6 +6,8 @@
 mod clock;
 mod experiment;
 mod flags;
+mod offer;
+mod release;
 mod rollout;
 mod screen;
 mod shop;
@@ -54,7 +56,7 @@ pub struct DemoArgs {
     /// Print lines instead of redrawing, and run faster.
     #[arg(long)]
     headless: bool,
-    /// Fail unless the best variant ships, the faulty rollout is rolled back and every user counts once.
+    /// Fail unless every part of the tour ends as described, and every user counts once.
     #[arg(long)]
     assert: bool,
     /// Keep the node and its console running until Ctrl-C.
@@ -91,14 +93,19 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
         result = Box::pin(present(&args, &node, clock)) => result,
         () = signals.next() => Err(Failure::internal("the demo was interrupted")),
     };
-    if args.keep && result.is_ok() {
-        signals.next().await;
-    }
+    let result = match result {
+        Ok(mut release) if args.keep => tokio::select! {
+            failure = Box::pin(release.keep_visiting()) => Err(failure),
+            () = signals.next() => Ok(()),
+        },
+        ended => ended.map(drop),
+    };
     node.shutdown().await;
     result
 }
 
-async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<(), Failure> {
+/// Returns the rollout that is still under way.
+async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<release::Release, Failure> {
     let (url, started) = (format!("http://{}", node.local_addr()), Instant::now());
     // The user's own settings are ignored: they may name a real cluster.
     let session = Session::new(Settings {
@@ -127,8 +134,9 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     ));
     Box::pin(flags::create_history(&tour, experiment::START_DAYS_AGO)).await?;
     Box::pin(experiment::run(&mut tour)).await?;
+    Box::pin(offer::present(&mut tour)).await?;
     Box::pin(rollout::run(&mut tour)).await?;
-    tour.skip_to(0).await?;
+    let release = Box::pin(release::run(&mut tour)).await?;
     Box::pin(flags::find_stale(&mut tour, experiment::START_DAYS_AGO)).await?;
     Box::pin(flags::assess_impact(&mut tour)).await?;
 
@@ -145,11 +153,12 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     tour.screen.say(&format!("\nThe tour took {:.0} s.", started.elapsed().as_secs_f64()));
     if args.keep {
         Box::pin(shop::start_campaign(&tour)).await?;
+        Box::pin(release::request_next(&tour)).await?;
         tour.screen.say(&format!(
-            "Open {url}/console/ to resolve the incident, review a campaign's generated texts,\n\
-             or edit new-checkout and see its impact under Review changes.\n\
+            "Open {url}/console/ to approve a change in the inbox, decide on the mixed result,\n\
+             or follow the rollout, whose visitors keep coming.\n\
              In another terminal:\n  export FEATUREOPS_SERVER={url}\n  \
-             featureops experiment analyze buy-button\n  featureops decision list\n  \
+             featureops status\n  featureops experiment status buy-button\n  \
              featureops ask 'Which flags are stale?'\nPress Ctrl-C to stop the node and delete its data."
         ));
     } else {
@@ -158,7 +167,7 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
              featureops serve          start your own node",
         );
     }
-    Ok(())
+    Ok(release)
 }
 
 /// What the parts of the tour share.
@@ -185,6 +194,8 @@ enum Shown {
     Stale(stale::StaleCommand),
     #[command(subcommand)]
     Impact(impact::ImpactCommand),
+    #[command(subcommand)]
+    Rollout(crate::rollout::RolloutCommand),
 }
 
 impl Tour {
@@ -217,11 +228,16 @@ impl Tour {
         let result = match shown {
             Shown::Incident(command) => Box::pin(incident::run(&self.session, command)).await,
             Shown::Stale(command) => Box::pin(stale::run(&self.session, command)).await,
+            Shown::Rollout(command) => Box::pin(crate::rollout::run(&self.session, command)).await,
             Shown::Impact(command) => Box::pin(impact::run(&self.session, command)).await,
         };
-        // With standard output closed, the exit code must still report the checks.
-        result.or_else(|failure| if failure.quiet { Ok(()) } else { Err(failure) })
+        result.or_else(ignore_closed_output)
     }
+}
+
+/// With standard output closed, the exit code must still report the checks.
+fn ignore_closed_output(failure: Failure) -> Result<(), Failure> {
+    if failure.quiet { Ok(()) } else { Err(failure) }
 }
 
 fn reply<T>(result: Result<Response<T>, Status>) -> Result<T, Failure> {

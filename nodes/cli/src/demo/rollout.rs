@@ -1,4 +1,4 @@
-//! Part 2 of the tour: a guarded rollout breaks on iOS, and the node rolls it back and finds the cause.
+//! Part 3 of the tour: a guarded rollout breaks on iOS, and the node rolls it back and finds the cause.
 
 use std::time::Duration;
 
@@ -17,23 +17,23 @@ use crate::failure::Failure;
 const FLAG: &str = "wallet-pay";
 const METRIC: &str = "payment-error";
 const FAULT_LOG: &str = "payment sheet timed out";
-const MINUTE_MS: i64 = 60_000;
+pub const MINUTE_MS: i64 = 60_000;
 /// Minutes before the present.
-const START: i64 = 50;
-const DEPLOY: i64 = 40;
+const START: i64 = 100;
+const DEPLOY: i64 = 90;
 const VISITS_PER_MINUTE: u64 = 400;
 /// A guardrail is checked every three seconds of real time, so the minutes of the fault must not rush by.
 const FAULT_PAUSE: Duration = Duration::from_secs(1);
 
 pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen.heading("2. A faulty rollout is rolled back");
+    tour.screen.heading("3. A faulty rollout is rolled back");
     tour.screen.say(
         "wallet-pay is on for 25% of users, with a guardrail on payment errors.\n\
          After ten minutes a deploy breaks it on iOS.\n",
     );
     tour.skip_to((START + 1) * MINUTE_MS).await?;
     start(tour).await?;
-    let mut traffic = Traffic::new(tour, FLAG);
+    let mut traffic = Traffic::new(tour, FLAG, 0);
     for ago in (DEPLOY + 1..=START).rev() {
         run_minute(tour, &mut traffic, ago).await?;
     }
@@ -49,7 +49,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     reply(IncidentServiceClient::new(tour.channel()).record_incident_event(request).await)?;
 
     let mut found = v1::Incident::default();
-    for ago in (0..=DEPLOY).rev() {
+    for ago in (super::release::START + 1..=DEPLOY).rev() {
         run_minute(tour, &mut traffic, ago).await?;
         tokio::time::sleep(FAULT_PAUSE).await;
         found = incident(tour).await?.unwrap_or_default();

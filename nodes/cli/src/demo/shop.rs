@@ -103,6 +103,17 @@ pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction
     reply(MetricServiceClient::new(tour.channel()).set_metric(request).await).map(drop)
 }
 
+pub fn change(id: &str, reason: &str, operations: Vec<v1::ask_step::Request>) -> v1::SubmitChangeRequest {
+    let step = |operation| v1::AskStep { description: String::new(), request: Some(operation) };
+    let change = v1::ChangeRequest {
+        name: format!("{PARENT}/changes/{id}"),
+        reason: reason.to_owned(),
+        operations: operations.into_iter().map(step).collect(),
+        ..Default::default()
+    };
+    v1::SubmitChangeRequest { change: Some(change), ..Default::default() }
+}
+
 /// Starts a campaign whose first round of generated texts waits for approval.
 pub async fn start_campaign(tour: &Tour) -> Result<(), Failure> {
     let button = v1::Flag {

@@ -23,16 +23,23 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    pub fn new(tour: &Tour, flag: &'static str) -> Self {
+    /// Each `population` has its own users.
+    pub fn new(tour: &Tour, flag: &'static str, population: u64) -> Self {
         let audience = Audience { unexposed_share: 0.0, ..Audience::of(6_000.0) };
         Self {
             channel: tour.channel(),
             flag,
-            model: traffic::Traffic::new(tour.seed, audience),
+            model: traffic::Traffic::new(tour.seed.wrapping_add(population), audience),
             rate: tour.rate,
             next_batch: Instant::now(),
             sequence: 0,
         }
+    }
+
+    /// For visitors who come beside those whom the tour shows.
+    pub const fn unpaced(mut self) -> Self {
+        self.rate = 0;
+        self
     }
 
     /// The next visits, each with the variant that it was served.
