@@ -17,6 +17,9 @@ export class Tab {
   /** Script errors, policy violations, failed requests and requests to other hosts. */
   readonly problems: string[] = [];
 
+  /** How often the user has clicked, on all pages. */
+  clicks = 0;
+
   private constructor(
     readonly page: Page,
     private readonly url: string,
@@ -28,8 +31,11 @@ export class Tab {
     page.on("dialog", (dialog) => dialog.accept());
   }
 
-  static async open(browser: Browser, url: string, javaScriptEnabled = true): Promise<Tab> {
-    return new Tab(await browser.newPage({ viewport: DESKTOP, locale: "en-US", javaScriptEnabled }), url);
+  static async open(browser: Browser, url: string, javaScriptEnabled = true, timezoneId = "UTC"): Promise<Tab> {
+    const tab = new Tab(await browser.newPage({ viewport: DESKTOP, locale: "en-US", javaScriptEnabled, timezoneId }), url);
+    await tab.page.exposeFunction("countClick", () => tab.clicks++);
+    await tab.page.addInitScript("addEventListener('mousedown', () => countClick())");
+    return tab;
   }
 
   async go(path: string): Promise<number | undefined> {
@@ -58,6 +64,26 @@ export class Tab {
     await this.page.waitForLoadState();
   }
 
+  /** Opens the last closed rule or section whose line has this text. */
+  async expand(text: string | RegExp): Promise<void> {
+    await this.page.locator("details:not([open]) > summary:visible", { hasText: text }).last().click();
+  }
+
+  /** Opens the review behind a switch or a link, and confirms it. */
+  async review(link: string, button: string, fields: Record<string, string> = {}): Promise<void> {
+    await this.page.getByRole("link", { name: link, exact: true }).click();
+    await this.page.locator("#review").waitFor();
+    await this.fill(fields);
+    await this.press(button);
+  }
+
+  /** The element with this text lies wholly in the window, without scrolling. */
+  async seeAtOnce(text: string | RegExp): Promise<void> {
+    const box = await this.page.locator("main").getByText(text).filter({ visible: true }).first().boundingBox();
+    const scrolled = await this.page.evaluate(() => scrollY);
+    assert(box && scrolled + box.y + box.height <= DESKTOP.height, `${text} is at ${box?.y}`);
+  }
+
   /** Opens a dialog, fills it in and submits it. */
   async confirm(name: string, fields: Record<string, string> = {}): Promise<void> {
     await this.press(name);
@@ -75,8 +101,14 @@ export class Tab {
     await shown.catch(async () => assert.fail(`no ${text} in:\n${await this.page.innerText("body")}`));
   }
 
+  /** Waits for the parts that the page fetches afterwards. */
+  async settle(): Promise<void> {
+    await this.page.locator(".deferred > a").waitFor({ state: "detached" });
+  }
+
   /** No errors so far, no WCAG A or AA violation, and nothing wider than the window. */
   async check(): Promise<void> {
+    await this.settle();
     await this.page.evaluate(axe.source);
     const options = {
       runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa"],

@@ -2,10 +2,11 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
 export const PRODUCTION = "environments/production";
@@ -61,6 +62,17 @@ export class Node {
     return this;
   }
 
+  /** Plays `featureops demo`, and keeps its node. */
+  async startDemo(): Promise<this> {
+    const port = await freePort();
+    this.url = `http://127.0.0.1:${port}`;
+    const options = ["demo", "--headless", "--assert", "--keep", "--port", `${port}`];
+    const child = spawn(BINARY, options, { env: { ...env, TMPDIR: this.folder }, stdio: ["ignore", "pipe", "inherit"] });
+    this.process = child;
+    for await (const line of createInterface(child.stdout)) if (line.startsWith("Press Ctrl-C")) return this;
+    return assert.fail("the demo did not finish");
+  }
+
   async stop(): Promise<void> {
     if (this.process?.kill()) await once(this.process, "exit");
   }
@@ -98,6 +110,14 @@ export class Node {
       safeVariant: "off",
     };
     await this.call("FlagService/SetFlag", { flag: { name: `${PRODUCTION}/flags/${key}`, ...boolean, ...fields } });
+  }
+
+  /** Imports boolean flags named `flag-000` and so on, of which every third is on. */
+  async importFlags(count: number): Promise<void> {
+    const flag = (index: number) => ({ state: "ENABLED", variants: { on: true, off: false }, defaultVariant: index % 3 ? "off" : "on" });
+    const flags = Object.fromEntries(Array.from({ length: count }, (_, index) => [`flag-${`${index}`.padStart(3, "0")}`, flag(index)]));
+    writeFileSync(join(this.folder, "flags.json"), JSON.stringify({ flags }));
+    this.run("flag import", join(this.folder, "flags.json"));
   }
 
   async variant(flag: string, attributes: object = {}): Promise<string> {

@@ -39,10 +39,12 @@ test("an empty environment has all its pages", async () => {
 test("form: an experiment is sized, started and shipped", async () => {
   node.run("metric set signup --kind proportion --direction higher");
   await tab.go("new/experiments?flag=dark-mode");
-  await tab.fill({ "Primary metric": "signup", Baseline: "10", "New users": "1000" });
+  await tab.field("signup").check();
+  await tab.expand("Advanced");
+  await tab.fill({ Baseline: "10", "New users": "1000" });
   await tab.press("Estimate");
   await tab.see(/About [\d,]+ users, or \d+ days/);
-  await tab.press("Create draft");
+  await tab.press("Save as draft");
   await tab.confirm("Start experiment");
   await tab.see("The experiment is running");
   await tab.confirm("Ship a variant", { Variant: "off" });
@@ -54,6 +56,7 @@ test("form: invalid input and a lost connection keep the edit", async () => {
   await tab.go("flags/new-checkout");
   await tab.press("Review changes");
   await tab.see("There are no changes");
+  await tab.expand(/country is/);
   await tab.fill({ "on ": "101" });
   await tab.press("Review changes");
   await tab.see("add up to 176%");

@@ -1,54 +1,67 @@
-// A mixed result, wherever someone can ship it.
+// Results as people read them, and a mixed one wherever someone can ship it.
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { Tab, launch } from "./browser.js";
-import { Node, PRODUCTION, until } from "./node.js";
+import { Node, PRODUCTION } from "./node.js";
+import { resultOf, runAll, runTest } from "./readings.js";
 
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
 after(() => browser.close().then(() => node.stop()));
 const tab = await Tab.open(browser, node.url);
 
-await node.setFlag("offer", { defaultVariant: "off" });
-node.run("experiment run offer --metric purchase --secondary refund:lower --secondary purchase:revenue --min-duration 0s");
-const [exposures, outcomes]: object[][] = [[], []];
-for (const [variant, buyers, value, refunds] of [
-  ["off", 200, 40, 20],
-  ["on", 320, 10, 100],
-] as const) {
-  for (let user = 0; user < 2_000; user++) {
-    const unit = `${variant}-${user}`;
-    exposures.push({ experiment: "offer-test", unit, variant });
-    if (user < buyers) outcomes.push({ metric: "purchase", unit, value });
-    if (user < refunds) outcomes.push({ metric: "refund", unit, value: 1 });
-  }
-}
-await node.call("FactService/ReportExposures", { environment: PRODUCTION, exposures });
-await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes });
-const read = async () =>
-  (await node.call("ExperimentService/GetExperimentStatus", { name: `${PRODUCTION}/experiments/offer-test` })).result;
-await until("a mixed result", async () => (await read()).reading === "MIXED");
+await runAll(node);
 const HARMS = [/Mixed result/, /refund[^;]* \+400%/, /purchase-revenue[^;]* -60\.0%/];
 
-test("the page has the headline once, and every metric in one table above the charts", async () => {
+test("a result has one headline, then one table with one number in each cell", async () => {
   await tab.go("experiments/offer-test");
-  const text = await tab.page.innerText("main");
-  assert.equal(text.split((await read()).headline).length, 2, text);
-  for (const harm of HARMS) assert.match(text, harm);
+  await tab.seeAtOnce(/purchase is up 60.0%, but refund is up 400% and purchase-revenue is down 60.0%/);
   const table = tab.page.getByRole("table").first();
-  for (const name of [/^purchase .*10\.00% 200 of 2,000 users 16\.00% .*Better/, /^refund .*Worse/, /^purchase-revenue .*Worse/])
+  for (const name of [/^purchase primary 10.00% 16.00% \+60.0% Better$/, /^refund .*Worse$/, /^purchase-revenue .*Worse$/])
     assert.equal(await table.getByRole("row", { name }).count(), 1, `${name}`);
-  assert.match(await table.locator(".axis").innerText(), /-100%\s+0\s+≥ \+100%/);
-  const [above, below] = await Promise.all([table, tab.page.locator(".chart").first()].map((one) => one.boundingBox()));
-  assert(above && below && above.y < below.y);
+  assert.match(await table.locator(".axis").innerText(), /-100%\s+-50%\s+0\s+\+50%\s+≥ \+100%/);
+  assert.doesNotMatch(await tab.page.innerText("main"), /Share of traffic|Chance of being best|p-value/);
   await tab.check();
+
+  await tab.expand("Show counts");
+  assert.match(await table.innerText(), /200 of 2,000 users[^]*p-value/);
+  await tab.see((await resultOf(node, "offer")).headline);
 });
 
-test("the Ship dialog and the approver's page name every harm", async () => {
+test("each reading says what to do, in the list too", async () => {
+  for (const [flag, title, action] of [
+    ["reviews", "on is better: purchase is up 60.0%", /^Ship/],
+    ["gift-wrap", "Too early to tell", /Keep it running. The first verdict is possible on \w+ \d+, \d{4}/],
+    ["upsell", "These numbers cannot be trusted", /Do not decide/],
+  ] as const) {
+    await tab.go(`experiments/${flag}-test`);
+    assert.equal(await tab.page.innerText(".verdict h2"), title);
+    await tab.seeAtOnce(action);
+  }
+  await tab.go("experiments");
+  for (const name of [/^offer-test.*Mixed result.*refund is up 400%/, /^reviews-test.*Better/, /^gift-wrap-test.*Early/, /^upsell-test.*Blocked/])
+    assert.equal(await tab.page.getByRole("row", { name }).count(), 1, `${name}`);
+});
+
+test("among fifteen metrics, every harmed one shows without scrolling", async () => {
+  const events = Array.from({ length: 14 }, (_, index) => `event-${index}`);
+  const sent = (harmed: number) => Object.fromEntries(events.map((event, index) => [event, [index < 8 ? 60 : harmed, 1] as [number, number]]));
+  const options = `--metric purchase --min-duration 0s ${events.map((event) => `--secondary ${event}`).join(" ")}`;
+  const arms = (buyers: number, harmed: number): [number, any] => [400, { purchase: [buyers, 1], ...sent(harmed) }];
+  await runTest(node, "many", options, { off: arms(60, 200), on: arms(200, 50) }, "MIXED");
+  await tab.go("experiments/many-test");
+  for (const event of events.slice(8)) await tab.seeAtOnce(new RegExp(`${event} is down 75.0%`));
+});
+
+test("the Ship dialog, the approver's page and the inbox name every harm", async () => {
+  await tab.go("experiments/offer-test");
   await tab.press("Ship a variant");
   const dialog = await tab.page.getByRole("dialog", { name: "Ship a variant" }).innerText();
   node.run("change submit --id ship --request-approval --reason Orders -- experiment stop offer-test --ship on");
   await tab.go("changes/ship");
-  for (const text of [dialog, await tab.page.innerText("main")]) for (const harm of HARMS) assert.match(text, harm);
+  const request = await tab.page.innerText("main");
+  await tab.check();
+  await tab.go("inbox");
+  for (const text of [dialog, request, await tab.page.locator("article", { hasText: "Orders" }).innerText()]) for (const harm of HARMS) assert.match(text, harm);
   await tab.check();
 });
 

@@ -1,4 +1,4 @@
-// Photographs console pages with simulated data: node screenshots.js FOLDER [PAGE...]
+// Photographs every console page, with simulated data and in an empty environment: node screenshots.js FOLDER [PAGE...]
 import { join } from "node:path";
 import { DESKTOP, PHONE, Tab, launch } from "./browser.js";
 import { Node } from "./node.js";
@@ -8,14 +8,18 @@ const VIEWS = [
   ["desktop", DESKTOP, "light"],
   ["dark", DESKTOP, "dark"],
   ["phone", PHONE, "light"],
+  ["phone-dark", PHONE, "dark"],
 ] as const;
 
 const [folder = "target/console/screenshots", ...chosen] = process.argv.slice(2);
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
 await populate(node);
+node.run("environment set empty");
 const tab = await Tab.open(browser, node.url);
-for (const page of chosen.length ? chosen : PAGES) {
+const empty = PAGES.filter((page) => !page.includes("/")).map((page) => `${page}?env=empty`);
+for (const page of chosen.length ? chosen : [...PAGES, ...empty]) {
   console.log(await visit(tab, page), `/console/${page}`);
+  await tab.settle();
   for (const [view, size, colorScheme] of VIEWS) {
     await tab.page.emulateMedia({ colorScheme });
     await tab.page.setViewportSize(size);
@@ -24,7 +28,7 @@ for (const page of chosen.length ? chosen : PAGES) {
       ...size,
       height: await tab.page.evaluate(() => document.documentElement.scrollHeight),
     });
-    await tab.page.screenshot({ path: join(folder, `${page.replaceAll(/\W/g, "-") || "overview"}.${view}.png`) });
+    await tab.page.screenshot({ path: join(folder, `${page.replaceAll(/\W/g, "-") || "home"}.${view}.png`) });
   }
 }
 await browser.close();

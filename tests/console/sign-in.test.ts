@@ -72,7 +72,7 @@ test("a viewer signs in, changes nothing, and is signed out by revocation", asyn
   await tab.see("unknown, expired or revoked");
   await tab.fill({ "Access token": token });
   await tab.press("Sign in");
-  await tab.see("Everyone else");
+  await tab.see("first match wins");
   const [cookie] = await tab.page.context().cookies();
   assert(cookie.httpOnly && !cookie.value.includes(token));
 

@@ -41,19 +41,20 @@ for (const [attribute, operator, values, chip, matching, other] of [
 
 test("an unreachable rule is marked, and off keeps the rules", async () => {
   await open("ordered");
-  await tab.press("+ Add percentage rollout");
+  await tab.press("+ Add percentage");
   await tab.press("+ Add rule");
   await tab.fill({ Attribute: "staff", Values: "true" });
   await save();
   assert.equal(await node.variant("ordered", { staff: true }), "on");
+  await tab.expand(/^2/);
   await tab.press("Move up");
-  await tab.page.locator(".lints .banner").waitFor();
+  await tab.see("Never matches");
   await tab.follow("Discard");
-  await tab.field("Enabled").uncheck();
-  await save();
+  await tab.review("Turn off", "Turn off");
+  await tab.see("The flag is turned off");
   assert.equal(await node.variant("ordered", { staff: true }), "off");
-  await tab.field("Enabled").check();
-  await save();
+  await tab.review("Turn on", "Turn on");
+  await tab.page.getByText("The flag is turned off").waitFor({ state: "detached" });
   assert.equal(await node.variant("ordered", { staff: true }), "on");
 });
 
@@ -80,12 +81,15 @@ test("overrides and prerequisites are edited on the flag", async () => {
 
 test("a scheduled change shows on its flag until it is cancelled", async () => {
   await open("later");
+  await tab.expand("Everyone");
   await tab.fill({ "Default variant": "on" });
   await tab.press("Review changes");
+  await tab.expand("Schedule");
   await tab.fill({ "Apply on": new Date(Date.now() + 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");
   await tab.see("Pending changes");
   await tab.press("Review changes");
+  await tab.expand("Schedule");
   await tab.fill({ "Apply on": new Date(Date.now() + 2 * 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");
   await tab.see("Everyone else gets off");
@@ -150,6 +154,7 @@ test("a metric needs a goal, and a guardrail shows it", async () => {
   await tab.press("Save metric");
   await tab.see("Metric saved");
   await tab.go("new/experiments?flag=base");
+  await tab.expand("Advanced");
   await tab.see("crashes rises by more than 5%");
 });
 
@@ -160,9 +165,11 @@ test("an experiment takes only its audience, in a layer, with a split set by han
   await tab.confirm("Create holdout", { Key: "nobody", "Share of users": "0" });
   await tab.see("Holdout saved");
   await open("audience");
-  await tab.follow("Create experiment");
-  await tab.fill({ "Primary metric": "crashes", "Who takes part": "pros", Layer: "cart", "Share of the layer": "100" });
-  await tab.press("Create draft");
+  await tab.go("new/experiments?flag=audience");
+  await tab.field("crashes").check();
+  await tab.expand("Advanced");
+  await tab.fill({ "Who takes part": "pros", Layer: "cart", "Share of the layer": "100" });
+  await tab.press("Save as draft");
   await tab.confirm("Start experiment");
   await tab.confirm("Set split", { "off ": "10", "on ": "90" });
   await tab.see("Split saved");

@@ -1,4 +1,4 @@
-// A team's week in the console, on three nodes behind nginx. After the nodes have started, no step uses a terminal.
+// A team's week in the console, on three nodes behind nginx, in staging and production. After the nodes have started, no step uses a terminal.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { writeFileSync } from "node:fs";
@@ -41,10 +41,11 @@ async function signIn(tab: Tab, token: string): Promise<void> {
   await tab.press("Sign in");
 }
 
-async function addPerson(address: string, role: string): Promise<string> {
+async function addPerson(address: string, role: string, further = ""): Promise<string> {
   await admin.go("settings/people");
   await admin.press("Add person");
   if (role) await admin.field(role).check();
+  if (further) await admin.fill({ "Roles in one": further });
   await admin.fill({ "Email address": address });
   await admin.press("Add person");
   return admin.page.innerText(".secret");
@@ -64,17 +65,19 @@ async function requestApproval(fields: Record<string, string>): Promise<void> {
 }
 
 async function approve(reason: string): Promise<void> {
-  await reviewer.go("");
-  await reviewer.page.locator(".feed li", { hasText: reason }).getByRole("link").click();
+  await reviewer.go("inbox");
   await reviewer.check();
-  await reviewer.confirm("Approve");
+  await reviewer.page.locator("article", { hasText: reason }).getByRole("button", { name: "Approve" }).click();
+  await reviewer.page.locator("dialog:popover-open .primary").click();
   await reviewer.see("Change approved");
 }
 
 test("the team signs in and requires approvals", async () => {
   await signIn(admin, await addPerson("admin@example.com", ""));
+  await admin.go("environments");
+  await admin.confirm("Create environment", { Key: "staging" });
   await signIn(author, await addPerson("author@example.com", "Edit"));
-  await signIn(reviewer, await addPerson("reviewer@example.com", "Approve"));
+  await signIn(reviewer, await addPerson("reviewer@example.com", "Approve", "edit@staging"));
   await admin.go("settings/history");
   await admin.field("Keep events").check();
   await admin.fill({ Location: join(cluster.nodes[0].folder, "shared-history") });
@@ -126,7 +129,7 @@ test("a segment from a file gets the flag once a second person approves", async 
   await author.press("+ Add rule");
   await author.fill({ Operator: "is in segment" });
   await author.press("+ testers");
-  await author.press("+ Add percentage rollout");
+  await author.press("+ Add percentage");
   await author.fill({ "on ": "10" });
   await author.press("Review changes");
   await author.check();
@@ -143,8 +146,10 @@ test("a segment from a file gets the flag once a second person approves", async 
 test("the next step is scheduled, and keeps those who have the flag", async () => {
   const before = await usersWithOn("countdown");
   await author.go("flags/countdown");
+  await author.expand("on 10%");
   await author.fill({ "on ": "50" });
   await author.press("Review changes");
+  await author.expand("Schedule");
   const due = new Date(Date.now() + 15_000);
   await author.field("Apply on").evaluate((field) => field.setAttribute("step", "1"));
   await requestApproval({ Reason: "Half", "Apply on": due.toISOString().slice(0, 19).replace(/:00$/, "") });
@@ -167,11 +172,11 @@ test("an experiment is read by country, shipped and archived", async () => {
   await author.press("Create metric");
   await author.see("Metric created");
   await createFlag("free-shipping");
-  await author.follow("Create experiment");
-  await author.fill({ "Primary metric": "big-order" });
-  await author.see("on 50%");
-  await author.press("Create draft");
-  await author.confirm("Start experiment", { Reason: "Test free shipping" });
+  await author.press("Release");
+  await author.field("Experiment").check();
+  await author.field("big-order").check();
+  await author.fill({ Reason: "Test free shipping" });
+  await author.press("Start experiment");
   await author.see("Approval requested");
   await approve("Test free shipping");
   await until("the experiment", async () => (await usersWithOn("free-shipping", ["a", "b", "c", "d", "e", "f"].map((id) => `early-${id}`))).length);
@@ -205,6 +210,36 @@ test("an experiment is read by country, shipped and archived", async () => {
   await everyNodeServes("free-shipping", "user-1", undefined);
   await admin.go("audit?person=reviewer@example.com");
   await admin.see("reviewer@example.com approved the change");
+});
+
+test("a flag is tried in staging by someone who cannot edit production, and then rolled out there", async () => {
+  await createFlag("gift-wrap");
+  await reviewer.go("flags");
+  assert.equal(await reviewer.page.getByRole("link", { name: "Turn on gift-wrap in production" }).count(), 0);
+  await reviewer.review("Turn on gift-wrap in staging", "Turn on");
+  await reviewer.see("Changes saved");
+
+  await author.go("new/metrics");
+  await author.fill({ Key: "failure", Goal: "Lower is better" });
+  await author.press("Create metric");
+  await author.go("flags/gift-wrap");
+  assert.match(await author.page.innerText(".environments"), /staging\s+On\s+production\s+Off/);
+  await author.press("Release");
+  await author.fill({ "Metric to watch": "failure", Stages: "20, 100", Reason: "Works in staging" });
+  await author.press("Start rollout");
+  await author.see("Approval requested");
+  await approve("Works in staging");
+  await until("the first stage", async () => (await usersWithOn("gift-wrap", USERS.slice(0, 60))).length);
+  const on = await usersWithOn("gift-wrap");
+  assert(on.length > 85 && on.length < 160, `${on.length} of 600`);
+
+  await author.go("flags/gift-wrap");
+  await author.press("Pause rollout");
+  await admin.go("inbox");
+  await admin.see("The rollout of gift-wrap waits");
+  await admin.confirm("Cancel rollout");
+  await admin.see("Rollout cancelled");
+  await everyNodeServes("gift-wrap", on[0], "off");
 });
 
 test("the kill switch needs no approval, and a stopped node shows", async () => {

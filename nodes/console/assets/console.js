@@ -1,4 +1,4 @@
-// Charts, live updates and in-place editing. Pages and forms also work without this script.
+// Charts, live updates, local times, reviews in a dialog and in-place editing. Pages and forms also work without this script.
 (() => {
   const COLOURS = 8;
   const CHART_HEIGHT = 200;
@@ -14,7 +14,17 @@
   const REFRESH_GAP_MS = 400;
   const NOTICE_MS = 6_000;
   const CHECK_DELAY_MS = 250;
+  const JUMP_DELAY_MS = 120;
   const FILE_BYTES_MAX = 5 << 20;
+  const DATE_AND_TIME = new Intl.DateTimeFormat("en", {
+    year: "numeric",
+    month: "short",
+    day: "numeric",
+    hour: "2-digit",
+    minute: "2-digit",
+    hourCycle: "h23",
+    timeZoneName: "short",
+  });
 
   /** @type {(selector: string, root?: ParentNode) => HTMLElement[]} */
   const all = (selector, root = document) => Array.from(root.querySelectorAll(selector));
@@ -47,20 +57,27 @@
 
   /** @param {HTMLElement} element */
   function drawChart(element) {
-    /** @type {{times: number[], lines: {name: string, values: (number | null)[]}[], shares: boolean}} */
-    const { times, lines, shares } = JSON.parse(element.dataset.chart ?? "");
+    /** @type {{times: number[], lines: {name: string, values: (number | null)[]}[], band: (number[] | null)[], unit: string}} */
+    const { times, lines, band, unit } = JSON.parse(element.dataset.chart ?? "");
+    const [shares, isLift] = [unit === "share", unit === "lift"];
     const { format } = new Intl.NumberFormat(
       "en",
-      shares ? { style: "percent", maximumFractionDigits: 1 } : { notation: "compact", maximumSignificantDigits: 3 },
+      unit === "number"
+        ? { notation: "compact", maximumSignificantDigits: 3 }
+        : { style: "percent", maximumFractionDigits: 1, signDisplay: isLift ? "exceptZero" : "auto" },
     );
+    // A lift has no line for control, which has the first colour.
+    const colourOf = (/** @type {number} */ index) => colour(`series-${(index + Number(isLift)) % COLOURS}`);
+    const ends = band.length > 0 ? [1, 0].map((end) => band.map((interval) => interval?.[end] ?? null)) : [];
+    const largest = Math.max(0.01, ...lines.flatMap((line) => line.values.map((value) => Math.abs(value ?? 0))));
     const axis = { stroke: colour(""), font: "11px Inter, system-ui, sans-serif", ticks: { show: false } };
     /** @type {uPlot.Series[]} */
     const series = lines.map(({ name, values }, index) => ({
       label: name,
-      stroke: colour(`series-${index % COLOURS}`),
+      stroke: colourOf(index),
       width: 2,
       spanGaps: true,
-      points: { show: times.length < 3, size: 7 },
+      points: { show: isLift || times.length < 3, size: 6 },
       ...(shares && { paths: uPlot.paths.stepped?.({ align: 1 }) }),
       value: (_plot, _value, _series, at) => {
         const value = values[at ?? values.length - 1];
@@ -71,20 +88,28 @@
     const options = {
       width: element.clientWidth,
       height: CHART_HEIGHT,
-      series: [{ value: (_plot, time) => (time ? new Date(time * 1000).toLocaleString() : "") }, ...series],
+      series: [{ value: (_plot, time) => (time ? new Date(time * 1000).toLocaleString() : "") }, ...series, ...ends.map(() => ({ width: 0, class: "band", points: { show: false } }))],
+      bands: ends.length > 0 ? [{ series: [lines.length + 1, lines.length + 2], fill: "#7a73f329" }] : [],
       axes: [
         { ...axis, space: 80, size: 32, grid: { show: false }, values: TIME_LABELS },
-        { ...axis, size: 44, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },
+        { ...axis, size: 52, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },
       ],
       scales: {
         x: { range: (_plot, min, max) => (times.length > 1 ? [min, max] : [times[0] - 60, times[0] + 60]) },
-        y: { range: (_plot, min, max) => (shares ? [-0.01, 1.01] : [Math.min(0, min), Math.max(0, max) * 1.1 || 1]) },
+        y: {
+          range: (_plot, min, max) => {
+            if (shares) return [-0.01, 1.01];
+            // A day with few users has a huge interval, which must not flatten the line.
+            const [low, high] = isLift ? [Math.max(min, -2 * largest), Math.min(max, 2 * largest)] : [min, max];
+            return [Math.min(0, low) * 1.1, Math.max(0, high) * 1.1 || (low < 0 ? 0 : 1)];
+          },
+        },
       },
-      legend: { markers: { width: 1, fill: (_plot, index) => colour(`series-${(index - 1) % COLOURS}`) } },
+      legend: { markers: { width: 1, fill: (_plot, index) => colourOf(index - 1) } },
       cursor: { y: false },
     };
     element.replaceChildren();
-    plots.set(element, new uPlot(options, [times, ...lines.map((line) => line.values)], element));
+    plots.set(element, new uPlot(options, [times, ...lines.map((line) => line.values), ...ends], element));
   }
 
   function drawCharts(redraw = false) {
@@ -105,7 +130,76 @@
     }
   }
 
+  /** Shows times in the viewer's zone. The server's are in UTC. */
+  function localizeTimes() {
+    for (const time of all("time[datetime]")) {
+      const text = DATE_AND_TIME.format(new Date(time.getAttribute("datetime") ?? ""));
+      if (time.title) time.title = text;
+      else time.textContent = text;
+    }
+    for (const label of all("[data-zone]")) label.textContent = `(${DATE_AND_TIME.resolvedOptions().timeZone})`;
+    for (const field of all("[type=datetime-local]:not([data-utc])")) {
+      if (!(field instanceof HTMLInputElement)) continue;
+      const moment = new Date(`${field.value}Z`);
+      field.dataset.utc = field.value;
+      if (field.value) field.value = new Date(moment.getTime() - moment.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+      field.dataset.shown = field.value;
+    }
+  }
+
+  /** @param {HTMLFormElement} form @param {FormData} data */
+  function submitTimesInUtc(form, data) {
+    for (const field of all("[data-utc]", form)) {
+      if (!(field instanceof HTMLInputElement) || !field.value || !data.has(field.name)) continue;
+      // A local time can be ambiguous, so one that was not edited goes back as it came.
+      const isUnedited = field.value === field.dataset.shown;
+      data.set(field.name, isUnedited ? (field.dataset.utc ?? "") : new Date(field.value).toISOString().slice(0, 19));
+    }
+  }
+
+  /** The markup at an address of the console; `undefined` if the session has ended or the node does not answer. @param {string} url */
+  async function load(url) {
+    const response = await fetch(url, { headers: { "featureops-refresh": "1" } }).catch(() => undefined);
+    return response?.redirected ? undefined : response?.text();
+  }
+
+  /** Fills an element with the part that its `data-load` names. @param {HTMLElement} element */
+  async function loadPart(element) {
+    element.dataset.loaded = "";
+    const html = await load(element.dataset.load ?? "");
+    if (html === undefined) return;
+    element.innerHTML = html;
+    enhance();
+  }
+
+  /** Shows the review at an address in a dialog. Its form then returns to this page. @param {string} address */
+  async function openSheet(address) {
+    const [frame, url] = [all("#sheet-frame")[0], new URL(address, location.href)];
+    url.searchParams.set("back", location.pathname + location.search);
+    const [sheet] = all("#sheet", new DOMParser().parseFromString((await load(url.href)) ?? "", "text/html"));
+    if (!sheet || !(frame instanceof HTMLDialogElement)) return location.assign(url);
+    const close = Object.assign(document.createElement("button"), { className: "quiet", textContent: "Cancel" });
+    close.addEventListener("click", () => frame.close());
+    frame.ariaLabel = all("h2", sheet)[0]?.textContent ?? "Review";
+    frame.replaceChildren(close, sheet);
+    if (!frame.open) frame.showModal();
+    enhance();
+    all("#review", frame)[0]?.focus();
+  }
+
+  let searches = 0;
+  /** Offers the flags, experiments and pages that match the text in the box at the top. @param {HTMLInputElement} box */
+  async function suggestJumps(box) {
+    const number = ++searches;
+    await new Promise((resolve) => setTimeout(resolve, JUMP_DELAY_MS));
+    if (number !== searches) return;
+    const html = await load(`${box.form?.dataset.jump}&q=${encodeURIComponent(box.value)}`);
+    if (number === searches) all(".jumps")[0].innerHTML = html ?? "";
+  }
+
   function enhance() {
+    localizeTimes();
+    for (const element of all("[data-load]:not([data-loaded])")) loadPart(element);
     for (const element of all("[data-needs-script]")) element.hidden = false;
     showRelevantFields();
     drawCharts();
@@ -162,6 +256,7 @@
       const old = all("[data-check]", form).find((own) => own.dataset.check === part.dataset.check);
       if (old && old.innerHTML !== part.innerHTML) old.replaceChildren(...part.childNodes);
     }
+    localizeTimes();
   }
 
   /** @param {HTMLInputElement | HTMLTextAreaElement} field @param {string} value */
@@ -222,10 +317,14 @@
         return location.assign(response.url);
       } else if (html.includes('<div class="editor')) {
         for (const child of all("#main > *")) sources.delete(child);
+        const wasOpen = all("details.advanced[open]").length > 0;
         update(html);
+        for (const details of all("details.advanced")) if (wasOpen) details.setAttribute("open", "");
         edited.clear();
         edited.add(all(".editor form")[0]);
-        return all("[role=alert], #review")[0]?.focus();
+        const [outcome] = all("[role=alert], #review");
+        if (!outcome) all(".editor form")[0]?.classList.add("is-edited");
+        return outcome?.focus();
       }
     } catch {
       // Reported below.
@@ -245,7 +344,8 @@
     const isInUse = () =>
       edited.size > 0 ||
       getSelection()?.type === "Range" ||
-      main.querySelector(":popover-open, details[open], :active, :is(input, select, textarea):focus") !== null;
+      document.querySelector("#sheet-frame[open]") !== null ||
+      main.querySelector(":popover-open, details[open], :active, .selectable :checked, :is(input, select, textarea):focus") !== null;
     /** @type {(text: string, tone: string) => unknown} */
     const indicate = (text, tone) =>
       Object.assign(indicator, { textContent: text, className: `quiet ${tone}`, hidden: false });
@@ -260,6 +360,7 @@
         try {
           const response = await fetch(location.href, { headers: { "featureops-refresh": "1" } });
           const html = await response.text();
+          for (const count of all(".count")) loadPart(count);
           if (paused || isInUse()) due = true;
           else if (response.redirected) location.reload();
           else if (response.ok && update(html)) indicate("Live", "good");
@@ -321,23 +422,41 @@
     for (const [element, plot] of plots) plot.setSize({ width: element.clientWidth, height: CHART_HEIGHT });
   });
   addEventListener("input", ({ target }) => {
-    const form = target instanceof Element && target.closest("#main form:not(dialog *)");
+    const form = target instanceof Element && target.closest("#main form:not(dialog *, [data-sheet])");
+    if (target instanceof HTMLInputElement && target.closest(".ask")) suggestJumps(target);
+    if (target instanceof HTMLSelectElement && target.form?.matches("[data-instant]")) target.form.requestSubmit();
     if (target instanceof HTMLInputElement && target.dataset.into) readFile(target);
     if (target instanceof HTMLInputElement && target.closest(".share")) balanceShares(target);
-    if (form instanceof HTMLFormElement) {
+    if (form instanceof HTMLFormElement && target instanceof Element && !target.closest("#review")) {
       edited.add(form);
+      // The review no longer describes the form.
+      if (form.querySelector(".pending")) form.classList.add("is-edited");
       check(form);
     }
     showRelevantFields();
   });
   addEventListener("submit", (event) => {
     const form = event.target;
-    if (!(form instanceof HTMLFormElement) || !form.closest(".editor")) return;
+    if (!(form instanceof HTMLFormElement) || !form.matches(".editor *, [data-sheet]")) return;
     event.preventDefault();
-    if (!form.ariaBusy) submitInPlace(form, event.submitter);
+    if (form.matches("[data-sheet]")) openSheet(`${form.getAttribute("action")}?${bodyOf(form, event.submitter)}`);
+    else if (!form.ariaBusy) submitInPlace(form, event.submitter);
   });
-  addEventListener("click", ({ target }) => {
+  document.addEventListener("formdata", ({ target, formData }) => target instanceof HTMLFormElement && submitTimesInUtc(target, formData));
+  // A closed section hides the field that the browser wants to point at.
+  addEventListener("invalid", ({ target }) => target instanceof Element && target.closest("details")?.setAttribute("open", ""), true);
+  addEventListener("click", (event) => {
+    const { target } = event;
     if (!(target instanceof Element)) return;
+    if (target instanceof HTMLAnchorElement && target.matches("[data-sheet]") && !event.ctrlKey && !event.metaKey) {
+      event.preventDefault();
+      openSheet(target.href);
+    }
+    if (target.matches("[data-select-all]")) {
+      const boxes = Array.from(document.querySelectorAll("input")).filter((box) => box.closest(".selectable"));
+      const isAll = boxes.every((box) => box.checked);
+      for (const box of boxes) box.checked = !isAll;
+    }
     const [suggestion, area] = [target.getAttribute("data-suggest"), target.closest(".condition")?.querySelector("textarea")];
     if (suggestion && area) {
       fill(area, area.value.trim() ? `${area.value.trimEnd().replace(/,$/, "")}, ${suggestion}` : suggestion);
@@ -350,10 +469,21 @@
     if (all(".editor form").some((form) => edited.has(form))) event.preventDefault();
   });
   addEventListener("keydown", (event) => {
-    const [search] = all("[type=search]");
-    if (event.key === "Escape") all(".switcher")[0]?.removeAttribute("open");
-    if (event.key !== "/" || !search || document.activeElement?.matches("input, textarea, select")) return;
+    const [search, ask] = [all("[type=search]")[0], all(".ask [name=text]")[0]];
+    if (event.key === "Escape") {
+      all(".switcher")[0]?.removeAttribute("open");
+      all(".jumps")[0]?.replaceChildren();
+    }
+    const stops = all(".ask [name=text], .jumps a");
+    const [at, step] = [stops.findIndex((stop) => stop === document.activeElement), { ArrowDown: 1, ArrowUp: -1 }[event.key]];
+    const isTyping = document.activeElement?.matches("input, textarea, select");
+    /** @type {HTMLElement | undefined} */
+    let next;
+    if (at >= 0 && step) next = stops[at + step];
+    else if (event.key === "k" && (event.ctrlKey || event.metaKey)) next = ask;
+    else if (event.key === "/" && !isTyping) next = search ?? ask;
+    if (!next) return;
     event.preventDefault();
-    search.focus();
+    next.focus();
   });
 })();

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use featureops_proto::v1::{Caller, token::Role};
+use featureops_proto::v1::{Caller, GetChangePolicyRequest, token::Role};
 use featureops_text::format::key_of;
 use maud::{Markup, html};
 use tonic::{Code, Status};
@@ -11,7 +11,7 @@ use crate::Result;
 use crate::api::{Api, Rpc};
 use crate::form::Form;
 use crate::session::fingerprint;
-use crate::ui::wording::Problem;
+use crate::ui::problem::Problem;
 
 pub struct Context {
     pub api: Api,
@@ -29,6 +29,8 @@ pub struct Context {
     /// Where the browser reached the console, as `https://flags.example`.
     pub origin: String,
     pub requires_approval: bool,
+    /// The page that a form returns to, as `/console/inbox`. Empty: the form decides.
+    pub back: String,
     /// Why the submitted form was rejected, for the field that it is about.
     pub problem: OnceLock<Problem>,
 }
@@ -42,6 +44,28 @@ pub enum Outcome {
 }
 
 impl Context {
+    /// The context of another page, so that this one can show its content and its buttons.
+    pub async fn embed(&self, environment: &str, path: &str) -> Result<Self> {
+        let mut other = Self {
+            api: self.api.clone(),
+            caller: self.caller.clone(),
+            environment: environment.to_owned(),
+            path: path.to_owned(),
+            form: Form::default(),
+            posted: false,
+            csrf: self.csrf.clone(),
+            origin: self.origin.clone(),
+            back: self.url(&self.path),
+            problem: OnceLock::new(),
+            ..*self
+        };
+        if environment != self.environment {
+            let policy = other.optional(GetChangePolicyRequest { parent: other.parent() }).await?;
+            other.requires_approval = policy.is_some_and(|policy| policy.require_approval);
+        }
+        Ok(other)
+    }
+
     pub async fn read<R: Rpc>(&self, request: R) -> Result<R::Response> {
         self.api.call(request).await
     }
@@ -77,12 +101,12 @@ impl Context {
 
     /// Only decides which controls are shown. The API enforces roles.
     pub fn may(&self, role: Role) -> bool {
+        self.may_in(role, &self.environment)
+    }
+
+    pub fn may_in(&self, role: Role, environment: &str) -> bool {
         self.caller.roles().any(|held| held == role)
-            || featureops_proto::internal::token::adds(
-                &self.caller.environment_roles,
-                role,
-                &self.environment,
-            )
+            || featureops_proto::internal::token::adds(&self.caller.environment_roles, role, environment)
     }
 
     /// Whether the cluster's feature level has change requests and what came with them.
@@ -129,10 +153,7 @@ impl Context {
 
     /// Every URL names its environment, so tabs and shared links never act on the wrong one.
     pub fn url_with(&self, path: &str, pairs: &[(&str, &str)]) -> String {
-        let pairs = [("env", self.environment.as_str())].into_iter().chain(pairs.iter().copied());
-        let mut query = url::form_urlencoded::Serializer::new(String::new());
-        let query = query.extend_pairs(pairs.filter(|(_, value)| !value.is_empty())).finish();
-        format!("/console/{path}?{query}")
+        url_in(&self.environment, path, pairs)
     }
 
     /// The page of a resource, given by key or by full name.
@@ -151,6 +172,14 @@ impl Context {
     pub fn done_at(&self, path: &str, notice: &str) -> Result<Outcome> {
         Ok(Outcome::Done { url: self.url(path), notice: notice.to_owned() })
     }
+}
+
+/// The address of a page in any environment. Empty values are left out.
+pub fn url_in(environment: &str, path: &str, pairs: &[(&str, &str)]) -> String {
+    let pairs = [("env", environment)].into_iter().chain(pairs.iter().copied());
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    let query = query.extend_pairs(pairs.filter(|(_, value)| !value.is_empty())).finish();
+    format!("/console/{path}?{query}")
 }
 
 /// An error about one field of a form.

@@ -100,6 +100,7 @@ async fn route(
         caller: v1::Caller::default(),
         origin: origin(console, head),
         requires_approval: false,
+        back: Some(form.text("back")).filter(|url| is_own_page(url)).unwrap_or_default(),
         problem: OnceLock::new(),
         environment: form.text("env"),
         // The colon is the only character of a key that clients escape.
@@ -127,6 +128,11 @@ async fn route(
     if path == "events" {
         return events(&cx).await;
     }
+    if cx.segment(0) == "parts" {
+        let (content, error) =
+            pages::part(&cx).await.map_or_else(|error| (ui::error(&error), Some(error)), |own| (own, None));
+        return Ok(response::page(error.as_ref(), content));
+    }
     let policy = cx.optional(v1::GetChangePolicyRequest { parent: cx.parent() }).await?;
     cx.requires_approval = policy.is_some_and(|policy| policy.require_approval);
     let known = &cx.caller.environments;
@@ -143,6 +149,13 @@ async fn route(
     }
     let notice = if head.headers.contains_key("featureops-refresh") { None } else { jar.take::<Notice>() };
     page(&cx, jar, notice).await
+}
+
+/// Whether a redirect to this address stays in the console.
+fn is_own_page(url: &str) -> bool {
+    url.starts_with("/console/")
+        && url.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
+        && !url.contains("/..")
 }
 
 fn origin(console: &Console, head: &Parts) -> String {
@@ -174,7 +187,7 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
         match pages::act(cx).await {
             Ok(Outcome::Done { url, notice }) => {
                 jar.set(&Notice(notice))?;
-                return Ok(response::redirect(&url));
+                return Ok(response::redirect(if cx.back.is_empty() { &url } else { &cx.back }));
             }
             Ok(Outcome::Show(content)) => result = content,
             Err(status) => (result, error) = (cx.reject(&status), Some(status)),
@@ -186,7 +199,7 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
             Code::PermissionDenied => "You do not have access",
             _ => "This page is unavailable",
         };
-        let content = html! { @if error.is_none() { (ui::error(&status)) } p { a.button href=(cx.url("")) { "Back to the overview" } } };
+        let content = html! { @if error.is_none() { (ui::error(&status)) } p { a.button href=(cx.url("")) { "Go home" } } };
         error.get_or_insert(status);
         ui::Page::new(title, content)
     });

@@ -49,6 +49,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "apply" {
         return apply(cx).await;
     }
+    // In a conversation, a key is the answer to a question.
+    if cx.form.all("request").is_empty()
+        && let Some(path) = super::jump::exact(cx, &cx.form.text("text")).await?
+    {
+        return cx.done_at(&path, "");
+    }
     let turns = cx.form.all("request").iter().zip(cx.form.all("response"));
     let mut history: Vec<_> = turns
         .map(|(request, response)| v1::AskTurn { request: request.clone(), response: response.clone() })

@@ -9,24 +9,20 @@ const LINKED: [&str; 8] =
     ["flags", "experiments", "decisions", "incidents", "campaigns", "segments", "metrics", "changes"];
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let day = |field| {
-        crate::form::time(
-            field,
-            &cx.form
-                .get(field)
-                .filter(|day| !day.is_empty())
-                .map(|day| format!("{day}T00:00"))
-                .unwrap_or_default(),
-        )
+    // A date without a time stands for its whole day, in UTC.
+    let bound = |field: &str, seconds: i64| match cx.form.raw(field) {
+        day if day.is_empty() || day.contains('T') => cx.form.time(field),
+        day => crate::form::time(field, &format!("{day}T00:00")).map(|start| {
+            start.map(|start| prost_types::Timestamp { seconds: start.seconds + seconds, nanos: 0 })
+        }),
     };
     let request = v1::ListAuditRequest {
         page_size: PAGE_SIZE,
         page_token: cx.page_token(),
         resource: cx.form.text("q"),
         principal: cx.form.text("person").replace('@', ":"),
-        start_time: day("from")?,
-        end_time: day("until")?
-            .map(|day| prost_types::Timestamp { seconds: day.seconds + DAY_SECONDS, nanos: 0 }),
+        start_time: bound("from", 0)?,
+        end_time: bound("until", DAY_SECONDS)?,
     };
     let page = cx.read(request).await?;
     let rows = page.records.iter().map(|record| {
@@ -43,8 +39,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         div.fields {
             (cx.field("q", "Flag or other key").kind("search"))
             (cx.field("person", "Person"))
-            (cx.field("from", "From (UTC)").kind("date"))
-            (cx.field("until", "Until (UTC)").kind("date"))
+            (cx.field("from", "From").kind("datetime-local"))
+            (cx.field("until", "Until").kind("datetime-local"))
         }
         div.actions { button { "Filter" } }
     });
@@ -100,7 +96,7 @@ fn sentence(record: &v1::AuditRecord) -> Markup {
 fn detail(record: &v1::AuditRecord) -> Markup {
     let detail = featureops_text::stored::detail(&record.detail);
     if !record.refused.is_empty() {
-        return html! { (ui::wording::Problem::of(&Status::invalid_argument(detail)).sentence) };
+        return html! { (ui::problem::Problem::of(&Status::invalid_argument(detail)).sentence) };
     }
     let points = |text: &str| text.trim().parse().map_or_else(|_| text.to_owned(), text::share);
     let readable = match record.action.as_str() {

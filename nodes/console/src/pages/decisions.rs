@@ -23,6 +23,15 @@ pub fn headline(decision: &v1::Decision) -> String {
     }
 }
 
+/// A guardrail's reason is written from its finding, so that its figures have units.
+pub fn reason(decision: &v1::Decision) -> String {
+    use featureops_guard::wording;
+    let guard = decision.guard.as_ref().filter(|guard| guard.action() > GuardAction::Hold);
+    let finding = guard.and_then(|guard| wording::leading(&guard.findings));
+    finding
+        .map_or_else(|| decision.reason.clone(), |own| format!("{}.", text::sentence(&wording::finding(own))))
+}
+
 fn variants(decision: &v1::Decision) -> Vec<String> {
     let guarded = decision
         .guard
@@ -54,7 +63,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let rows = page.decisions.iter().map(|decision| {
         let link = html! { a.key href=(cx.url_of("decisions", &decision.name)) { (headline(decision)) } };
         let traffic = html! { @if !decision.weights_after.is_empty() { (chart::split(&variants(decision), &decision.weights_after)) } };
-        row![ui::titled(link, &decision.reason), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
+        row![ui::titled(link, reason(decision)), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
     });
     let empty = ui::empty(
         "No decisions found",
@@ -97,14 +106,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (cx.post(submit("replay", "Verify by replay", "")))
         },
     );
-    let actions = html! { @if cx.may(Role::Approve) { @match decision.status() {
-        State::Proposed => {
-            (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
-            (cx.post(submit("approve", "Approve", "primary")))
-        },
-        State::Applied => (cx.post(submit("revert", "Revert", "danger"))),
-        _ => {},
-    } } };
     Ok(Page::new(
         &headline(&decision),
         html! {
@@ -115,8 +116,26 @@ pub async fn show(cx: &Context) -> Result<Page> {
     )
     .status(ui::state(decision.status().as_str_name()))
     .summary(html! { "Decision " (cx.key()) ", " (cx.time(decision.time)) })
-    .actions(actions)
+    .actions(actions(cx, &decision))
     .live())
+}
+
+pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
+    html! { @if cx.may(Role::Approve) { @match decision.status() {
+        State::Proposed => {
+            (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
+            (cx.post(submit("approve", "Approve", "primary")))
+        },
+        State::Applied => (cx.post(submit("revert", "Revert", "danger"))),
+        _ => {},
+    } } }
+}
+
+/// The traffic before and after a decision. Empty if it moves none.
+pub fn traffic(decision: &v1::Decision) -> Markup {
+    html! { @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
+        @if !weights.is_empty() && !decision.weights_after.is_empty() { div { small { (label) } (chart::split(&variants(decision), weights)) } }
+    } }
 }
 
 fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
@@ -133,12 +152,8 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
     let sentences =
         decision.narrative.iter().map(|sentence| &sentence.text).filter(|text| **text != decision.reason);
     html! {
-        (card("Why", html! { p { (decision.reason) } ul.bullets { @for sentence in sentences { li { (text::rounded(&featureops_text::stored::display(sentence))) } } } }))
-        @if !decision.weights_after.is_empty() { (card("Traffic", html! {
-            @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
-                @if !weights.is_empty() { div { small { (label) } (chart::split(&variants(decision), weights)) } }
-            }
-        })) }
+        (card("Why", html! { p { (reason(decision)) } ul.bullets { @for sentence in sentences { li { (text::rounded(&featureops_text::stored::display(sentence))) } } } }))
+        @if !decision.weights_after.is_empty() { (card("Traffic", traffic(decision))) }
         @if let Some(guard) = &decision.guard { (card("Guardrails", guardrails::readings(cx, &guard.findings))) (guardrails::evidence_chart(guard)) }
         @if !decision.statistics.is_empty() { (card("Evidence", html! {
             (variant_statistics(decision))

@@ -16,7 +16,7 @@ pub fn show(cx: &Context) -> Page {
         }
         div.actions { (submit("design", "Propose experiments", "primary")) }
     });
-    Page::new("Design", card("", form))
+    Page::new("Find ideas", card("", form))
         .summary("Hypotheses from your segments, funnel and past results.")
         .tabs(cx.tabs(&TABS))
         .result_last()

@@ -12,7 +12,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             window_seconds: cx.form.choice("filter").unsigned_abs(),
         })
         .await?;
-    // The digest lists at most 100 of each kind, so the count comes from where the Overview page gets it.
+    // The digest lists at most 100 of each kind, so the count comes from where the home page gets it.
     let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
     let highlights = digest.highlights.iter().map(|entry| {
         let link = html! { a.key href=(cx.url_of("decisions", &entry.decision)) { (text::label(&entry.action)) " " (entry.flag) } };
@@ -30,6 +30,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if !digest.campaigns.is_empty() { (card("Campaigns", super::campaigns::overview(cx, &digest.campaigns))) }
     };
     Ok(Page::new("Digest", content)
-        .summary(format!("Automatic decisions since {}.", text::utc(digest.start_time)))
+        .summary(html! { "Automatic decisions since " (text::moment(digest.start_time)) "." })
         .tabs(cx.filters(&WINDOWS)))
 }

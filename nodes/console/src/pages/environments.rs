@@ -6,17 +6,28 @@ use crate::pages::prelude::*;
 
 /// Besides the current one.
 const OTHERS_MAX: usize = 3;
+/// The switcher at the top leads to further ones.
+const TABS_MAX: usize = 6;
 const FLAGS_PER_PAGE: i32 = 25;
 
-fn url(path: &str, pairs: &[(&str, &str)]) -> String {
-    format!(
-        "/console/{path}?{}",
-        url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
-    )
+fn copy_link(key: &str, from: &str, to: &str, label: &str) -> Markup {
+    html! { a.button href=(url_in(to, "environments/copy", &[("from", from), ("flag", key)])) { (label) } }
 }
 
-fn copy_link(key: &str, from: &str, to: &str, label: &str) -> Markup {
-    html! { a.button href=(url("environments/copy", &[("env", to), ("from", from), ("flag", key)])) { (label) } }
+/// A flag's environments, each with the flag's status there. Production comes last.
+pub async fn tabs(cx: &Context) -> Result<Markup> {
+    let is_production = |id: &&str| *id == featureops_proto::internal::PRODUCTION;
+    let mut shown: Vec<&str> = others(cx).collect();
+    shown.sort_by_key(|id| !is_production(id));
+    shown.truncate(TABS_MAX - 1);
+    shown.push(&cx.environment);
+    shown.sort_by_key(|id| (is_production(id), *id));
+    Ok(html! { nav.environments aria-label="Environments" { @for id in &shown {
+        a href=(url_in(id, &cx.path, &[])) aria-current=[(*id == cx.environment).then_some("page")] {
+            (ui::environment(id))
+            @match flag_in(cx, id, cx.key()).await? { Some(flag) => (flags::status(cx, &flag)), None => span.muted { "Not there" } }
+        }
+    } } })
 }
 
 fn others(cx: &Context) -> impl Iterator<Item = &str> {
@@ -134,7 +145,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
                     @if own.is_some() { (copy_link(key, here, id, &format!("Copy to {id}"))) }
                     @if other.is_some() { (copy_link(key, id, here, &format!("Copy from {id}"))) }
                 }
-                @if other.is_some() { a.button.quiet href=(url(&format!("flags/{key}"), &[("env", id)])) { "Open in " (id) } }
+                @if other.is_some() { a.button.quiet href=(url_in(id, &format!("flags/{key}"), &[])) { "Open in " (id) } }
             }
         }));
     }
@@ -167,7 +178,7 @@ pub async fn missing_flag(cx: &Context, status: Status) -> Result<Page> {
         &format!("This flag is not in {}", cx.environment),
         html! { @for link in links { (link) " " } },
     );
-    Ok(Page::new(cx.key(), card("", content)))
+    Ok(Page::new(cx.key(), card("", content)).tabs(tabs(cx).await?))
 }
 
 fn copying(cx: &Context) -> Result<Change> {
@@ -222,5 +233,5 @@ pub async fn show_copy(cx: &Context) -> Result<Page> {
 
 pub async fn copy(cx: &Context) -> Result<Outcome> {
     let done = copying(cx)?.confirmed(cx, &format!("flags/{}", cx.form.raw("flag")), "Flag copied").await?;
-    Ok(done.unwrap_or_else(|_| Outcome::Show(html! { p.banner.warning role="alert" { "The flag has changed since you opened this page. Review it again." } })))
+    Ok(done.unwrap_or_else(|_| change::outdated()))
 }

@@ -1,5 +1,7 @@
 //! Guarded flags: their rules, current readings and breach forecast.
 
+use featureops_guard::wording;
+
 use crate::pages::prelude::*;
 
 pub async fn list(cx: &Context) -> Result<Page> {
@@ -22,7 +24,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         html! { a href=(cx.url("flags")) { "Open a flag" } " and add a metric on its Guardrails tab." },
     );
     let content = html! { (card("", table(&["Flag", "Status", "Metrics"], rows, empty))) (cx.pager(&page.next_page_token)) };
-    Ok(Page::new("Guardrails", content)
+    Ok(Page::new("Guarded flags", content)
         .summary("Rollouts that are held, reduced or rolled back when a metric gets worse.")
         .live())
 }
@@ -121,19 +123,18 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
 fn trends(status: &v1::GuardStatus) -> Markup {
     let chart = |trend: &v1::GuardTrend| {
         let rule = trend.rule.clone().unwrap_or_default();
-        let (unit, factor) = match rule.statistic.as_str() {
-            "rate" if trend.points.iter().all(|point| point.value() <= 1.0) => (", in %", 100.0),
-            statistic if statistic.starts_with('p') => (": share of the tolerated harm, in %", 100.0),
-            _ => ("", 1.0),
+        let (detail, unit) = match rule.statistic.as_str() {
+            statistic if statistic.starts_with('p') => (": share of the tolerated harm", chart::Unit::Rate),
+            _ => ("", unit_of(&rule)),
         };
         let points = |value: fn(&v1::guard_trend::Point) -> Option<f64>| {
             trend
                 .points
                 .iter()
-                .filter_map(|point| Some((point.time?.seconds, value(point)? * factor)))
+                .filter_map(|point| Some((point.time?.seconds, value(point)?)))
                 .collect::<Vec<_>>()
         };
-        let mut lines = chart::Chart::default();
+        let mut lines = chart::Chart::of(unit);
         let variant = if trend.variant.is_empty() { "All traffic" } else { &trend.variant };
         for (name, points) in [
             ("Expected", points(|own| own.expected)),
@@ -144,24 +145,18 @@ fn trends(status: &v1::GuardStatus) -> Markup {
                 lines.line(name, points);
             }
         }
-        lines
-            .card(&format!("{}{unit}", rule_name(&rule)), "It appears after the first full minute of events.")
+        lines.card(
+            &format!("{}{detail}", rule_name(&rule)),
+            "It appears after the first full minute of events.",
+        )
     };
     html! { @if !status.trends.is_empty() { div.columns { @for trend in &status.trends { (chart(trend)) } } } }
 }
 
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
     let rows = readings.iter().map(|reading| {
-        let is_rate = reading.rule.as_ref().is_some_and(|rule| rule.statistic == "rate");
-        // Without a count of attempts, a rate is not a share and may exceed 1.
-        let is_share = is_rate && reading.value.max(reading.expected) <= 1.0;
-        let format = |value: f64| match &reading.rule {
-            _ if is_share => text::percent(value),
-            Some(rule) if rule.metric.ends_with(".error") || rule.metric.ends_with(".duration") => {
-                featureops_guard::wording::amount(rule, value)
-            }
-            _ => text::number(value),
-        };
+        let rule = reading.rule.clone().unwrap_or_default();
+        let format = |value: f64| wording::amount(&rule, value);
         row![
             reading.rule.as_ref().map(rule_name).unwrap_or_default(),
             if reading.variant.is_empty() { "All traffic" } else { &reading.variant },
@@ -185,7 +180,10 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
     let mean = |period: i64, sums: &[f64]| {
         Some((seconds(period), sums.get(1)? / sums.first().filter(|count| **count > 0.0)?))
     };
-    let mut lines = chart::Chart::default();
+    let compared = inputs.series.first().and_then(|series| series.rule.as_ref());
+    let unit =
+        compared.map(|rule| if rule.statistic.starts_with('p') { chart::Unit::Rate } else { unit_of(rule) });
+    let mut lines = chart::Chart::of(unit.unwrap_or_default());
     let title = if let Some(series) = inputs.series.first() {
         lines
             .line("Control", series.periods.iter().filter_map(|period| mean(period.period, &period.control)));
@@ -218,6 +216,10 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
         None
     };
     title.map(|title| lines.card(&title, "")).unwrap_or_default()
+}
+
+fn unit_of(rule: &v1::GuardRule) -> chart::Unit {
+    if wording::is_share(rule) { chart::Unit::Rate } else { chart::Unit::Number }
 }
 
 fn rule_name(rule: &v1::GuardRule) -> String {

@@ -19,9 +19,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             div.actions { (submit("sample", "Save attributes", "primary")) }
         }))) }
     } };
-    Ok(Page::new("Settings", content)
-        .summary("What is kept about events and users.")
-        .tabs(cx.tabs(&super::settings::TABS)))
+    Ok(Page::new("Data", content).summary("What is kept about events and users."))
 }
 
 fn history_form(cx: &Context, history: &v1::History) -> Markup {

@@ -43,7 +43,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
         status = cx
             .optional(v1::GetGuardRequest { name: cx.name("guards", &incident.detected_by) })
             .await?
-            .and_then(|guard| guard.status);
+            .and_then(|guard| guard.status)
+            // After a rollback, its readings only repeat the findings over another period.
+            .filter(|status| status.state != "rolled_back");
     }
     let title = if incident.flag.is_empty() {
         "No flag stands out as the cause".to_owned()
@@ -62,22 +64,34 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, &incident.summary))
         div.columns.with-aside {
             div.stack {
-                @if let Some(evidence) = &evidence { (guardrails::evidence_chart(evidence)) }
+                @if is_open { (card("What to do next", next_steps(cx, &incident))) }
                 (root_cause(cx, &incident))
-                @if is_open && !incident.next_actions.is_empty() { (card("What to do next", ui::bullets(&incident.next_actions))) }
+                @if let Some(evidence) = &evidence { (guardrails::evidence_chart(evidence)) }
                 @if let Some(status) = &status { (guardrails::current(cx, status)) }
                 @if !incident.similar.is_empty() { (card("Similar incidents", table(&["Incident", "Flag", "Resolution", "#Similarity"], similar, ""))) }
             }
             (timeline(cx, &incident))
         }
     };
-    let resolve = html! { @if is_open && cx.may(Role::Operate) { (cx.confirm("resolve", "Resolve", "primary", html! {
-        (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
-    })) } };
     Ok(Page::new(&format!("Incident {}", cx.key()), content)
         .status(ui::state(incident.state().as_str_name()))
-        .actions(resolve)
+        .actions(html! { @if is_open { (resolve_button(cx)) } })
         .live())
+}
+
+pub fn resolve_button(cx: &Context) -> Markup {
+    html! { @if cx.may(Role::Operate) { (cx.confirm("resolve", "Resolve", "primary", html! {
+        (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
+    })) } }
+}
+
+fn next_steps(cx: &Context, incident: &v1::Incident) -> Markup {
+    use featureops_guard::text::{Place, next_steps};
+    html! { ol.bullets { @for step in next_steps(incident) { li { @match &step.place {
+        Place::Flag => a href=(cx.url_of("flags", &incident.flag)) { (step.text) },
+        Place::Decision(number) => a href=(cx.url_of("decisions", number)) { (step.text) },
+        Place::Elsewhere => (step.text),
+    } } } } }
 }
 
 pub async fn resolve(cx: &Context) -> Result<Outcome> {
@@ -144,6 +158,6 @@ fn timeline(cx: &Context, incident: &v1::Incident) -> Markup {
     events.sort_by_key(|(time, _)| time.as_ref().map(featureops_proto::unix_ms));
     card(
         "Timeline",
-        html! { ol.timeline { @for (time, content) in events { li { div { (content) small { (text::utc(time)) } } } } } },
+        html! { ol.timeline { @for (time, content) in events { li { div { (content) small { (text::moment(time)) } } } } } },
     )
 }

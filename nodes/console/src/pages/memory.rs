@@ -7,7 +7,7 @@ use crate::pages::prelude::*;
 const RESULTS_MAX: u32 = 30;
 
 fn page(cx: &Context, content: Markup) -> Page {
-    Page::new("Memory", content)
+    Page::new("Past results", content)
         .summary("What past experiments found.")
         .tabs(cx.tabs(&[("memory", "Experiments"), ("memory/patterns", "What works")]))
 }

@@ -16,7 +16,9 @@ mod flags;
 mod guardrails;
 mod history;
 mod import;
+mod inbox;
 mod incidents;
+mod jump;
 mod layers;
 mod memory;
 mod metrics;
@@ -42,7 +44,7 @@ mod prelude {
     pub use v1::ask_step::Request as Operation;
 
     pub(crate) use crate::Result;
-    pub use crate::context::{Context, Outcome, invalid, unknown_action};
+    pub use crate::context::{Context, Outcome, invalid, unknown_action, url_in};
     pub use crate::form::basis_points;
     pub use crate::ui::text::{self, key_of};
     pub(crate) use crate::ui::{self, PAGE_SIZE, Page, Tone, card, chart, fact, hidden, row, submit, table};
@@ -53,6 +55,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         [""] => overview::show(cx).boxed(),
         ["ask"] => ready(Ok(ask::show(cx))).boxed(),
         ["audit"] => audit::show(cx).boxed(),
+        ["bulk", "flags"] => flags::bulk::show(cx).boxed(),
         ["campaigns"] => campaigns::list(cx).boxed(),
         ["campaigns", _] => campaigns::show(cx).boxed(),
         ["changes"] => changes::list(cx).boxed(),
@@ -76,7 +79,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["design"] => ready(Ok(design::show(cx))).boxed(),
         ["design", "variations"] => ready(Ok(variations::show(cx))).boxed(),
         ["digest"] => digest::show(cx).boxed(),
-        ["experiments"] => experiments::list(cx).boxed(),
+        ["experiments"] => experiments::list::show(cx).boxed(),
         ["experiments", _] | ["experiments", _, "explore" | "segments" | "uplift" | "setup"] => {
             experiments::show(cx).boxed()
         }
@@ -86,6 +89,8 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         | ["flags", _, "settings" | "usage" | "explain" | "history" | "guardrails" | "environments"] => {
             flags::show(cx).boxed()
         }
+        ["flags", _, "release"] => flags::switch::show(cx).boxed(),
+        ["inbox"] => inbox::show(cx).boxed(),
         ["guardrails"] => guardrails::list(cx).boxed(),
         ["incidents"] => incidents::list(cx).boxed(),
         ["incidents", _] => incidents::show(cx).boxed(),
@@ -104,6 +109,16 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
     }
 }
 
+/// The parts of pages that the script fetches by themselves.
+pub fn part(cx: &Context) -> BoxFuture<'_, Result<Markup>> {
+    match cx.path.split('/').skip(1).collect::<Vec<_>>().as_slice() {
+        ["jump"] => jump::suggestions(cx).boxed(),
+        ["waiting"] => inbox::count(cx).boxed(),
+        ["lift", key] => experiments::over_time::lift(cx, key).boxed(),
+        _ => ready(Err(Status::not_found("There is no page at this address."))).boxed(),
+    }
+}
+
 pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     match cx.path.split('/').collect::<Vec<_>>().as_slice() {
         ["ask"] => ask::act(cx).boxed(),
@@ -114,6 +129,8 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         ["design", "variations"] => variations::act(cx).boxed(),
         ["experiments", _, "edit"] => experiments::create::save(cx).boxed(),
         ["experiments", _, ..] => experiments::act(cx).boxed(),
+        ["bulk", "flags"] => flags::bulk::act(cx).boxed(),
+        ["flags", _, "release"] => flags::switch::act(cx).boxed(),
         ["flags", _, ..] => flags::act(cx).boxed(),
         ["incidents", _] => incidents::resolve(cx).boxed(),
         ["changes", _] => changes::act(cx).boxed(),

@@ -1,95 +1,56 @@
-//! The start page: what needs attention, and what the platform did this week.
+//! The home page: what waits for a person, what runs, and what the platform did this week.
 
-use v1::inbox::item::Kind;
+use v1::list_flag_matches_request::Filter;
 
-use super::experiments::shipping;
-use super::{changes, connect, create_button, decisions};
+use super::experiments::{self, shipping};
+use super::{changes, connect, create_button, decisions, flags, inbox};
 use crate::pages::prelude::*;
 
 /// Of each kind.
-const ITEMS_MAX: i32 = 5;
+const ITEMS_MAX: usize = 6;
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
-    let attention = attention(cx).await?;
     let is_connected = connect::is_connected(&connect::usage(cx).await?);
     let schedules = changes::schedules(cx, "").await?;
-    let mut recent = Vec::new();
-    for decision in &overview.weekly_decisions {
-        recent.push(decision_item(cx, decision).await?);
-    }
     let weekly = |action: &str| text::count(overview.weekly_actions.get(action).copied().unwrap_or_default());
     let content = html! {
         @if overview.flags == 0 || (!is_connected && overview.active_experiments == 0) { (first_steps(cx, overview.flags > 0)) }
-        @if overview.flags > 0 {
-            (ui::stats(&[
-                ("Flags", text::count(overview.flags)),
-                ("Active experiments", text::count(overview.active_experiments)),
-                ("Awaiting approval", text::count(overview.proposals)),
-                ("Decisions in 7 days", text::count(overview.weekly_actions.values().sum())),
-            ]))
-        }
         div.columns {
-            (card("Needs attention", html! {
-                @if attention.is_empty() { (ui::empty("All clear", "Incidents, tripped flags, and changes and decisions to approve appear here.")) }
-                ul.feed { @for item in &attention { (item) } }
-            }))
-            (card("What featureops did this week", html! {
-                @if overview.weekly_decisions.is_empty() {
-                    (ui::empty("No automatic decisions yet", html! { a href=(cx.url("experiments")) { "Run an experiment" } " or " a href=(cx.url("guardrails")) { "guard a rollout" } "." }))
-                } @else {
-                    (ui::stats(&[("Shipped", weekly("PROMOTE")), ("Rolled back", weekly("TRIP")), ("Traffic changes", weekly("REALLOCATE"))]))
-                    ul.feed { @for item in &recent { (item) } }
-                }
-            }))
+            div.stack {
+                (card("Waiting for a person", waiting(cx).await?))
+                @if !schedules.is_empty() { (card("Scheduled", html! { ul.feed { @for schedule in schedules.iter().take(ITEMS_MAX) {
+                    (item(&cx.url_of("flags", &schedule.flag), &schedule.flag, &schedule.description, ui::titled(cx.time(schedule.time), text::moment(schedule.time))))
+                } } })) }
+            }
+            div.stack {
+                (card("Running now", running(cx).await?))
+                (card("What featureops did this week", html! {
+                    @if overview.weekly_decisions.is_empty() {
+                        (ui::empty("No automatic decisions yet", "Rollouts and experiments record theirs here."))
+                    } @else {
+                        (ui::stats(&[("Shipped", weekly("PROMOTE")), ("Rolled back", weekly("TRIP")), ("Traffic changes", weekly("REALLOCATE"))]))
+                        ul.feed { @for decision in overview.weekly_decisions.iter().take(ITEMS_MAX) { (decision_item(cx, decision).await?) } }
+                    }
+                }))
+            }
         }
-        @if !schedules.is_empty() { (card("Scheduled", html! { ul.feed { @for schedule in schedules.iter().take(ITEMS_MAX as usize) {
-            (item(&cx.url_of("flags", &schedule.flag), &schedule.flag, &schedule.description, ui::titled(cx.time(schedule.time), text::utc(schedule.time))))
-        } } })) }
     };
-    Ok(Page::new("Overview", content)
-        .summary(format!("The state of {} at a glance.", cx.environment))
+    let counts = format!(
+        "{} and {}",
+        text::plural(overview.flags, "flag"),
+        text::plural(overview.active_experiments, "active experiment")
+    );
+    Ok(Page::new("Home", content)
+        .summary(format!("{counts} in {}.", cx.environment))
         .actions(create_button(cx, "flags", "Create flag"))
         .live())
 }
 
-async fn attention(cx: &Context) -> Result<Vec<Markup>> {
-    let mut items = Vec::new();
+async fn waiting(cx: &Context) -> Result<Markup> {
     let inbox = cx.read(v1::GetInboxRequest {}).await?;
-    for own in inbox
-        .items
-        .chunk_by(|one, other| one.kind == other.kind)
-        .flat_map(|kind| kind.iter().take(2 * ITEMS_MAX as usize))
-    {
-        let [_, environment, collection, id] = Vec::from_iter(own.name.split('/'))[..] else { continue };
-        let collection = if own.kind() == Kind::Rollout { "flags" } else { collection };
-        let is_here = environment == cx.environment;
-        let badge = match own.kind() {
-            Kind::Proposal if is_here => {
-                items.push(
-                    decision_item(cx, &cx.read(v1::GetDecisionRequest { name: own.name.clone() }).await?)
-                        .await?,
-                );
-                continue;
-            }
-            Kind::Incident | Kind::Unspecified => ui::state("open"),
-            Kind::RolledBack => ui::state("rolled back"),
-            Kind::Rollout => ui::state("held"),
-            Kind::Removal => ui::badge(Tone::Good, "Finished"),
-            Kind::Change => ui::badge(Tone::Warning, "Awaiting approval"),
-            Kind::Proposal | Kind::Campaign => ui::state("proposed"),
-            Kind::RejectedChange => ui::state("rejected"),
-            Kind::FailedChange => ui::state("failed"),
-        };
-        let detail = html! { @if !is_here { span.tag { (environment) } " " } (own.detail) };
-        let status = ui::titled(badge, html! { @if own.time.is_some() { (cx.time(own.time)) } });
-        items.push(item(
-            &format!("/console/{collection}/{id}?env={environment}"),
-            &own.summary,
-            detail,
-            status,
-        ));
-    }
+    let mut items: Vec<Markup> =
+        inbox.items.iter().take(ITEMS_MAX).map(|own| inbox::entry(cx, own)).collect();
     let stale =
         cx.optional(v1::GetWeeklyStaleReportRequest { parent: cx.parent() }).await?.unwrap_or_default();
     if let Some(count @ 1..) = stale.totals.get("SAFE_TO_REMOVE").copied() {
@@ -109,23 +70,53 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
             ui::badge(Tone::Warning, "Cluster"),
         ));
     }
-    Ok(items)
+    Ok(html! {
+        @if items.is_empty() { (ui::empty("All clear", "Approvals, incidents and rollbacks appear here.")) }
+        ul.feed { @for item in &items { (item) } }
+        @if inbox.total > 0 { div.actions { a.button href=(cx.url("inbox")) { "Open the inbox" @if inbox.total > ITEMS_MAX as u64 { " with all " (text::count(inbox.total)) } } } }
+    })
+}
+
+async fn running(cx: &Context) -> Result<Markup> {
+    let request = v1::ListFlagMatchesRequest {
+        parent: cx.parent(),
+        filter: Filter::RollingOut.into(),
+        page_size: ITEMS_MAX as i32,
+        ..Default::default()
+    };
+    let (rollouts, mut items) = (cx.read(request).await?, Vec::new());
+    for flag in &rollouts.flags {
+        let rollout =
+            cx.optional(v1::GetRolloutRequest { name: cx.name("rollouts", key_of(&flag.name)) }).await?;
+        let next = rollout.as_ref().map(flags::rollout::next_step).unwrap_or_default();
+        items.push(item(&cx.url_of("flags", &flag.name), key_of(&flag.name), next, flags::status(cx, flag)));
+    }
+    let (tests, _) =
+        experiments::list::matching(cx, "", v1::experiment::State::Running.into(), String::new()).await?;
+    for experiment in tests.iter().take(ITEMS_MAX) {
+        let result = shipping::result(cx, &experiment.name).await?;
+        let (url, key) = (cx.url_of("experiments", &experiment.name), key_of(&experiment.name));
+        items.push(item(&url, key, experiments::headline::changes(&result), ui::reading(result.reading())));
+    }
+    Ok(html! {
+        @if items.is_empty() { (ui::empty("Nothing is running", html! { "Open " a href=(cx.url("flags")) { "a flag" } " and press Release to start a rollout or an experiment." })) }
+        ul.feed { @for item in &items { (item) } }
+        @if rollouts.total > ITEMS_MAX as u64 || tests.len() > ITEMS_MAX { small { "The lists of flags and experiments have more." } }
+    })
 }
 
 async fn decision_item(cx: &Context, decision: &v1::Decision) -> Result<Markup> {
     let status = ui::titled(ui::state(decision.status().as_str_name()), cx.time(decision.time));
     let limit = shipping::promotion_limit(cx, decision).await?.filter(|point| point.open);
-    let result = shipping::proposed_result(cx, decision).await?.unwrap_or_default();
     let detail = html! {
-        (ui::prose(&decision.reason))
-        (shipping::short_caution(&result, &decision.variant))
+        (decisions::reason(decision))
         @if let Some(point) = &limit { br; strong { (shipping::sentence(point)) } }
     };
     Ok(item(&cx.url_of("decisions", &decision.name), &decisions::headline(decision), detail, status))
 }
 
 fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Markup {
-    html! { li { div { a.key href=(url) { (ui::prose(title)) } small { (detail) } } div { (status) } } }
+    html! { li { div { a.key href=(url) { (title) } small.brief { (detail) } } div { (status) } } }
 }
 
 fn first_steps(cx: &Context, has_flags: bool) -> Markup {
@@ -135,7 +126,7 @@ fn first_steps(cx: &Context, has_flags: bool) -> Markup {
             li { a.key href=(cx.url("new/flags")) { "Create a flag" } @if has_flags { " " (ui::badge(Tone::Good, "Done")) } small { "Change it here without a deploy." } }
             li { a.key href=(cx.url("connect")) { "Connect your application" } small { "Copy a token and a few lines of code for any OpenFeature SDK." } }
             li { a.key href=(cx.url("metrics")) { "Define a metric" } small { "Send events such as purchases and errors." } }
-            li { a.key href=(cx.url("new/experiments")) { "Run an experiment" } small { "Traffic moves to the better variant, and harmful ones are stopped." } }
+            li { a.key href=(cx.url("new/experiments")) { "Run an experiment" } small { "Find out which variant is better, and ship it." } }
         } },
     )
 }

@@ -4,13 +4,6 @@ use featureops_text::span::parse_moment;
 
 use crate::pages::prelude::*;
 
-pub const TABS: [(&str, &str); 5] = [
-    ("settings", "Approvals and autonomy"),
-    ("settings/people", "People"),
-    ("settings/tokens", "Tokens"),
-    ("settings/webhooks", "Notifications"),
-    ("settings/history", "Data"),
-];
 const ACTION_CLASSES: [(&str, &str); 3] =
     [("reallocate", "Traffic changes"), ("trip", "Rollbacks"), ("promote", "Shipping")];
 
@@ -43,8 +36,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (freezes(cx, &oversight))
     } };
     Ok(Page::new("Settings", content)
-        .summary(format!("What needs approval in {}, and what featureops may do by itself.", cx.environment))
-        .tabs(cx.tabs(&TABS)))
+        .summary(format!("What needs approval in {}, and what featureops may do by itself.", cx.environment)))
 }
 
 fn approvals(cx: &Context) -> Markup {
@@ -60,7 +52,7 @@ fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
         let remove = cx.post(
             html! { (ui::hidden_message("freeze", freeze)) div { (submit("unfreeze", "Remove", "quiet")) } },
         );
-        row![freeze.reason, text::utc(freeze.start), text::utc(freeze.end), remove]
+        row![freeze.reason, text::moment(freeze.start), text::moment(freeze.end), remove]
     });
     card(
         "Freezes",
@@ -69,8 +61,8 @@ fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
             (table(&["Reason", "From", "Until", "#Actions"], rows, ""))
             (cx.post(html! {
                 div.fields {
-                    (cx.field("start", "From (UTC)").kind("datetime-local").hint("Leave empty to start now."))
-                    (cx.field("end", "Until (UTC)").kind("datetime-local").required())
+                    (cx.field("start", "From").kind("datetime-local").hint("Leave empty to start now."))
+                    (cx.field("end", "Until").kind("datetime-local").required())
                     (cx.field("reason", "Reason").example("Holiday sale").required())
                 }
                 div.actions { (submit("freeze", "Add freeze", "")) }

@@ -77,9 +77,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let roles = offered(cx).map(|(role, rights)| {
         row![html! { strong { (text::label(role.as_str_name())) } }, text::sentence(rights)]
     });
-    Ok(Page::new("Settings", html! { (content) (card("Roles", table(&["Role", "May"], roles, ""))) })
-        .summary("Who may use this cluster.")
-        .tabs(cx.tabs(&super::settings::TABS)))
+    Ok(Page::new(
+        &text::sentence(cx.key()),
+        html! { (content) (card("Roles", table(&["Role", "May"], roles, ""))) },
+    )
+    .summary("Who may use this cluster."))
 }
 
 fn offered(cx: &Context) -> impl Iterator<Item = (Role, &'static str)> {

@@ -23,7 +23,7 @@ pub fn show(cx: &Context) -> Page {
         (constraint_fields(cx))
         div.actions { (submit("generate", "Generate", "primary")) }
     });
-    Page::new("Design", card("", form))
+    Page::new("Find ideas", card("", form))
         .summary("New text, layouts, prices and images to test.")
         .tabs(cx.tabs(&super::design::TABS))
         .result_last()

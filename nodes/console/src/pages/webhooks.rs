@@ -50,9 +50,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (card("", table(&["Name", "Events", "Delivered", "#Actions"], rows, empty)))
         (cx.pager(&page.next_page_token))
     };
-    Ok(Page::new("Settings", content)
+    Ok(Page::new("Notifications", content)
         .summary(format!("Who hears about events in {}.", cx.environment))
-        .tabs(cx.tabs(&super::settings::TABS))
         .live())
 }
 

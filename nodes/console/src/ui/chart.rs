@@ -14,13 +14,31 @@ const COLOURS: usize = 8;
 #[derive(Default)]
 pub struct Chart {
     lines: Vec<(String, BTreeMap<i64, f64>)>,
-    /// Values are shares of 1, which hold until the next point.
-    shares: bool,
+    /// An interval around the first line.
+    band: BTreeMap<i64, [f64; 2]>,
+    unit: Unit,
+}
+
+#[derive(Default, Clone, Copy, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Unit {
+    #[default]
+    Number,
+    /// Of 1, shown in percent.
+    Rate,
+    /// A relative change on a day.
+    Lift,
+    /// Of traffic, from 0 to 1. It holds until the next point.
+    Share,
 }
 
 impl Chart {
-    pub fn shares() -> Self {
-        Self { shares: true, ..Self::default() }
+    pub fn of(unit: Unit) -> Self {
+        Self { unit, ..Self::default() }
+    }
+
+    pub fn band(&mut self, intervals: impl IntoIterator<Item = (i64, [f64; 2])>) {
+        self.band = intervals.into_iter().collect();
     }
 
     pub fn line(&mut self, name: &str, points: impl IntoIterator<Item = (i64, f64)>) {
@@ -40,14 +58,20 @@ impl Chart {
             .iter()
             .map(|(name, points)| json!({ "name": name, "values": values(points) }))
             .collect();
-        let format = if self.shares { text::percent } else { text::number };
+        let format = match self.unit {
+            Unit::Number => text::number,
+            Unit::Rate | Unit::Share => text::percent,
+            Unit::Lift => text::lift,
+        };
+        let band: Vec<_> =
+            times.iter().filter(|_| !self.band.is_empty()).map(|time| self.band.get(time)).collect();
         let latest: Vec<String> = self
             .lines
             .iter()
             .filter_map(|(name, points)| Some(format!("{name} {}", format(*points.last_key_value()?.1))))
             .collect();
         let summary = format!("Latest values: {}", latest.join(", "));
-        let data = json!({ "times": times, "lines": lines, "shares": self.shares }).to_string();
+        let data = json!({ "times": times, "lines": lines, "band": band, "unit": self.unit }).to_string();
         super::card(
             title,
             html! { div.chart role="img" aria-label=(summary) data-chart=(data) { (summary) } },
@@ -62,6 +86,7 @@ pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> M
     }
     let x = |value: f64| format!("{:.1}%", 50.0 + 47.0 * (value / scale).clamp(-1.0, 1.0));
     html! { svg.interval.(tone) aria-hidden="true" {
+        @for at in ["3%", "26.5%", "73.5%", "97%"] { line.tick x1=(at) x2=(at) y1="0" y2="32" {} }
         line.zero x1="50%" x2="50%" y1="0" y2="32" {}
         line.range x1=(x(lower)) x2=(x(upper)) y1="16" y2="16" {}
         circle cx=(x(estimate)) cy="16" r="4" {}
@@ -82,8 +107,10 @@ impl LiftAxis {
     }
 
     pub fn labels(&self) -> Markup {
-        let end = text::percent(self.scale);
-        html! { div.axis aria-hidden="true" { span { "-" (end) } span { "0" } span { @if self.is_clipped { "≥ " } "+" (end) } } }
+        let (half, end) = (text::percent(self.scale / 2.0), text::percent(self.scale));
+        html! { div.axis aria-hidden="true" {
+            span { "-" (end) } span { "-" (half) } span { "0" } span { "+" (half) } span { @if self.is_clipped { "≥ " } "+" (end) }
+        } }
     }
 }
 
@@ -104,12 +131,22 @@ pub fn swatch(index: usize, name: &str) -> Markup {
 
 /// A stacked bar of weights in basis points, with a legend.
 pub fn split(variants: &[String], weights: &[u32]) -> Markup {
-    html! { div.split {
-        svg aria-hidden="true" { @for (index, weight) in weights.iter().enumerate() {
-            rect class={ "series-" (index % COLOURS) } x=(text::share(weights.iter().take(index).sum())) width=(text::share(*weight)) height="100%" {}
+    let parts = variants
+        .iter()
+        .zip(weights)
+        .enumerate()
+        .map(|(index, (name, weight))| (index, name.as_str(), *weight));
+    coloured_split(&parts.collect::<Vec<_>>())
+}
+
+/// The same from each part's colour, name and weight.
+pub fn coloured_split(parts: &[(usize, &str, u32)]) -> Markup {
+    let start =
+        |index: usize| parts.iter().take(index).map(|(.., weight)| *weight).fold(0, u32::saturating_add);
+    html! { span.split {
+        svg aria-hidden="true" { @for (index, (colour, _, weight)) in parts.iter().enumerate() {
+            rect class={ "series-" (colour % COLOURS) } x=(text::share(start(index))) width=(text::share(*weight)) height="100%" {}
         } }
-        div { @for (index, (variant, weight)) in variants.iter().zip(weights).enumerate() {
-            (swatch(index, &format!("{variant} {}", text::share(*weight))))
-        } }
+        span { @for (colour, variant, weight) in parts { (swatch(*colour, &format!("{variant} {}", text::share(*weight)))) " " } }
     } }
 }

@@ -30,6 +30,16 @@ pub fn options(choices: impl IntoIterator<Item = (impl ToString, impl Render)>, 
     }
 }
 
+/// The time zone of a `datetime-local` field. The script shows such fields in the viewer's zone, and submits them in UTC.
+pub fn zone() -> Markup {
+    html! { span.muted data-zone { "(UTC)" } }
+}
+
+/// One of several options, drawn as a card.
+pub fn option_card(name: &str, value: &str, is_chosen: bool, title: &str, detail: &str) -> Markup {
+    html! { label.option { input type="radio" name=(name) value=(value) checked[is_chosen]; span { strong { (title) } small { (detail) } } } }
+}
+
 pub fn field_error(error: Option<&str>) -> Markup {
     html! { @if let Some(error) = error { small.invalid { (error) } } }
 }
@@ -99,7 +109,7 @@ impl<'a> Field<'a> {
     }
 
     fn around(&self, control: Markup) -> Markup {
-        html! { label.field { span { (self.label) } (control) (field_error(self.error)) small { (self.hint) } } }
+        html! { label.field { span { (self.label) @if self.kind == "datetime-local" { " " (zone()) } } (control) (field_error(self.error)) small { (self.hint) } } }
     }
 }
 
@@ -115,6 +125,14 @@ impl Render for Field<'_> {
 impl Context {
     pub fn error_of(&self, name: &str) -> Option<&str> {
         self.problem.get().filter(|problem| problem.field == name).map(|problem| problem.sentence.as_str())
+    }
+
+    /// The form's error, unless it stands beside one of the fields whose names start with `prefix`.
+    pub fn unplaced_error(&self, prefix: &str) -> Option<&str> {
+        self.problem
+            .get()
+            .filter(|problem| !problem.field.starts_with(prefix))
+            .map(|problem| problem.sentence.as_str())
     }
 
     pub fn field<'a>(&'a self, name: &'a str, label: &'a str) -> Field<'a> {
@@ -143,7 +161,11 @@ impl Context {
     }
 
     pub fn post_to(&self, path: &str, content: Markup) -> Markup {
-        html! { form.stack method="post" action=(self.url(path)) { (hidden("csrf", &self.csrf)) (content) } }
+        html! { form.stack method="post" action=(self.url(path)) {
+            (hidden("csrf", &self.csrf))
+            @if !self.back.is_empty() { (hidden("back", &self.back)) }
+            (content)
+        } }
     }
 
     /// A form that asks the page a question, and so can be linked to.
@@ -166,7 +188,7 @@ impl Context {
     }
 
     pub fn search_with(&self, label: &str, filters: Markup) -> Markup {
-        html! { form.search role="search" action={ "/console/" (self.path) } {
+        html! { form.search role="search" data-instant action={ "/console/" (self.path) } {
             (hidden("env", &self.environment))
             @if let Some(filter) = self.form.get("filter") { (hidden("filter", filter)) }
             input type="search" name="q" value=(self.form.raw("q")) placeholder=(label) aria-label=(label) aria-keyshortcuts="/";
@@ -177,7 +199,10 @@ impl Context {
 
     /// A button that opens a dialog, whose own button submits the action.
     pub fn confirm(&self, action: &str, label: &str, style: &str, content: Markup) -> Markup {
-        let id = format!("{action}-{}", fingerprint(content.0.as_bytes()));
+        let id = format!(
+            "{action}-{}",
+            fingerprint([&self.environment, &self.path, &content.0].map(String::as_str).join(" ").as_bytes())
+        );
         html! {
             button type="button" class=(style) popovertarget=(id) { (label) }
             dialog id=(id) popover aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] { (self.post(html! {

@@ -3,14 +3,19 @@
 pub mod chart;
 mod fields;
 pub mod layout;
+mod navigation;
+pub mod problem;
 pub mod text;
-pub mod wording;
 
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_text::internal::result::reading_title;
-pub use fields::{area_text, field_error, file_picker, hidden, hidden_message, options, submit, suggestions};
+pub use fields::{
+    area_text, field_error, file_picker, hidden, hidden_message, option_card, options, submit, suggestions,
+    zone,
+};
 pub use layout::Page;
 use maud::{Markup, Render, html};
+pub use navigation::pages_named;
 use tonic::Status;
 
 use crate::context::Context;
@@ -89,7 +94,7 @@ pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
 }
 
 pub fn error(status: &Status) -> Markup {
-    html! { p.banner.bad role="alert" tabindex="-1" { (wording::Problem::of(status).sentence) } }
+    html! { p.banner.bad role="alert" tabindex="-1" { (problem::Problem::of(status).sentence) } }
 }
 
 pub fn card(title: &str, content: Markup) -> Markup {
@@ -151,13 +156,8 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
     html! { @if !value.0.is_empty() { div { dt { (label) } dd { (value) } } } }
 }
 
-/// A message from the API in the console's words.
+/// A sentence from the API, with its `quoted` parts set as code.
 pub fn prose(text: &str) -> Markup {
-    verbatim(&wording::plain(text))
-}
-
-/// A finished sentence, with its `quoted` parts set as code.
-pub fn verbatim(text: &str) -> Markup {
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }
@@ -183,7 +183,17 @@ pub fn chip(text: &str) -> Markup {
     html! { @if !text.is_empty() { code.chip { (text) } } }
 }
 
+/// An environment's name. Production looks different from the others.
+pub fn environment(id: &str) -> Markup {
+    html! { span.environment.production[id == featureops_proto::internal::PRODUCTION] { (id) } }
+}
+
 impl Context {
+    /// A part of a page that the script fetches afterwards, because it may be slow.
+    pub fn deferred(&self, path: &str, otherwise: impl Render) -> Markup {
+        html! { div.deferred data-load=(self.url(&format!("parts/{path}"))) { (otherwise) } }
+    }
+
     /// Links to sibling pages, as (path, label).
     pub fn tabs(&self, tabs: &[(impl AsRef<str>, &str)]) -> Markup {
         html! { nav.tabs aria-label="Sections" { @for (path, label) in tabs {
@@ -193,8 +203,9 @@ impl Context {
 
     /// Links that set the `filter` parameter to an enum's number.
     pub fn filters(&self, filters: &[(i32, &str)]) -> Markup {
+        let kept = ["q", "owner", "tag", "sort"].map(|name| (name, self.form.raw(name)));
         html! { nav.tabs aria-label="Filters" { @for (value, label) in filters {
-            a href=(self.url_with(&self.path, &[("filter", &value.to_string()), ("q", self.form.raw("q"))]))
+            a href=(self.url_with(&self.path, &[&kept[..], &[("filter", &value.to_string())]].concat()))
                 aria-current=[(self.form.choice("filter") == *value).then_some("page")] { (label) }
         } } }
     }
@@ -204,7 +215,7 @@ impl Context {
     }
 
     pub fn pager(&self, next: &str) -> Markup {
-        let kept = ["q", "filter", "owner", "tag", "person", "from", "until"]
+        let kept = ["q", "filter", "owner", "tag", "sort", "person", "from", "until"]
             .map(|name| (name, self.form.raw(name)));
         let url = |page| self.url_with(&self.path, &[&kept[..], &[("page", page)]].concat());
         html! { div.actions.end {

@@ -5,6 +5,7 @@ use featureops_text::format::digits;
 pub use featureops_text::format::plural;
 pub use featureops_text::format::{count_text as count, key_of, value_text};
 use featureops_text::span::moment_text;
+use featureops_text::words;
 use maud::{Markup, html};
 use prost_types::Timestamp;
 
@@ -73,6 +74,11 @@ pub fn lift(change: f64) -> String {
     if change.is_finite() { featureops_text::internal::result::lift_text(change) } else { MISSING.to_owned() }
 }
 
+/// A difference between two rates.
+pub fn points(difference: f64) -> String {
+    if difference.is_finite() { format!("{:+.2} pp", 100.0 * difference) } else { MISSING.to_owned() }
+}
+
 pub fn duration(seconds: u64) -> String {
     match seconds {
         ..60 => format!("{seconds} s"),
@@ -90,8 +96,9 @@ pub fn author(principal: Option<&Principal>) -> String {
     })
 }
 
-pub fn utc(time: Option<Timestamp>) -> String {
-    featureops_text::words::time(time.as_ref())
+/// A date and time, which the script shows in the viewer's zone.
+pub fn moment(time: Option<Timestamp>) -> Markup {
+    html! { @if time.is_some() { time datetime=(moment_text(time.as_ref())) { (words::time(time.as_ref())) } } }
 }
 
 impl Context {
@@ -104,7 +111,7 @@ impl Context {
             60.. => format!("{} ago", duration(age.unsigned_abs())),
             _ => format!("in {}", duration(age.unsigned_abs())),
         };
-        html! { time datetime=(moment_text(time.as_ref())) title=(utc(time)) { (text) } }
+        html! { time datetime=(moment_text(time.as_ref())) title=(words::time(time.as_ref())) { (text) } }
     }
 }
 

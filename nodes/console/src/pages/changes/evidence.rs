@@ -61,10 +61,13 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
     ];
     figures.retain(|(_, value)| value != text::MISSING);
     html! {
-        (ui::stats(&figures))
-        p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
-        (table(&["Segment", "Affected"], segments, ""))
-        @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) } }
-        div.muted { (ui::bullets(&assessment.notes)) }
+        dl.facts { @for (label, value) in &figures { (fact(label, value)) } }
+        @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) ". " span.muted { "The flag's Release button starts one." } } }
+        details {
+            summary { "Who is affected, and how this was estimated" }
+            p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
+            (table(&["Segment", "Affected"], segments, ""))
+            div.muted { (ui::bullets(&assessment.notes)) }
+        }
     }
 }

@@ -38,7 +38,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         (State::Scheduled, "Scheduled"),
         (State::Applied, "Applied"),
     ];
-    Ok(Page::new("Changes", html! { (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty))) (cx.pager(&page.next_page_token)) })
+    Ok(Page::new("All changes", html! { (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty))) (cx.pager(&page.next_page_token)) })
         .summary(html! { "Changes to " (cx.environment) " " a href=(cx.url("settings")) { (policy) } "." })
         .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
         .live())
@@ -86,20 +86,14 @@ pub async fn schedules(cx: &Context, flag: &str) -> Result<Vec<v1::Schedule>> {
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let change = cx.read(v1::GetChangeRequest { name: cx.resource() }).await?;
-    let is_overdue = change.state() == State::Pending
-        && change.apply_time.is_some_and(|time| time.seconds * 1_000 <= cx.now_ms);
-    let cautions = super::experiments::shipping::cautions(cx, &change).await?;
     let content = html! {
-        (cautions)
-        @if !change.conflict.is_empty() { (ui::banner(Tone::Warning, "This change cannot be approved as it is", ui::prose(&change.conflict))) }
-        @if is_overdue { p.banner.warning { "Its time has passed, so approving it applies it at once." } }
-        @if change.state() == State::Failed { (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment))) }
+        (obstacles(cx, &change).await?)
         div.columns.with-aside {
             (card("What changes", submit::review(cx, &change)))
             (card("About", html! { dl.facts {
                 (fact("Reason", &change.reason))
                 (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))
-                @if change.apply_time.is_some() { (fact("Applies on", text::utc(change.apply_time))) }
+                @if change.apply_time.is_some() { (fact("Applies on", text::moment(change.apply_time))) }
                 @if change.reviewer.is_some() {
                     @let verb = match change.state() { State::Rejected => "Rejected by", State::Cancelled => "Last reviewed by", _ => "Approved by" };
                     (fact(verb, html! { (text::author(change.reviewer.as_ref())) ", " (cx.time(change.review_time)) }))
@@ -112,7 +106,19 @@ pub async fn show(cx: &Context) -> Result<Page> {
     Ok(Page::new(summary(&change), content).status(badge(&change)).actions(actions(cx, &change)).live())
 }
 
-fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+/// What an approver must know before reading the review.
+pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
+    let is_overdue = change.state() == State::Pending
+        && change.apply_time.is_some_and(|time| time.seconds * 1_000 <= cx.now_ms);
+    Ok(html! {
+        (super::experiments::shipping::cautions(cx, change).await?)
+        @if !change.conflict.is_empty() { (ui::banner(Tone::Warning, "This change cannot be approved as it is", ui::prose(&change.conflict))) }
+        @if is_overdue { p.banner.warning { "Its time has passed, so approving it applies it at once." } }
+        @if change.state() == State::Failed { (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment))) }
+    })
+}
+
+pub fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
     // Without authentication everybody in the console is the same person.
     let me = if cx.caller.id.is_empty() { "local" } else { &cx.caller.id };
     let (is_own, is_pending) =
@@ -122,7 +128,7 @@ fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
             action,
             label,
             style,
-            html! { (hidden("etag", &change.etag)) p { (explanation) } (cx.field("comment", "Comment")) },
+            html! { (hidden("etag", &change.etag)) p { strong { (summary(change)) } " in " (ui::environment(&cx.environment)) } p { (explanation) } (cx.field("comment", "Comment")) },
         )
     };
     html! {

@@ -139,21 +139,49 @@ pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
     }
 }
 
+/// What a confirmation answers if the review is no longer the one that the user saw.
+pub fn outdated() -> Outcome {
+    Outcome::Show(
+        html! { p.banner.warning role="alert" { "Something has changed since you opened this review. Nothing was saved. Review it again." } },
+    )
+}
+
 /// The review and the button that confirms it, inside the form that led to it.
 pub fn panel(cx: &Context, preview: &v1::ChangeRequest, can_schedule: bool, more: Markup) -> Markup {
+    let title = html! { "Review changes to " (ui::environment(&cx.environment)) };
+    confirmation(cx, preview, (title, "Save changes"), can_schedule, more)
+}
+
+/// The same with another title and another label for the button.
+pub fn confirmation(
+    cx: &Context,
+    preview: &v1::ChangeRequest,
+    (title, label): (Markup, &str),
+    can_schedule: bool,
+    more: Markup,
+) -> Markup {
     let reason = cx.field("reason", "Reason");
+    let is_set = ["apply_time", "request_approval"].iter().any(|name| !cx.form.raw(name).is_empty());
+    let options = match (can_schedule, preview.needs_approval) {
+        (true, true) => "Schedule",
+        (true, false) => "Schedule, or ask for approval",
+        (false, false) => "Ask for approval",
+        (false, true) => "",
+    };
     html! { section #review .card tabindex="-1" {
-        h2 { "Review changes to " (cx.environment) }
-        (review(cx, preview))
+        h2 { (title) }
         (more)
+        (review(cx, preview))
         (hidden("reviewed", &reviewed(preview)))
-        @if cx.has_changes() {
-            div.fields {
+        div.confirm {
+            @if cx.has_changes() {
                 (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
-                @if can_schedule { (cx.field("apply_time", "Apply on (UTC)").kind("datetime-local").hint("Leave empty to apply it as soon as possible.")) }
+                @if !options.is_empty() { details open[is_set] { summary { (options) } div.stack {
+                    @if can_schedule { (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible.")) }
+                    @if !preview.needs_approval { (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)) }
+                } } }
             }
-            @if !preview.needs_approval { (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)) }
+            div.actions { (submit("save", if preview.needs_approval { "Request approval" } else { label }, "primary")) }
         }
-        div.actions { (submit("save", if preview.needs_approval { "Request approval" } else { "Save changes" }, "primary")) }
     } }
 }

@@ -42,23 +42,31 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
     events.sort_by_key(|event| std::cmp::Reverse(event.received));
     let names = events.iter().take(NAMES_MAX).map(|event| {
+        let is_guarded = |reason: &&v1::EventReason| reason.verdict() == Verdict::Unused && !event.guarded_flags.is_empty();
+        let counted = event.counted + event.reasons.iter().filter(is_guarded).map(|reason| reason.events).sum::<u64>();
         let reasons = html! {
-            @for reason in &event.reasons { p { (text::count(reason.events)) ": " (outcome(reason.verdict())) } }
+            @for reason in event.reasons.iter().filter(|reason| !is_guarded(reason)) { p { (text::count(reason.events)) ": " (outcome(reason.verdict())) } }
             @if let Some(near) = nearest(&event.name, read()).filter(|_| event.metrics.is_empty()) { small { "Did you mean " (ui::chip(near)) "?" } }
         };
         let metrics = html! {
             @for key in event.metrics.iter().take(5) { p { (cx.link("metrics", key)) } }
+            @for key in event.guarded_flags.iter().take(5) { small { "Guardrail of " (cx.link("flags", key)) } }
             @if event.metrics.is_empty() && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
         };
-        row![html! { strong { (event.name) } }, text::count(event.received), text::count(event.counted), reasons, metrics, cx.time(event.last_time)]
+        row![html! { strong { (event.name) } }, text::count(event.received), text::count(counted), reasons, metrics, cx.time(event.last_time)]
     });
     let latest = latest.iter().rev().take(LATEST_MAX).map(|event| {
-        let tone = if event.verdict() == Verdict::Counted { Tone::Good } else { Tone::Neutral };
+        let is_guarded = events.iter().any(|own| own.name == event.name && !own.guarded_flags.is_empty());
+        let result = match event.verdict() {
+            Verdict::Counted => ui::badge(Tone::Good, "Counted"),
+            Verdict::Unused if is_guarded => ui::badge(Tone::Good, "Read by a guardrail"),
+            verdict => ui::badge(Tone::Neutral, &outcome(verdict)),
+        };
         let properties: String = event.properties.chars().take(200).collect();
         row![
             ui::titled(&event.name, properties),
             event.value.map(text::number).unwrap_or_default(),
-            ui::badge(tone, &outcome(event.verdict())),
+            result,
             cx.time(event.time)
         ]
     });
@@ -68,15 +76,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
     );
     let content = html! {
         (card("Events", html! {
-            (table(&["Event", "#Received", "#Counted", "Not counted on arrival", "Metrics", "Last seen"], names, empty))
+            (table(&["Event", "#Received", "#Counted", "Not counted on arrival", "Read by", "Last seen"], names, empty))
             @if events.len() > NAMES_MAX { p.muted { "These are the most frequent of " (events.len()) " names." } }
         }))
         @if !events.is_empty() { (card("Latest events", table(&["Event", "#Value", "Result", "Received"], latest, ""))) }
         (telemetry(cx).await?)
     };
-    Ok(Page::new("Connect", content)
+    Ok(Page::new("Incoming data", content)
         .summary(format!("What arrives in {}, and why it does or does not count.", cx.environment))
-        .tabs(cx.tabs(&super::TABS))
         .live())
 }
 

@@ -6,7 +6,6 @@ mod snippets;
 use super::tokens;
 use crate::pages::prelude::*;
 
-pub const TABS: [(&str, &str); 2] = [("connect", "Set up"), ("connect/events", "Incoming data")];
 const FLAGS_MAX: i32 = 200;
 
 pub async fn usage(cx: &Context) -> Result<v1::ListFlagUsageResponse> {
@@ -65,9 +64,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
             @if flag.is_none() { p { a href=(cx.url("new/flags")) { "Create a flag" } " for the code to read." } }
         }))
     };
-    Ok(Page::new("Connect", content)
+    Ok(Page::new("Connect an app", content)
         .summary(format!("Read flags of {} and send events from your application.", cx.environment))
-        .tabs(cx.tabs(&TABS))
+        .actions(html! { a.button href=(cx.url("connect/events")) { "See incoming data" } })
         .live())
 }
 

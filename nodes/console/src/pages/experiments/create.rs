@@ -1,46 +1,20 @@
-//! The form that creates an experiment or edits a draft: design the test and estimate its size.
+//! Creating an experiment from a flag, a metric and a kind, and editing a draft.
 
-use featureops_text::draft::{remove_generated_arms, set_arms, set_policy};
-use featureops_text::internal::result::planned_users;
-use featureops_text::window::days_to_verdict;
-use v1::bandit_settings::Algorithm;
-use v1::experiment::Policy;
+use featureops_text::draft::remove_generated_arms;
+use featureops_text::internal::run::{self, Obstacle};
 
+use super::advanced;
+use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
-use crate::pages::{create_button, flags, layers, metrics, segments};
+use crate::pages::{create_button, flags, metrics};
 
-/// By the name of the policy or, for a bandit, of its algorithm.
-const POLICIES: [(&str, &str); 9] = [
-    ("FIXED", "A/B test with a fixed split"),
-    ("THOMPSON", "Bandit: Thompson sampling"),
-    ("TOP_TWO", "Bandit: top-two Thompson"),
-    ("UCB1", "Bandit: UCB1"),
-    ("KL_UCB", "Bandit: KL-UCB"),
-    ("EPSILON_GREEDY", "Bandit: epsilon-greedy"),
-    ("TREE", "Personalization: decision tree"),
-    ("LINUCB", "Personalization: LinUCB"),
-    ("GAUSSIAN_PROCESS", "Tune continuous parameters"),
-];
-/// In basis points: the API's default cap on new variants, and none.
-const DEFAULT_CAP: u32 = 2_000;
-const NO_CAP: u32 = 10_000;
-
-fn policy_name(experiment: &v1::Experiment) -> &'static str {
-    let algorithm = experiment
-        .bandit
-        .as_ref()
-        .map(v1::BanditSettings::algorithm)
-        .filter(|algorithm| *algorithm != Algorithm::Unspecified);
-    algorithm.map_or(experiment.policy().as_str_name(), |algorithm| algorithm.as_str_name())
-}
-
-pub fn policy_label(experiment: &v1::Experiment) -> String {
-    let name = policy_name(experiment);
-    POLICIES
-        .iter()
-        .find(|(known, _)| *known == name)
-        .map_or_else(|| text::label(name), |(_, label)| (*label).to_owned())
-}
+/// Starts the choice of an event that no metric reads yet.
+const EVENT: &str = "event ";
+/// More metrics are offered as a list.
+const CHIPS_MAX: usize = 12;
+/// How many numbered keys are tried.
+const KEYS_MAX: u32 = 100;
+const PATH: &str = "new/experiments";
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let key = cx.form.text("flag");
@@ -49,23 +23,144 @@ pub async fn show(cx: &Context) -> Result<Page> {
             .summary("Choose the flag whose variants you want to test."));
     }
     let flag = cx.read(v1::GetFlagRequest { name: cx.name("flags", &key) }).await?;
-    let control = flag.default_variant();
-    let mut draft = v1::Experiment {
-        flag: key.clone(),
-        policy: Policy::Fixed.into(),
-        new_arm_cap_basis_points: Some(NO_CAP),
-        ..Default::default()
-    };
-    let others = flag.variants.keys().map(String::as_str).filter(|variant| *variant != control);
-    set_arms(&mut draft, [control].into_iter().chain(others));
-    Ok(Page::new("Create experiment", form(cx, &flag, &draft).await?)
-        .summary(format!("On the flag {key}. Nothing changes for users until you start it.")))
+    let draft = definition(cx, &flag, "");
+    let is_open = matches!(cx.action(), "estimate" | "create")
+        || cx.form.get("more").is_some()
+        || (cx.problem.get().is_some() && cx.form.get(advanced::MARK).is_some());
+    let form = cx.post(html! {
+        button hidden name="action" value="check" formnovalidate {}
+        (card("", html! {
+            div.field { span { "Flag" } p { (cx.link("flags", &key)) " " a href=(cx.url(PATH)) { "Choose another" } } }
+            (basic_fields(cx, &flag).await?)
+        }))
+        details.advanced open[is_open] { summary { "Advanced" } div.stack {
+            (card("", html! { (cx.field("key", "Key").initial(free_key(cx, &flag).await?)) (cx.field("hypothesis", "Hypothesis").example("A shorter form raises purchases by 5%")) }))
+            // The short form has none of these fields, so it must not clear them.
+            @if cx.posted && cx.form.get(advanced::MARK).is_none() {
+                (advanced::fields(&cx.embed(&cx.environment, PATH).await?, &flag, &draft).await?)
+            } @else { (advanced::fields(cx, &flag, &draft).await?) }
+        } }
+        div.actions {
+            @if run::obstacle(&flag).is_none() { (submit("start", "Start experiment", "primary")) }
+            button name="action" value="create" formnovalidate { "Save as draft" }
+            a.button.quiet data-discard href=(cx.url("experiments")) { "Cancel" }
+        }
+    });
+    Ok(Page::new("Create experiment", html! { div.editor.narrow { (form) } }))
+}
+
+/// For the flag's Release dialog.
+pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let more = cx.url_with(PATH, &[("flag", key_of(&flag.name)), ("more", "1")]);
+    let start =
+        html! { @if run::obstacle(flag).is_none() { (submit("start", "Start experiment", "primary")) } };
+    Ok(cx.post_to(
+        PATH,
+        html! {
+            (hidden("key", &free_key(cx, flag).await?))
+            (basic_fields(cx, flag).await?)
+            p { a href=(more) { "Advanced: other metrics, audience and traffic" } }
+            (flags::release::buttons(start))
+        },
+    ))
+}
+
+async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let (variants, optimizes) = (run::variants(flag), optimizes(cx));
+    Ok(html! {
+        (hidden("flag", key_of(&flag.name)))
+        @match (run::obstacle(flag), variants.split_first()) {
+            (Some(obstacle), _) => p.banner.warning { "The flag " (obstacle.problem()) ". " (remedy(&obstacle)) },
+            (None, Some((control, others))) => p {
+                "Compares " (ui::chip(&others.join(", "))) " with " (ui::chip(control))
+                @if flag.rules.is_empty() { " among all users." } @else { " among the users whom no rule matches." }
+            },
+            (None, None) => {},
+        }
+        (metric_field(cx, cx.form.raw("metric")).await?)
+        div.options role="radiogroup" aria-label="Kind of experiment" {
+            (ui::option_card("kind", "test", !optimizes, "A/B test", "An even split. You read the result and ship."))
+            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic moves to the best variant, and the winner ships by itself."))
+        }
+        @if cx.requires_approval { (change::reason(cx)) }
+    })
+}
+
+const fn remedy(obstacle: &Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::Archived => "Restore it from its history first.",
+        Obstacle::Tripped => "Resume it first.",
+        Obstacle::Off => "Remove its rules, or turn it on.",
+        Obstacle::Rule(_) => {
+            "An experiment gets the users whom no rule matches, so remove or narrow that rule."
+        }
+        Obstacle::Targeting => "Make the targeting return null for the users who should take part.",
+        Obstacle::NoDefault => "Choose one under Everyone else.",
+        Obstacle::OneVariant => "Add another in its settings.",
+        Obstacle::NoSafeVariant => "Choose one in its settings.",
+    }
+}
+
+/// The metrics, and the events that none reads yet.
+async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
+    let (metrics, events) =
+        (metrics::all(cx).await?, cx.optional(v1::ListEventsRequest { parent: cx.parent() }).await?);
+    let mut unread: Vec<_> =
+        events.into_iter().flat_map(|own| own.events).filter(|event| event.metrics.is_empty()).collect();
+    unread.sort_by_key(|event| std::cmp::Reverse(event.received));
+    let stored =
+        metrics.iter().map(|metric| (key_of(&metric.name).to_owned(), key_of(&metric.name).to_owned()));
+    let new = unread
+        .iter()
+        .take(CHIPS_MAX)
+        .map(|event| (format!("{EVENT}{}", event.name), format!("{} (new: share of users)", event.name)));
+    let choices: Vec<_> = stored.chain(new).collect();
+    let only = if let [(only, _)] = choices.as_slice() { only.as_str() } else { "" };
+    Ok(html! {
+        @if choices.is_empty() {
+            p.banner.warning { span { "There are no metrics or events yet. " a href=(cx.url("new/metrics")) { "Create a metric" } " first." } }
+        } @else if choices.len() > CHIPS_MAX {
+            (cx.field("metric", "Metric to improve").initial(chosen).required().select([(String::new(), "Choose…".to_owned())].into_iter().chain(choices)))
+        } @else { fieldset.chips {
+            legend { "Metric to improve" }
+            @for (value, label) in &choices { label { input type="radio" name="metric" value=(value) checked[value == chosen || value == only] required; (label) } }
+            (ui::field_error(cx.error_of("metric")))
+        } }
+    })
+}
+
+async fn free_key(cx: &Context, flag: &v1::Flag) -> Result<String> {
+    let stem = run::experiment_stem(flag);
+    for key in std::iter::once(stem.clone()).chain((2..KEYS_MAX).map(|number| format!("{stem}-{number}"))) {
+        if cx.optional(v1::GetExperimentRequest { name: cx.name("experiments", &key) }).await?.is_none() {
+            return Ok(key);
+        }
+    }
+    Ok(stem)
+}
+
+fn optimizes(cx: &Context) -> bool {
+    cx.form.raw("kind") == "optimize"
+}
+
+fn definition(cx: &Context, flag: &v1::Flag, key: &str) -> v1::Experiment {
+    run::definition(cx.name("experiments", key), flag, optimizes(cx))
 }
 
 pub async fn show_edit(cx: &Context) -> Result<Page> {
     let draft = stored_draft(cx).await?;
     let flag = cx.read(v1::GetFlagRequest { name: cx.name("flags", &draft.flag) }).await?;
-    Ok(Page::new(&format!("Edit {}", cx.key()), form(cx, &flag, &draft).await?).summary(format!(
+    let form = cx.post(html! {
+        button hidden name="action" value="check" formnovalidate {}
+        (hidden("etag", cx.form.get("etag").filter(|_| cx.posted).unwrap_or(&draft.etag)))
+        (card("Goal", html! {
+            (cx.field("hypothesis", "Hypothesis").initial(&draft.hypothesis))
+            (metric_field(cx, if cx.posted { cx.form.raw("metric") } else { &draft.primary_metric }).await?)
+        }))
+        (advanced::fields(cx, &flag, &draft).await?)
+        div.actions { (submit("save", "Save draft", "primary")) a.button data-discard href=(cx.url_of("experiments", &draft.name)) { "Cancel" } }
+    });
+    Ok(Page::new(&format!("Edit {}", cx.key()), html! { div.editor.narrow { (form) } }).summary(format!(
         "A draft on the flag {}. Settings that this form does not show stay as they are.",
         draft.flag
     )))
@@ -82,66 +177,6 @@ async fn stored_draft(cx: &Context) -> Result<v1::Experiment> {
     Ok(draft)
 }
 
-/// A draft without a name is a new one.
-async fn form(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<Markup> {
-    let is_new = draft.name.is_empty();
-    let metrics = metrics::choices_for(cx, draft).await?;
-    let estimate = if cx.action() == "estimate" {
-        estimate(cx, draft).await.unwrap_or_else(|error| ui::error(&error))
-    } else {
-        html! {}
-    };
-    let hypothesis = cx.field("hypothesis", "Hypothesis").example("A shorter form raises purchases by 5%");
-    let (audience, secondary) = (audience_fields(cx, draft).await?, metrics::all(cx).await?);
-    let secondary = secondary.iter().map(|metric| key_of(&metric.name));
-    let unlisted = draft
-        .secondary_metrics
-        .iter()
-        .map(String::as_str)
-        .filter(|own| secondary.clone().all(|key| key != *own));
-    let form = cx.post(html! {
-        button hidden name="action" value="check" formnovalidate {}
-        (hidden("flag", &draft.flag))
-        @if !is_new { (hidden("etag", cx.form.get("etag").filter(|_| cx.posted).unwrap_or(&draft.etag))) }
-        (card("Goal", html! {
-            @if is_new {
-                (cx.field("key", "Key").initial(format!("{}-test", draft.flag)).required())
-                (hypothesis)
-            } @else {
-                (hypothesis.initial(&draft.hypothesis))
-            }
-            (metrics)
-            fieldset.choices {
-                legend { "Secondary metrics: harm to one makes the result mixed" }
-                @for key in secondary.clone().chain(unlisted) { (cx.checkbox("secondary", key, key, draft.secondary_metrics.iter().any(|own| own == key))) }
-            }
-        }))
-        (card("Audience", audience))
-        (card("Variants and traffic", traffic_fields(cx, flag, draft)))
-        (card("Sample size", html! {
-            @if let Some(users) = planned_users(draft).filter(|_| !is_new) { p.muted { (text::plural(users, "user")) " are planned. Enter a baseline to replace that with a new estimate." } }
-            div.fields {
-                (cx.field("baseline", "Baseline").kind("number").hint("Today's conversion rate in %, or the mean."))
-                (cx.field("standard_deviation", "Standard deviation").kind("number").hint("Per user. Leave empty for a conversion rate."))
-            }
-            div.fields {
-                (cx.field("effect", "Smallest lift to detect (%)").kind("number").initial(10))
-                (cx.field("daily_users", "New users per day").kind("number"))
-            }
-            div.actions { button name="action" value="estimate" formnovalidate { "Estimate" } }
-            (estimate)
-        }))
-        div.actions {
-            @if is_new {
-                (submit("create", "Create draft", "primary")) a.button data-discard href=(cx.url("experiments")) { "Cancel" }
-            } @else {
-                (submit("save", "Save draft", "primary")) a.button data-discard href=(cx.url_of("experiments", &draft.name)) { "Cancel" }
-            }
-        }
-    });
-    Ok(html! { div.editor.narrow { (form) } })
-}
-
 /// Links back to this page with the `flag` parameter set.
 pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     let found = flags::list::matches(cx).await?;
@@ -155,215 +190,79 @@ pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     )
 }
 
-fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Markup {
-    let bandit = draft.bandit.clone().unwrap_or_default();
-    let control = draft.arms.first().map_or("", |arm| arm.variant.as_str());
-    let cap = match (draft.policy(), draft.new_arm_cap_basis_points) {
-        (Policy::Fixed, Some(NO_CAP)) => None,
-        (Policy::Fixed, None) => Some(DEFAULT_CAP),
-        (_, cap) => cap,
-    };
-    let shown = if cx.posted { with_traffic(cx, draft.clone()).unwrap_or_default() } else { draft.clone() };
-    let parameters: Vec<String> = bandit.parameters.iter().map(parameter_text).collect();
-    // A ramp's steps have no fields here, so only a draft that is one already can stay one.
-    let policies = POLICIES.into_iter().chain((draft.policy() == Policy::Ramp).then_some(("RAMP", "Ramp")));
-    html! {
-        div.fields {
-            (cx.field("policy", "Policy").initial(policy_name(draft)).select(policies))
-            (cx.field("control", "Control").initial(control).select(flag.variants.keys().map(|name| (name, name))))
-            (cx.field("cap", "Traffic to new variants (%)").kind("number").initial(cap.map(text::percent_field).unwrap_or_default()).example("Automatic").hint("At most. Automatic is an even split, or 20% for a bandit."))
-        }
-        fieldset.choices {
-            legend { "Variants to include" }
-            @for name in flag.variants.keys() { (cx.checkbox("arm", name, name, draft.arms.iter().any(|arm| arm.variant == *name))) }
-        }
-        div data-check="split" aria-live="polite" { (starting_split(&shown)) }
-        div data-when="policy" data-is="TREE LINUCB" { (cx.field("attributes", "Attributes to personalize on").initial(bandit.attributes.join(", ")).example("country, device, visits")) }
-        div data-when="policy" data-is="GAUSSIAN_PROCESS" {
-            (cx.field("parameters", "Parameters").initial(parameters.join("\n")).example("discount 0.0 0.3\npage_size 10 50 integer").hint("One per line: name, minimum and maximum. Trials take the place of the variants above.").area())
-        }
-        (cx.field("dimensions", "Segment attributes").initial(draft.dimensions.join(", ")).example("country, plan").hint("Recorded for segment and uplift analysis. Categories only, never personal data."))
+/// The experiment with the form's fields, and the metric that must be created for it.
+async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<(v1::Experiment, Option<v1::Metric>)> {
+    let chosen = cx.form.raw("metric");
+    if chosen.is_empty() {
+        return Err(invalid("metric", "Choose the metric to improve."));
     }
+    let mut new = None;
+    if let Some(event) = chosen.strip_prefix(EVENT) {
+        let known = metrics::all(cx).await?;
+        let key =
+            run::free_key(&run::stem_of(event), |key| known.iter().any(|metric| key_of(&metric.name) == key));
+        new = Some(v1::Metric {
+            name: cx.name("metrics", &key),
+            kind: v1::metric::Kind::Proportion.into(),
+            direction: v1::metric::Direction::HigherIsBetter.into(),
+            event: event.to_owned(),
+            ..Default::default()
+        });
+    }
+    new.as_ref().map_or(chosen, |metric| key_of(&metric.name)).clone_into(&mut draft.primary_metric);
+    draft.hypothesis = cx.form.text("hypothesis");
+    Ok((
+        if cx.form.get(advanced::MARK).is_some() { advanced::submitted(cx, draft).await? } else { draft },
+        new,
+    ))
 }
 
-pub fn starting_split(draft: &v1::Experiment) -> Markup {
-    let (variants, established): (Vec<_>, Vec<_>) =
-        draft.arms.iter().map(|arm| (arm.variant.clone(), arm.established)).unzip();
-    let is_plain = draft.policy() != Policy::Ramp
-        && draft.bandit.as_ref().is_none_or(|own| !own.is_contextual() && !own.is_search());
-    let cap = draft.new_arm_cap_basis_points.unwrap_or(DEFAULT_CAP);
-    let weights = featureops_proto::initial_weights(&established, draft.control_floor_basis_points, cap)
-        .filter(|_| is_plain);
-    html! { @if let Some(weights) = weights { (chart::split(&variants, &weights)) } }
-}
-
-async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
-    let (segments, (layers, mut holdouts)) = (segments::all(cx).await?, layers::all(cx).await?);
-    holdouts.retain(|holdout| {
-        !holdout.everywhere || draft.holdouts.iter().any(|own| own == key_of(&holdout.name))
-    });
-    let choices = |none: &'static str, names: Vec<&String>| {
-        let keys = names.into_iter().map(|name| (key_of(name).to_owned(), key_of(name).to_owned()));
-        [(String::new(), none.to_owned())].into_iter().chain(keys).collect::<Vec<_>>()
-    };
-    let share = if draft.layer.is_empty() { NO_CAP / 2 } else { draft.layer_share_basis_points };
-    Ok(html! {
-        @if cx.has_changes() { div.fields {
-            (cx.field("audience", "Who takes part").initial(&draft.audience).hint("A segment. Users who match one of the flag's rules never do.").select(choices("Everyone", segments.iter().map(|own| &own.name).collect())))
-            (cx.field("unit", "Randomize by").initial(&draft.unit_attribute).example("The user's key").hint("An attribute such as accountId, so that its users get one variant."))
-        } }
-        @if !layers.is_empty() { div.fields {
-            (cx.field("layer", "Layer").initial(&draft.layer).select(choices("None", layers.iter().map(|own| &own.name).collect())))
-            (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
-        } }
-        @if !holdouts.is_empty() { fieldset.choices {
-            legend { "Holdouts" }
-            @for key in holdouts.iter().map(|own| key_of(&own.name)) { (cx.checkbox("holdout", key, key, draft.holdouts.iter().any(|own| own == key))) }
-        } }
-    })
-}
-
-/// In basis points; `None` leaves it to the API.
-fn cap(cx: &Context) -> Result<Option<u32>> {
-    Ok(cx
-        .form
-        .number("cap")?
-        .map(basis_points)
-        .or_else(|| (cx.form.raw("policy") == "FIXED").then_some(NO_CAP)))
-}
-
-/// Control first.
-fn variants(cx: &Context) -> Vec<&str> {
-    let control = cx.form.raw("control");
-    let others = cx.form.all("arm").iter().map(String::as_str).filter(|arm| *arm != control);
-    [control].into_iter().chain(others).collect()
-}
-
-async fn sample_size(cx: &Context) -> Result<Option<u64>> {
-    let Some(baseline) = cx.form.number("baseline")? else { return Ok(None) };
-    let standard_deviation = cx.form.number("standard_deviation")?;
-    let request = v1::GetSampleSizeRequest {
-        parent: cx.parent(),
-        baseline: if standard_deviation.is_some() { baseline } else { baseline / 100.0 },
-        standard_deviation,
-        minimum_effect: cx.form.number("effect")?.unwrap_or_default() / 100.0,
-        arms: variants(cx).len() as u32,
-        new_arm_cap: f64::from(cap(cx)?.unwrap_or(DEFAULT_CAP)) / 10_000.0,
-    };
-    Ok(Some(cx.read(request).await?.users))
-}
-
-async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
-    let users = sample_size(cx)
-        .await?
-        .ok_or_else(|| Status::invalid_argument("Enter a baseline to estimate the sample size."))?;
-    let metric = match cx.form.text("metric").as_str() {
-        "" => None,
-        key => cx.optional(v1::GetMetricRequest { name: cx.name("metrics", key) }).await?,
-    };
-    let metric = metric.unwrap_or_default();
-    let days = cx.form.number("daily_users")?.filter(|daily| *daily > 0.0).map(|daily| {
-        let enrollment = users as f64 / daily;
-        [enrollment, days_to_verdict(enrollment, &metric, draft.min_duration_seconds)]
-            .map(|days| days.ceil() as u64)
-    });
-    Ok(html! { div #review .banner.info tabindex="-1" {
-        h3 { "About " (text::plural(users, "user")) @if let Some([_, total]) = days { ", or " (text::plural(total, "day")) } }
-        @if let Some([enrollment, _]) = days { p { "Enrolling them takes " (text::plural(enrollment, "day")) ". The rest is the wait for the metric's window." } }
-        p { "For 80% power at a 5% error rate with a fixed split, however often you check the results." }
-    } })
+async fn define(cx: &Context, metric: Option<v1::Metric>) -> Result<()> {
+    if metric.is_some() {
+        cx.write(v1::SetMetricRequest { metric, ..Default::default() }).await?;
+    }
+    Ok(())
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
-    if cx.action() != "create" {
+    if !matches!(cx.action(), "create" | "start") {
         return Ok(Outcome::Show(html! {}));
     }
-    let key = cx.form.key("key")?;
-    let new = v1::Experiment {
-        name: cx.name("experiments", &key),
-        flag: cx.form.text("flag"),
-        ..Default::default()
-    };
-    let experiment = Some(submitted(cx, new).await?);
-    cx.write(v1::CreateExperimentRequest { experiment, ..Default::default() }).await?;
-    cx.done_at(&format!("experiments/{key}"), "Draft created")
+    let (key, flag) = (
+        cx.form.key("key")?,
+        cx.read(v1::GetFlagRequest { name: cx.name("flags", &cx.form.text("flag")) }).await?,
+    );
+    let (experiment, metric) = submitted(cx, definition(cx, &flag, &key)).await?;
+    let path = format!("experiments/{key}");
+    if cx.action() == "create" {
+        define(cx, metric).await?;
+        cx.write(v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() }).await?;
+        return cx.done_at(&path, "Draft created");
+    }
+    if let Some(obstacle) = run::obstacle(&flag) {
+        return Err(Status::failed_precondition(format!(
+            "The flag {}. {}",
+            obstacle.problem(),
+            remedy(&obstacle)
+        )));
+    }
+    let settings = cx.optional(v1::GetGuardSettingsRequest { parent: cx.parent() }).await?;
+    let guardrails = run::default_guardrails(settings.map(|own| own.effective_rules).unwrap_or_default());
+    let operations = run::operations(&flag, metric, &experiment, guardrails, optimizes(cx));
+    Change::new(cx, operations)?.submit(cx, &path, "The experiment is running").await
 }
 
 pub async fn save(cx: &Context) -> Result<Outcome> {
     if cx.action() != "save" {
         return Ok(Outcome::Show(html! {}));
     }
-    let experiment = Some(submitted(cx, stored_draft(cx).await?).await?);
-    cx.write(v1::UpdateExperimentRequest { experiment, etag: cx.form.text("etag"), ..Default::default() })
-        .await?;
+    let (experiment, metric) = submitted(cx, stored_draft(cx).await?).await?;
+    define(cx, metric).await?;
+    cx.write(v1::UpdateExperimentRequest {
+        experiment: Some(experiment),
+        etag: cx.form.text("etag"),
+        ..Default::default()
+    })
+    .await?;
     cx.done_at(&format!("experiments/{}", cx.key()), "Draft saved")
-}
-
-/// The draft with the form's fields. Everything else stays, including the options of guardrails and arms that remain.
-async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
-    draft.hypothesis = cx.form.text("hypothesis");
-    draft.primary_metric = cx.form.text("metric");
-    draft.secondary_metrics = cx.form.all("secondary").to_vec();
-    draft
-        .secondary_metrics
-        .retain(|key| *key != draft.primary_metric && !cx.form.all("guardrail").contains(key));
-    (draft.audience, draft.unit_attribute) = (cx.form.text("audience"), cx.form.text("unit"));
-    (draft.layer, draft.holdouts) = (cx.form.text("layer"), cx.form.all("holdout").to_vec());
-    draft.layer_share_basis_points =
-        cx.form.number("layer_share")?.filter(|_| !draft.layer.is_empty()).map_or(0, basis_points);
-    draft.dimensions = cx.form.list("dimensions");
-    draft.planned_units = sample_size(cx).await?.unwrap_or(draft.planned_units);
-
-    let mut chosen = metrics::chosen_guardrails(cx);
-    draft.guardrails.retain(|known| chosen.iter().any(|own| own.metric == known.metric));
-    chosen.retain(|own| draft.guardrails.iter().all(|known| known.metric != own.metric));
-    draft.guardrails.extend(chosen);
-    with_traffic(cx, draft)
-}
-
-fn with_traffic(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
-    draft.new_arm_cap_basis_points = cap(cx)?;
-    let mut variants = variants(cx);
-    if let Some((_, treatments)) = variants.split_first_mut() {
-        treatments.sort_by_key(|variant| {
-            draft.arms.iter().position(|arm| arm.variant == *variant).unwrap_or(usize::MAX)
-        });
-    }
-    set_arms(&mut draft, variants);
-
-    let name = cx.form.raw("policy");
-    let policy = Policy::from_str_name(name).unwrap_or(Policy::Thompson);
-    set_policy(&mut draft, policy, Algorithm::from_str_name(name).unwrap_or_default());
-    match &mut draft.bandit {
-        Some(bandit) if bandit.is_contextual() => bandit.attributes = cx.form.list("attributes"),
-        Some(bandit) if bandit.is_search() => {
-            bandit.parameters = cx.form.text("parameters").lines().map(parameter).collect::<Result<_>>()?;
-            draft.arms.truncate(1);
-        }
-        _ => {}
-    }
-    Ok(draft)
-}
-
-fn parameter_text(parameter: &v1::BanditParameter) -> String {
-    let v1::BanditParameter { name, min, max, integer, .. } = parameter;
-    format!("{name} {min} {max}{}", if *integer { " integer" } else { "" })
-}
-
-fn parameter(line: &str) -> Result<v1::BanditParameter> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    if let [name, min, max] | [name, min, max, "integer"] = words.as_slice()
-        && let (Ok(min), Ok(max)) = (min.parse(), max.parse())
-    {
-        return Ok(v1::BanditParameter {
-            name: (*name).to_owned(),
-            min,
-            max,
-            integer: words.len() == 4,
-            ..Default::default()
-        });
-    }
-    Err(Status::invalid_argument(format!(
-        "Write the parameter '{line}' as name, minimum and maximum, as: discount 0 0.3"
-    )))
 }

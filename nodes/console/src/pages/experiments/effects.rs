@@ -1,46 +1,72 @@
 //! Prints the result message: its headline, its warnings and one table of all metrics.
 
 use featureops_text::internal::result::{self as format, Row};
+use v1::experiment_result::{Reading, Source};
 
+use super::headline;
 use crate::pages::prelude::*;
 
-const INTERVAL: &str = "95% interval";
+const INTERVAL: &str = "Change against control, with its 95% interval";
 
-/// The reading, the headline and the action, with `context` above the headline. Then the warnings.
+/// The headline, the action and when to expect a verdict, with `context` below the headline. Then the warnings.
 pub fn summary(result: &v1::ExperimentResult, context: Markup) -> Markup {
-    let title = Some(format::reading_title(result.reading())).filter(|title| !title.is_empty());
+    let is_blocked = result.reading() == Reading::Blocked;
     html! {
         section.banner.verdict.(Tone::from(result.reading())) {
-            h2 { (title.as_deref().unwrap_or("No result")) }
+            h2 { (headline::title(result)) }
             (context)
-            p { (ui::verbatim(&result.headline)) }
-            @if !result.action.is_empty() { p { strong { (ui::verbatim(&result.action)) } } }
+            (headline::further_harms(result))
+            @if !result.action.is_empty() { p.action { strong { (ui::prose(&result.action)) } " " (expectation(result)) } }
+            @if !headline::says_all(result) { p { (ui::prose(&result.headline)) } }
+            @for warning in result.warnings.iter().filter(|own| own.blocks && is_blocked) { p { (ui::prose(&warning.text)) } }
         }
-        @for warning in &result.warnings {
-            p.banner.(if warning.blocks { Tone::Bad } else { Tone::Warning }) { span { (ui::verbatim(&warning.text)) } }
+        @for warning in result.warnings.iter().filter(|own| !(own.blocks && is_blocked)) {
+            p.banner.(if warning.blocks { Tone::Bad } else { Tone::Warning }) { span { (ui::prose(&warning.text)) } }
         }
     }
 }
 
-/// The table of all metrics, and what else the result holds.
+fn detectable(effect: &v1::DetectableEffect) -> Markup {
+    html! { "By " (text::moment(effect.time)) ", this traffic can detect a change of " (featureops_text::format::digits(100.0 * effect.lift, 2)) "%" }
+}
+
+/// When to expect a verdict.
+fn expectation(result: &v1::ExperimentResult) -> Markup {
+    html! { @match (format::first_verdict_time(result), result.outlook.last()) {
+        (Some(time), _) => { "The first verdict is possible on " (text::moment(Some(time))) "." }
+        (None, Some(effect)) => { (detectable(effect)) "." }
+        (None, None) => {}
+    } }
+}
+
+/// The table of all metrics. Its counts, intervals and method show on demand.
 pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
-    let now = prost_types::Timestamp { seconds: cx.now_ms / 1_000, nanos: 0 };
+    let source = match result.source() {
+        Source::Unspecified => "",
+        Source::Ledger => "Live counts",
+        Source::History => "Event history",
+    };
     html! {
-        (card("", html! {
+        section.card.result.untrusted[result.reading() == Reading::Blocked] {
             (metrics(&result.metrics))
-            @for note in &result.notes { small { (ui::verbatim(&note.text)) } }
-            small { (format::source_text(result, Some(now))) }
-        }))
+            details.more {
+                summary { "Show counts, intervals and method" @if !source.is_empty() { small { (source) ", " (cx.time(result.data_time)) } } }
+                ul.bullets {
+                    @if headline::says_all(result) { li { (ui::prose(&result.headline)) } }
+                    @for own in format::other_variants(result) { li { (ui::prose(&own.text)) } }
+                    @for effect in &result.outlook { li { (detectable(effect)) ", with " (text::plural(effect.users, "user")) "." } }
+                    @for note in &result.notes { li { (ui::prose(&note.text)) } }
+                }
+            }
+        }
         @if !result.after_stop.is_empty() { (card(format::AFTER_STOP, metrics(&result.after_stop))) }
-        (sentences("Other variants", format::other_variants(result).map(|own| own.text.clone())))
-        (sentences("Outlook", format::outlook(result)))
-        (sentences(format::SEGMENTS, result.segments.iter().map(|segment| segment.text.clone())))
     }
 }
 
-fn sentences(title: &str, lines: impl Iterator<Item = String>) -> Markup {
-    let lines: Vec<_> = lines.collect();
-    html! { @if !lines.is_empty() { (card(title, html! { ul.bullets { @for line in &lines { li { (ui::verbatim(line)) } } } })) } }
+/// How a difference in the primary metric reads: in percentage points for a rate.
+pub fn difference_format(result: &v1::ExperimentResult) -> fn(f64) -> String {
+    let form = result.metrics.first().and_then(|metric| metric.metric.as_ref()).map(v1::ResultMetric::form);
+    if form == Some(v1::result_metric::Form::Proportion) { text::points } else { text::number }
 }
 
 /// An absent end is unbounded.
@@ -52,43 +78,59 @@ fn bounds(cell: &v1::MetricCell) -> [f64; 3] {
     ]
 }
 
-/// One row for each metric and treatment.
-fn metrics(all: &[v1::MetricResult]) -> Markup {
+/// One row for each metric and treatment: the primary metric first, then those that are harmed.
+pub fn metrics(all: &[v1::MetricResult]) -> Markup {
     let axis = chart::LiftAxis::new(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
-    let value = |row: &Row| ui::titled(&row.value, &row.counts);
+    let on_demand =
+        |shown: &str, detail: &str| html! { span title=(detail) { (shown) } small.detail { (detail) } };
+    let value = |row: &Row| on_demand(&row.value, &row.counts);
+    let mut ordered: Vec<_> = all.iter().enumerate().collect();
+    ordered.sort_by_key(|(at, metric)| {
+        (*at > 0, metric.cells.iter().all(|cell| cell.reading() != Reading::Worse))
+    });
+    let variants: Vec<&str> = all
+        .iter()
+        .map(|metric| &metric.cells)
+        .find(|cells| !cells.is_empty())
+        .into_iter()
+        .flatten()
+        .map(|cell| cell.variant.as_str())
+        .collect();
     let mut rows = Vec::new();
-    for metric in all {
-        let name = html! { strong { (format::metric_key(metric)) } };
+    for (_, metric) in ordered {
         let mut cells = format::rows(metric).enumerate();
         let Some((_, (_, control))) = cells.next() else { continue };
         rows.extend(cells.map(|(index, (cell, row))| {
-            let tone = Tone::from(row.reading);
-            row![
-                html! { (name) @if index == 1 { small { (format::marks(metric)) } } },
-                chart::swatch(index, &cell.variant),
+            let (tone, key) = (Tone::from(row.reading), format::metric_key(metric));
+            let mut cells = row![
+                html! { @if index == 1 { strong { (key) } small { (format::marks(metric)) } } @else { span.muted { (key) } } },
                 value(&control),
                 value(&row),
-                html! { div.figure.(tone) { strong { (row.lift) } small { (row.interval) } } },
+                html! { div.figure.(tone) { strong { (on_demand(&row.lift, &row.interval)) } } },
                 chart::interval(bounds(cell), axis.scale, tone),
-                row.p_value,
-                html! { (ui::reading(row.reading)) @for remark in &row.remarks { small { (remark) } } },
-            ]
+                html! { (ui::reading(row.reading)) small.detail { "p-value " (row.p_value) } @for remark in &row.remarks { small.detail { (remark) } } },
+            ];
+            cells.splice(1..1, (variants.len() > 2).then(|| chart::swatch(index, &cell.variant)));
+            cells
         }));
     }
-    let headings = ["Metric", "Variant", "#Control", "#Value", "#Lift", INTERVAL, "#p-value", "Reading"];
+    let (control, treatment) = match variants.as_slice() {
+        [control, only] => (format!("#{control} (control)"), format!("#{only}")),
+        _ => ("#Control".to_owned(), "#Value".to_owned()),
+    };
+    let mut headings = vec!["Metric", &control, &treatment, "#Change", INTERVAL, "Reading"];
+    headings.splice(1..1, (variants.len() > 2).then_some("Variant"));
     html! {
         @if rows.is_empty() { (ui::empty("No results yet", "They appear once users have seen the flag.")) }
         @else { (ui::grid(&headings, &rows, Some((INTERVAL, &axis.labels())))) }
         @for metric in all.iter().filter(|metric| !metric.unavailable.is_empty()) {
-            p { strong { (format::metric_key(metric)) } ": " (ui::verbatim(&metric.unavailable)) }
+            p { strong { (format::metric_key(metric)) } ": " (ui::prose(&metric.unavailable)) }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use v1::experiment_result::Reading;
-
     use super::*;
 
     #[test]
@@ -116,7 +158,7 @@ mod tests {
         }])
         .into_string();
         for shown in [
-            "12.48%<small>160 of 1,282 users",
+            "12.48%</span><small class=\"detail\">160 of 1,282 users",
             "+10.0% to +42.0%",
             ">Early reading<",
             ">-50%<",
@@ -136,6 +178,6 @@ mod tests {
             ..Default::default()
         };
         let page = summary(&result, html! {}).into_string();
-        assert!(page.contains("<h2>Mixed result</h2>") && page.contains(action), "{page}");
+        assert!(page.contains("<h2>Mixed result") && page.contains(action), "{page}");
     }
 }

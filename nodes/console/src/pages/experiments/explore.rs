@@ -1,10 +1,8 @@
 //! Questions to the event history: any metric, any breakdown, and the change by day.
 
-use std::collections::BTreeMap;
-
 use v1::condition::Operator;
 
-use super::effects;
+use super::{effects, over_time};
 use crate::pages::conditions::ConditionForm;
 use crate::pages::prelude::*;
 use crate::pages::{metrics, segments};
@@ -25,11 +23,18 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
     let kept = history.default_keep.iter().filter(|name| seen.iter().any(|own| own.name == **name));
     let attributes: std::collections::BTreeSet<_> =
         experiment.dimensions.iter().chain(&settings.keep).chain(kept).collect();
+    // The tab opens with the first breakdown that there is.
+    let first = experiment
+        .dimensions
+        .first()
+        .or_else(|| attributes.first().copied())
+        .filter(|_| !experiment.name.is_empty());
+    let by = cx.form.get("by").or_else(|| first.map(String::as_str)).unwrap_or_default().trim();
     let key = cx.form.get("metric").unwrap_or(&experiment.primary_metric);
     let keys = metrics.iter().map(|metric| key_of(&metric.name));
     let answer = match metrics.iter().find(|metric| key_of(&metric.name) == key) {
         None => html! {},
-        Some(metric) => match query(cx, key).await {
+        Some(metric) => match query(cx, key, by).await {
             Ok(result) => results(cx, metric, &result),
             Err(_) if !settings.enabled => card(
                 "",
@@ -42,23 +47,26 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
         },
     };
     let form = cx.query(html! {
-        (ui::suggestions("attributes", attributes))
+        (ui::suggestions("attributes", &attributes))
         div.fields {
             (cx.field("metric", "Metric").select([key].into_iter().chain(keys.filter(|other| *other != key)).filter(|key| !key.is_empty()).map(|key| (key, key))))
-            (cx.field("by", "Break down by").list("attributes").example("country"))
-            (cx.field("exclude", "Leave out").select([("", "Nobody")].into_iter().chain(segments.iter().map(|own| (key_of(&own.name), key_of(&own.name))))))
+            (cx.field("by", "Break down by").initial(by).list("attributes").example("country"))
+            div.actions.beside-fields { button.primary { "Show" } }
         }
-        div.fields {
-            (cx.field("attribute", "Only users whose").list("attributes").example("plan"))
-            (cx.field("values", "Is one of").example("pro, team"))
-            (cx.field("cap", "Cap per user").kind("number").example("The metric's own"))
+        details open[["attribute", "exclude", "cap"].iter().any(|name| !cx.form.raw(name).is_empty())] {
+            summary { "Filter users" }
+            div.fields {
+                (cx.field("attribute", "Only users whose").list("attributes").example("plan"))
+                (cx.field("values", "Is one of").example("pro, team"))
+                (cx.field("exclude", "Leave out").select([("", "Nobody")].into_iter().chain(segments.iter().map(|own| (key_of(&own.name), key_of(&own.name))))))
+                (cx.field("cap", "Cap per user").kind("number").example("The metric's own"))
+            }
         }
-        div.actions { button.primary { "Show" } }
     });
     Ok(html! { (card("", form)) (answer) })
 }
 
-async fn query(cx: &Context, metric: &str) -> Result<v1::QueryResult> {
+async fn query(cx: &Context, metric: &str, by: &str) -> Result<v1::QueryResult> {
     let condition = ConditionForm {
         attribute: cx.form.text("attribute"),
         operator: Operator::In,
@@ -69,7 +77,7 @@ async fn query(cx: &Context, metric: &str) -> Result<v1::QueryResult> {
     cx.read(v1::QueryExperimentRequest {
         name: cx.resource(),
         metrics: vec![metric.to_owned()],
-        by: cx.form.text("by"),
+        by: by.to_owned(),
         filter: is_filtered
             .then(|| condition.parse())
             .transpose()
@@ -118,24 +126,6 @@ fn rows(
 }
 
 fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
-    let mut lines: BTreeMap<&str, Vec<(i64, [f64; 3])>> = BTreeMap::new();
-    for row in result.by_day.iter().filter(|row| row.lift.is_some()) {
-        let noon = crate::form::time("", &format!("{}T12:00", row.day)).ok().flatten();
-        lines.entry(&row.variant).or_default().extend(noon.map(|noon| (noon.seconds, lift(row))));
-    }
-    let mut daily = chart::Chart::default();
-    for (variant, days) in &lines {
-        let points = |at: usize| {
-            days.iter().filter_map(move |(time, lift)| {
-                Some((*time, lift.get(at).filter(|value| value.is_finite())? * 100.0))
-            })
-        };
-        daily.line(variant, points(1));
-        if lines.len() == 1 {
-            daily.line("Lower end", points(0));
-            daily.line("Upper end", points(2));
-        }
-    }
     html! {
         @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
         @if let Some(whole) = &result.result { (effects::summary(whole, html! {})) (effects::details(cx, whole)) }
@@ -145,6 +135,6 @@ fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Marku
             div.muted { (ui::bullets(result.notes.iter().map(|note| &note.text))) }
         })) }
         @if !result.steps.is_empty() { (card("Funnel steps", rows(metric, &result.steps, "Step", |row| &row.step))) }
-        (daily.card("Change over time (%), by the day that users joined", "It appears once both variants have users who converted."))
+        @if result.result.is_some() || cx.form.get("by") == Some("") { (over_time::daily_lift(result)) }
     }
 }

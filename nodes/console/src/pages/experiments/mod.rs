@@ -1,8 +1,12 @@
-//! The list of experiments, and one experiment's heading, tabs and commands.
+//! One experiment's heading, tabs and commands.
 
+mod advanced;
 pub mod create;
 pub mod effects;
 pub mod explore;
+pub mod headline;
+pub mod list;
+pub mod over_time;
 mod phases;
 mod policy;
 mod results;
@@ -17,91 +21,37 @@ use featureops_text::internal::fallback;
 use v1::experiment::State;
 
 use super::changes::submit as change;
-use super::create_button;
 use crate::pages::prelude::*;
-
-/// A filtered list reads at most this many pages of the API before it offers the next page.
-const PAGES_MAX: usize = 40;
-
-pub async fn list(cx: &Context) -> Result<Page> {
-    let (query, state) = (cx.form.text("q").to_lowercase(), cx.form.choice("filter"));
-    let (mut experiments, mut page_token) = (Vec::new(), cx.page_token());
-    for _ in 0..PAGES_MAX {
-        let page = cx
-            .read(v1::ListExperimentsRequest {
-                parent: cx.parent(),
-                page_size: PAGE_SIZE,
-                page_token,
-                ..Default::default()
-            })
-            .await?;
-        experiments.extend(page.experiments.into_iter().filter(|experiment| {
-            let texts = [key_of(&experiment.name), &experiment.flag, &experiment.hypothesis];
-            (state == 0 || experiment.state == state)
-                && texts.iter().any(|text| text.to_lowercase().contains(&query))
-        }));
-        page_token = page.next_page_token;
-        if page_token.is_empty() || experiments.len() >= PAGE_SIZE as usize {
-            break;
-        }
-    }
-    let rows = experiments.iter().map(|experiment| {
-        let traffic = match (&experiment.allocation, experiment.state()) {
-            (Some(allocation), State::Running | State::Paused) => {
-                chart::split(&allocation.variants, &allocation.weights_basis_points)
-            }
-            _ => ui::chip(&experiment.shipped_variant),
-        };
-        let name = ui::titled(cx.link("experiments", &experiment.name), &experiment.hypothesis);
-        row![name, status(experiment), traffic, experiment.primary_metric, cx.time(experiment.start_time)]
-    });
-    let empty = ui::empty(
-        "No experiments found",
-        html! { "Create one on any flag, or " a href=(cx.url("design")) { "start from a goal" } "." },
-    );
-    let content = html! {
-        (cx.search("Search by key, flag or hypothesis"))
-        (card("", table(&["Experiment", "Status", "Traffic", "Metric", "Started"], rows, empty)))
-        (cx.pager(&page_token))
-    };
-    let filters = [
-        (State::Unspecified, "All"),
-        (State::Running, "Running"),
-        (State::Draft, "Drafts"),
-        (State::Paused, "Paused"),
-        (State::Tripped, "Tripped"),
-        (State::Stopped, "Ended"),
-    ];
-    Ok(Page::new("Experiments", content)
-        .summary("A/B tests and bandits, with results that are valid whenever you look.")
-        .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
-        .actions(html! { a.button href=(cx.url("layers")) { "Layers and holdouts" } (create_button(cx, "experiments", "Create experiment")) })
-        .live())
-}
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let mut current = cx.read(v1::GetExperimentStatusRequest { name: cx.resource() }).await?;
     let experiment = current.experiment.take().unwrap_or_default();
     let has_started = experiment.start_time.is_some();
     let check = shipping::check(cx, cx.key()).await?;
+    let is_breakdown = has_started && matches!(cx.segment(2), "explore" | "segments" | "uplift");
+    // A breakdown reads the whole history, so it is refreshed only while a model is being trained.
+    let mut is_live = !is_breakdown;
     let content = match if has_started { cx.segment(2) } else { "setup" } {
-        "setup" => setup::show(cx, &experiment, &current, &check),
-        "segments" => segments::show(cx, &analysis(cx, &experiment, true).await?),
-        "explore" => explore::show(cx, &experiment).await?,
-        "uplift" => uplift::show(cx, &experiment).await?,
+        "setup" => setup::show(cx, &experiment, &current, &check).await?,
+        _ if is_breakdown => {
+            let (analysis, model) = (analysis(cx, &experiment, true).await?, uplift::read(cx).await?);
+            let difference = effects::difference_format(&fallback::of_analysis(&analysis));
+            is_live = uplift::is_training(&model);
+            html! {
+                (explore::show(cx, &experiment).await?)
+                (segments::show(&analysis, difference))
+                (uplift::show(cx, &experiment, &model, difference))
+            }
+        }
         _ => {
             let (analysis, limit) =
                 (analysis(cx, &experiment, false).await?, ship_point(&check, &experiment.shipped_variant));
             results::show(cx, &experiment, &current, &analysis, limit).await?
         }
     };
-    let tabs = [
-        ("", "Results"),
-        ("/explore", "Breakdown"),
-        ("/segments", "Segments"),
-        ("/uplift", "Uplift"),
-        ("/setup", "Setup"),
-    ];
+    // The tab has three addresses.
+    let breakdown = if is_breakdown { format!("/{}", cx.segment(2)) } else { "/explore".to_owned() };
+    let tabs = [("", "Result"), (&breakdown, "By segment"), ("/setup", "Setup")];
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
     let summary = html! {
         @if !experiment.hypothesis.is_empty() { (experiment.hypothesis) " · " }
@@ -118,8 +68,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .summary(summary)
         .tabs(html! { @if has_started { (cx.tabs(&tabs)) } })
         .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current, &check)) } });
-    // A query reads the whole history, so it runs only when asked.
-    Ok(if cx.segment(2) == "explore" { page } else { page.live() })
+    Ok(if is_live { page.live() } else { page })
 }
 
 /// An archived experiment's results are in its summary.
@@ -129,14 +78,21 @@ async fn analysis(
     segments: bool,
 ) -> Result<v1::ExperimentAnalysis> {
     if experiment.state() == State::Stopped {
-        let summary =
-            cx.optional(v1::GetExperimentSummaryRequest { name: cx.name("summaries", cx.key()) }).await?;
+        let summary = cx
+            .optional(v1::GetExperimentSummaryRequest {
+                name: cx.name("summaries", key_of(&experiment.name)),
+            })
+            .await?;
         if let Some(v1::ExperimentSummary { archived: true, analysis: Some(analysis), .. }) = summary {
             return Ok(analysis);
         }
     }
     Ok(cx
-        .optional(v1::AnalyzeExperimentRequest { name: cx.resource(), segments, ..Default::default() })
+        .optional(v1::AnalyzeExperimentRequest {
+            name: experiment.name.clone(),
+            segments,
+            ..Default::default()
+        })
         .await?
         .unwrap_or_default())
 }
@@ -194,11 +150,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }
 }
 
-fn status(experiment: &v1::Experiment) -> Markup {
-    ui::state(if experiment.shipped_variant.is_empty() {
-        experiment.state().as_str_name()
-    } else {
-        "shipped"
+pub fn status(experiment: &v1::Experiment) -> Markup {
+    ui::state(match experiment.state() {
+        _ if !experiment.shipped_variant.is_empty() => "shipped",
+        State::Stopped => "ended",
+        State::Tripped => "rolled back",
+        state => state.as_str_name(),
     })
 }
 
@@ -244,7 +201,7 @@ fn actions(
                 p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
                 (shipping::model_note(experiment))
                 @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }
-                (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
+                (cx.field("winner", "Variant").initial(&result.variant).select(arms))
                 (change::reason(cx))
             }))
         }

@@ -4,12 +4,12 @@ use featureops_text::internal::result::planned_users;
 
 use crate::pages::prelude::*;
 
-pub fn show(
+pub async fn show(
     cx: &Context,
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
     check: &v1::ExperimentCheck,
-) -> Markup {
+) -> Result<Markup> {
     let mut checklist = html! {};
     if experiment.start_time.is_none() {
         let rows = super::shipping::start_points(check).map(|point| {
@@ -25,17 +25,17 @@ pub fn show(
         current.result.as_ref().filter(|_| experiment.start_time.is_some()).map_or(0, |own| own.tuned_users);
     let events =
         current.verdicts.iter().map(|(verdict, count)| row![text::label(verdict), text::count(*count)]);
-    html! {
+    Ok(html! {
         (card("Design", html! { dl.facts {
             (fact("Variants, control first", html! { @for (index, arm) in experiment.arms.iter().enumerate() { p { (chart::swatch(index, &arm.variant)) } } }))
-            @if experiment.start_time.is_none() { (fact("Starting split", super::create::starting_split(experiment))) }
+            @if experiment.start_time.is_none() { (fact("Starting split", super::advanced::starting_split(experiment))) }
             (fact("Audience", cx.link("segments", &experiment.audience)))
             (fact("Randomized by", &experiment.unit_attribute))
             (fact("Holdouts", experiment.holdouts.join(", ")))
             (fact("Primary metric", &experiment.primary_metric))
             (fact("Guardrails", html! { @for guardrail in &experiment.guardrails { p { (guardrail.metric) } } }))
             (fact("Secondary metrics", experiment.secondary_metrics.join(", ")))
-            (fact("Policy", super::create::policy_label(experiment)))
+            (fact("Policy", super::advanced::policy_label(experiment)))
             (fact("Autonomy", text::autonomy(current.autonomy.unwrap_or_default().growth)))
             (fact("Cap on new variants", experiment.new_arm_cap_basis_points.filter(|cap| *cap < 10_000).map(text::share).unwrap_or_default()))
             @if let Some(users) = planned_users(experiment) { (fact("Planned users", text::count(users))) }
@@ -46,6 +46,7 @@ pub fn show(
             (fact("Ended", cx.time(experiment.end_time)))
         } }))
         (checklist)
+        @if experiment.start_time.is_some() { (super::over_time::enrollment(cx, experiment).await?) }
         @if !current.verdicts.is_empty() { (card("Events received", table(&["Outcome", "#Events"], events, ""))) }
-    }
+    })
 }

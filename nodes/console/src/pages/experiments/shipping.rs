@@ -31,7 +31,7 @@ pub async fn promotion_limit(cx: &Context, decision: &v1::Decision) -> Result<Op
 }
 
 /// The current result of an experiment, given by key or by full name. Empty if it cannot be read.
-async fn result(cx: &Context, experiment: &str) -> Result<v1::ExperimentResult> {
+pub async fn result(cx: &Context, experiment: &str) -> Result<v1::ExperimentResult> {
     let name = cx.name("experiments", key_of(experiment));
     let status = cx.optional(v1::GetExperimentStatusRequest { name }).await?.unwrap_or_default();
     Ok(fallback::of_status(&status).into_owned())
@@ -51,15 +51,8 @@ pub fn caution(result: &v1::ExperimentResult, variant: &str) -> Markup {
     html! { @if let Some(caution) = format::caution(result, variant) {
         section.banner.warning {
             h3 { (format::reading_title(caution.reading)) ": " (ui::chip(variant)) }
-            @for line in &caution.lines { p { (ui::verbatim(line)) } }
+            @for line in &caution.lines { p { (ui::prose(line)) } }
         }
-    } }
-}
-
-/// The same in one line.
-pub fn short_caution(result: &v1::ExperimentResult, variant: &str) -> Markup {
-    html! { @if let Some(caution) = format::caution(result, variant) {
-        br; strong { (format::reading_title(caution.reading)) ". " } (ui::verbatim(&caution.lines.join(" ")))
     } }
 }
 

@@ -4,28 +4,37 @@ use featureops_text::rule::describe_rule;
 
 use crate::pages::prelude::*;
 
-pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
-    let uplift = cx.optional(v1::GetUpliftRequest { name: cx.resource() }).await?.unwrap_or_default();
+/// Formats a difference in the primary metric.
+type Format = fn(f64) -> String;
+
+pub async fn read(cx: &Context) -> Result<v1::Uplift> {
+    Ok(cx.optional(v1::GetUpliftRequest { name: cx.resource() }).await?.unwrap_or_default())
+}
+
+pub fn is_training(uplift: &v1::Uplift) -> bool {
+    use v1::training_run::State;
+    uplift.run.as_ref().is_some_and(|run| matches!(run.state(), State::Queued | State::Running))
+}
+
+pub fn show(cx: &Context, experiment: &v1::Experiment, uplift: &v1::Uplift, format: Format) -> Markup {
     let treatments = experiment.arms.iter().skip(1).map(|arm| (&arm.variant, &arm.variant));
-    Ok(html! {
-        @if let Some(found) = &uplift.report { (report(found)) }
+    html! {
+        @if let Some(found) = &uplift.report { (report(found, format)) }
         (card("Find out whom a variant helps", html! {
             @if let Some(run) = uplift.run.as_ref().filter(|run| run.state() != v1::training_run::State::Promoted) {
                 p { (ui::state(run.state().as_str_name())) " " (run.message) }
             }
-            @if experiment.dimensions.is_empty() {
-                (ui::empty("This experiment records no user attributes", "Name segment attributes when you create the next one."))
-            } @else { (cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
-                p.muted { "The model learns from " (experiment.dimensions.join(", ")) ". It does not change traffic." }
+            (cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
+                p.muted { "An uplift model looks at all recorded attributes together. It does not change traffic." }
                 div.fields {
                     (cx.field("treatment", "Treatment").select(treatments))
                     (cx.field("groups", "Check fairness across").hint("Attributes, separated by commas."))
                     (cx.field("cost", "Cost per treated user").kind("number").hint("In the unit of the primary metric."))
                 }
                 div.actions { (submit("train", "Train model", "primary")) }
-            } })) }
+            } }))
         }))
-    })
+    }
 }
 
 pub async fn train(cx: &Context) -> Result<Outcome> {
@@ -41,7 +50,7 @@ pub async fn train(cx: &Context) -> Result<Outcome> {
         .and(cx.done("Training started"))
 }
 
-fn report(report: &v1::UpliftReport) -> Markup {
+fn report(report: &v1::UpliftReport, format: Format) -> Markup {
     let title = if report.heterogeneity {
         "The effect differs between users"
     } else {
@@ -56,32 +65,32 @@ fn report(report: &v1::UpliftReport) -> Markup {
         (card(&format!("Effect of {} on {}", report.treatment, report.outcome), html! {
             dl.facts {
                 (fact("Users", text::count(report.users.into())))
-                (fact("Average effect", text::estimate(bounds(report.average_effect), text::number)))
-                (fact("Gain from targeting", text::estimate(bounds(report.targeting_gain), text::number)))
+                (fact("Average effect", text::estimate(bounds(report.average_effect), format)))
+                (fact("Gain from targeting", text::estimate(bounds(report.targeting_gain), format)))
                 (fact("Qini coefficient", text::estimate([report.qini_lower, report.qini, report.qini_upper], text::number)))
             }
-            (groups("By predicted effect", &report.quintiles))
+            (groups("By predicted effect", &report.quintiles, format))
         }))
         @if report.heterogeneity { (card("Whom to target", html! {
-            (groups("Segment", &report.segments))
+            (groups("Segment", &report.segments, format))
             @if !report.rules.is_empty() { h3 { "Suggested rules" } (ui::command(&report.rules.iter().map(describe_rule).collect::<Vec<_>>().join("\n"))) }
             (table(&["Trait", "#Most responsive fifth", "#Others"], traits, ""))
         })) }
         @for fairness in &report.fairness { (card(&format!("Fairness by {}", fairness.attribute), html! {
             @for warning in &fairness.warnings { p.banner.warning { (warning) } }
-            (groups("Group", &fairness.groups))
+            (groups("Group", &fairness.groups, format))
         })) }
     }
 }
 
-fn groups(heading: &str, groups: &[v1::UpliftSegment]) -> Markup {
+fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format) -> Markup {
     let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.effect)));
     let rows = groups.iter().map(|group| {
         let effect = bounds(group.effect);
         row![
             group.name,
             text::count(group.users.into()),
-            text::estimate(effect, text::number),
+            text::estimate(effect, format),
             chart::interval(effect, scale, Tone::Info),
             text::percent(group.targeted)
         ]

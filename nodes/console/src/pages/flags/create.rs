@@ -25,10 +25,41 @@ pub fn show(cx: &Context) -> Page {
         div.stack data-when="type" data-is="2 3 4" { (variant_fields(cx, variants, "The first is the default and the safe variant.")) }
         div.fields { (cx.field("owner", "Owner").example("payments")) (cx.field("tags", "Tags").example("web, checkout")) }
         (super::settings::client_field(cx, false))
+        @if let others @ [_, ..] = editable_others(cx).as_slice() {
+            (cx.checkbox("everywhere", "on", &format!("Also create it in {}", others.join(", ")), true))
+        }
         div.actions { (submit("create", "Create flag", "primary")) a.button data-discard href=(cx.url("flags")) { "Cancel" } }
     });
     Page::new("Create flag", html! { div.narrow { (card("", form)) } })
         .summary("A boolean flag starts off. You can add targeting next.")
+}
+
+fn editable_others(cx: &Context) -> Vec<&str> {
+    let others =
+        cx.caller.environments.iter().filter(|id| **id != cx.environment && cx.may_in(Role::Edit, id));
+    others.map(String::as_str).collect()
+}
+
+/// Creates the flag in the other environments that lack it. Returns those where that failed, with the cause.
+async fn create_elsewhere(cx: &Context, flag: &v1::Flag) -> Vec<String> {
+    let mut failures = Vec::new();
+    for id in editable_others(cx) {
+        let name = format!("environments/{id}/flags/{}", key_of(&flag.name));
+        let created = match check_free(cx, &name).await {
+            Ok(()) => cx
+                .write(v1::SetFlagRequest {
+                    flag: Some(v1::Flag { name, ..flag.clone() }),
+                    ..Default::default()
+                })
+                .await
+                .map(drop),
+            taken => taken,
+        };
+        let failure = created.err().filter(|status| status.code() != tonic::Code::AlreadyExists);
+        failures
+            .extend(failure.map(|status| format!("{id} ({})", status.code().description().to_lowercase())));
+    }
+    failures
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
@@ -63,13 +94,21 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         &flag,
     );
     let taken = check_free(cx, &flag.name).await;
-    let change =
-        Change::new(cx, [Operation::SetFlag(v1::SetFlagRequest { flag: Some(flag), ..Default::default() })])?;
+    let change = Change::new(
+        cx,
+        [Operation::SetFlag(v1::SetFlagRequest { flag: Some(flag.clone()), ..Default::default() })],
+    )?;
     // After a double click, the key is taken by this very form.
     if taken.is_err() && !change.was_submitted(cx).await? {
         taken?;
     }
-    change.submit(cx, &format!("flags/{key}"), "Flag created").await
+    let mut outcome = change.submit(cx, &format!("flags/{key}"), "Flag created").await?;
+    if let (Outcome::Done { notice, .. }, Some(_)) = (&mut outcome, cx.form.get("everywhere"))
+        && let failures @ [_, ..] = create_elsewhere(cx, &flag).await.as_slice()
+    {
+        *notice = format!("{notice}. It was not created in {}", failures.join(", "));
+    }
+    Ok(outcome)
 }
 
 /// `SetFlag` alone would replace a flag with the same key.

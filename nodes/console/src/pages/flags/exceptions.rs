@@ -2,9 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use super::sentences;
+use super::targeting::editable;
 use crate::form::Form;
 use crate::pages::conditions::values::{item_text, items};
 use crate::pages::prelude::*;
+
+/// Users whom the sentence about overrides names.
+const NAMED_MAX: usize = 5;
 
 fn texts(field: &str, text: &str) -> Result<Vec<String>> {
     Ok(items(text).map_err(|problem| invalid(field, problem))?.into_iter().map(|item| item.text).collect())
@@ -83,27 +88,59 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             .await?
             .flags;
     }
+    let is_edited = |action: &str, is_same: bool| cx.is_editing() && (cx.action() == action || !is_same);
     Ok(html! {
-        @if !forced.is_empty() { (card("Overrides", html! {
-            p.muted { "These users get a variant whatever the rules say, and take part in no experiment. Separate keys with commas or lines." }
-            @for (variant, users) in &forced {
-                (hidden("forced_variant", variant))
-                label.field { span { "Always " (variant) " for" } textarea name="forced" rows="1" { (ui::area_text(users)) } }
-            }
-            (ui::field_error(cx.error_of("forced")))
-        })) }
-        @if !required.is_empty() { (card("Prerequisites", html! {
-            p.muted { "Users for whom one of these does not hold get the default variant. Clear a flag to remove it." }
-            (ui::suggestions("flags", others.iter().map(|other| key_of(&other.name)).filter(|key| *key != cx.key())))
-            @for (key, variants) in &required { div.fields {
-                label.field { span { "Required flag" } input name="required_flag" value=(key) list="flags" autocomplete="off"; }
-                label.field { span { "Must serve" } input name="required_variants" value=(variants); }
-            } }
-            (ui::field_error(cx.error_of("prerequisites")))
-        })) }
-        div.actions {
-            @if forced.is_empty() { (submit("add-override", "+ Override users", "quiet")) }
-            (submit("add-prerequisite", "+ Add prerequisite", "quiet"))
+        @if !forced.is_empty() {
+            @let typed = if cx.is_editing() { overrides(&cx.form).ok() } else { Some(flag.forced.clone()) };
+            (editable(cx, is_edited("add-override", typed.as_ref() == Some(&flag.forced)), overrides_line(flag, &typed.unwrap_or_default()), html! {
+                p.muted { "These users get a variant whatever the rules say, and take part in no experiment. Separate keys with commas or lines." }
+                @for (variant, users) in &forced {
+                    (hidden("forced_variant", variant))
+                    label.field { span { "Always " (variant) " for" } textarea name="forced" rows="1" { (ui::area_text(users)) } }
+                }
+                (ui::field_error(cx.error_of("forced")))
+            }))
+        }
+        @if !required.is_empty() {
+            @let is_same = prerequisites(&cx.form).is_ok_and(|typed| typed == flag.prerequisites);
+            (editable(cx, is_edited("add-prerequisite", is_same), prerequisites_line(flag, &required), html! {
+                p.muted { "Users for whom one of these does not hold get the default variant. Clear a flag to remove it." }
+                (ui::suggestions("flags", others.iter().map(|other| key_of(&other.name)).filter(|key| *key != cx.key())))
+                @for (key, variants) in &required { div.fields {
+                    label.field { span { "Required flag" } input name="required_flag" value=(key) list="flags" autocomplete="off"; }
+                    label.field { span { "Must serve" } input name="required_variants" value=(variants); }
+                } }
+                (ui::field_error(cx.error_of("prerequisites")))
+            }))
         }
     })
+}
+
+fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Markup {
+    let named: Vec<&str> = forced.keys().take(NAMED_MAX).map(String::as_str).collect();
+    let who = html! {
+        strong { (text::plural(forced.len() as u64, "listed user")) }
+        small { (named.join(", ")) @if forced.len() > NAMED_MAX { " and others" } }
+    };
+    let gets = html! { @for variant in flag.variants.keys() {
+        @let users = forced.values().filter(|own| *own == variant).count();
+        @if users > 0 { (sentences::variant(flag, variant)) @if users < forced.len() { " (" (users) ") " } }
+    } };
+    sentences::line("", who, gets)
+}
+
+fn prerequisites_line(flag: &v1::Flag, required: &[(String, String)]) -> Markup {
+    let who = html! { @for (index, (key, variants)) in required.iter().enumerate() {
+        @if index == 0 { "Unless " } @else { " and " } strong { (key) " serves " (variants) }
+    } };
+    sentences::line("", who, sentences::variant(flag, flag.default_variant()))
+}
+
+pub fn buttons(cx: &Context, flag: &v1::Flag) -> Markup {
+    let has_overrides =
+        if cx.is_editing() { cx.form.get("forced").is_some() } else { !flag.forced.is_empty() };
+    html! {
+        @if !has_overrides && cx.action() != "add-override" { (submit("add-override", "+ Override users", "quiet")) }
+        (submit("add-prerequisite", "+ Add prerequisite", "quiet"))
+    }
 }

@@ -1,45 +1,86 @@
-//! Flag search.
+//! The list of flags, with each one's status in several environments.
 
-use v1::list_flag_matches_request::Filter;
+use v1::list_flag_matches_request::{Filter, Order};
+use v1::list_flag_matches_response::Summary;
 
+use super::{bulk, switch};
 use crate::pages::prelude::*;
 use crate::pages::{changes, create_button};
 
-pub async fn matches(cx: &Context) -> Result<v1::ListFlagMatchesResponse> {
-    let (query, filter) = (cx.form.text("q"), cx.form.choice("filter"));
-    cx.read(v1::ListFlagMatchesRequest {
+/// Columns, the current environment's included.
+const ENVIRONMENTS_MAX: usize = 3;
+const FILTERS: [(Filter, &str); 6] = [
+    (Filter::Unspecified, "All"),
+    (Filter::RollingOut, "Rolling out"),
+    (Filter::InExperiment, "In an experiment"),
+    (Filter::Tripped, "Rolled back"),
+    (Filter::Off, "Off"),
+    (Filter::Archived, "Archived"),
+];
+const ORDERS: [(Order, &str); 4] = [
+    (Order::Unspecified, "By key"),
+    (Order::RecentlyChanged, "Recently changed"),
+    (Order::MostUsed, "Most used"),
+    (Order::LeastUsed, "Least used"),
+];
+
+fn request(cx: &Context) -> v1::ListFlagMatchesRequest {
+    v1::ListFlagMatchesRequest {
         parent: cx.parent(),
-        query,
-        filter,
+        query: cx.form.text("q"),
+        filter: cx.form.choice("filter"),
         page_size: PAGE_SIZE,
         page_token: cx.page_token(),
         owner: cx.form.text("owner"),
         tag: cx.form.text("tag"),
-    })
-    .await
+        order: cx.form.choice("sort"),
+        skip: cx.form.choice("skip").unsigned_abs(),
+        summaries: false,
+    }
+}
+
+pub async fn matches(cx: &Context) -> Result<v1::ListFlagMatchesResponse> {
+    cx.read(request(cx)).await
+}
+
+/// The current environment, then production, then others.
+fn environments(cx: &Context) -> Vec<&str> {
+    let mut others: Vec<&str> =
+        cx.caller.environments.iter().map(String::as_str).filter(|id| *id != cx.environment).collect();
+    others.sort_by_key(|id| *id != featureops_proto::internal::PRODUCTION);
+    [cx.environment.as_str()].into_iter().chain(others).take(ENVIRONMENTS_MAX).collect()
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let found = matches(cx).await?;
-    let (schedules, requests) = (changes::schedules(cx, "").await?, changes::pending(cx, "").await?);
-    let status = |flag: &v1::Flag| {
-        let key = key_of(&flag.name);
-        html! {
-            (super::status(cx, flag))
-            @if let Some(next) = schedules.iter().find(|schedule| schedule.flag == key) { small { "Changes " (cx.time(next.time)) } }
-            @if requests.iter().any(|change| change.flags.iter().any(|own| own == key)) { small { "Awaiting approval" } }
-        }
-    };
+    let found = cx.read(v1::ListFlagMatchesRequest { summaries: true, ..request(cx) }).await?;
     let choice = |name: &str, any: &str, values: &[String]| {
         html! { @if !values.is_empty() { select name=(name) aria-label=(text::label(name)) {
             (ui::options([("", any)].into_iter().chain(values.iter().map(|value| (value.as_str(), value.as_str()))), cx.form.raw(name)))
         } } }
     };
-    let rows = found.flags.iter().map(|flag| {
-        let name = html! { (cx.link("flags", &flag.name)) @for tag in flag.tags.iter().take(3) { " " span.tag { (tag) } } };
-        row![ui::titled(name, &flag.description), status(flag), serving(flag), flag.owner, cx.time(flag.update_time)]
-    });
-    let empty = if ["q", "owner", "tag"].iter().all(|name| cx.form.raw(name).is_empty())
+    let controls = html! {
+        (choice("owner", "Any owner", &found.owners))
+        (choice("tag", "Any tag", &found.tags))
+        select name="sort" aria-label="Order" { (ui::options(ORDERS.map(|(order, label)| (order as i32, label)), cx.form.raw("sort"))) }
+    };
+    let content = html! {
+        (cx.search_with("Search by key, description, owner or tag", controls))
+        @if found.flags.is_empty() { (card("", empty(cx))) } @else { (selectable(cx, &found).await?) }
+        (pager(cx, &found))
+        @if !found.elsewhere.is_empty() { p.muted {
+            "Only in other environments: "
+            @for key in &found.elsewhere { (cx.link("flags", key)) " " }
+        } }
+    };
+    Ok(Page::new("Flags", content)
+        .summary(format!("{} in {}", text::plural(found.total, "flag"), cx.environment))
+        .tabs(cx.filters(&FILTERS.map(|(filter, label)| (filter.into(), label))))
+        .actions(html! { @if cx.may(Role::Edit) { a.button href=(cx.url("import")) { "Import" } } (create_button(cx, "flags", "Create flag")) })
+        .live())
+}
+
+fn empty(cx: &Context) -> Markup {
+    if ["q", "owner", "tag", "skip"].iter().all(|name| cx.form.raw(name).is_empty())
         && cx.form.choice("filter") == 0
     {
         ui::empty(
@@ -48,24 +89,77 @@ pub async fn show(cx: &Context) -> Result<Page> {
         )
     } else {
         ui::empty("No flags match", html! { a href=(cx.url("flags")) { "Clear the search and filter" } })
+    }
+}
+
+/// The table, in the form that acts on its selected rows.
+async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result<Markup> {
+    let (schedules, requests) = (changes::schedules(cx, "").await?, changes::pending(cx, "").await?);
+    let (environments, may_select) = (
+        environments(cx),
+        cx.has_changes() && cx.may(Role::Edit) && cx.form.choice("filter") != Filter::Archived as i32,
+    );
+    let coming = |key: &str| {
+        html! {
+            @if let Some(next) = schedules.iter().find(|schedule| schedule.flag == key) { small { "Changes " (cx.time(next.time)) } }
+            @if requests.iter().any(|change| change.flags.iter().any(|own| own == key)) { small { "Awaiting approval" } }
+        }
     };
-    let content = html! {
-        (cx.search_with("Search by key, description, owner or tag", html! { (choice("owner", "Any owner", &found.owners)) (choice("tag", "Any tag", &found.tags)) }))
-        (card("", table(&["Flag", "Status", "Serving", "Owner", "Updated"], rows, empty)))
-        (cx.pager(&found.next_page_token))
-    };
-    let filters = [
-        (Filter::Unspecified, "All"),
-        (Filter::InExperiment, "In an experiment"),
-        (Filter::Tripped, "Rolled back"),
-        (Filter::Off, "Off"),
-        (Filter::Archived, "Archived"),
-    ];
-    Ok(Page::new("Flags", content)
-        .summary(format!("{} in {}", text::plural(found.total, "flag"), cx.environment))
-        .tabs(cx.filters(&filters.map(|(filter, label)| (filter.into(), label))))
-        .actions(html! { @if cx.may(Role::Edit) { a.button href=(cx.url("import")) { "Import" } } (create_button(cx, "flags", "Create flag")) })
-        .live())
+    let rows = found.flags.iter().zip(&found.summaries).map(|(flag, summary)| {
+        let key = key_of(&flag.name);
+        let status = |id: &&str| html! {
+            @match summary.statuses.get(*id) {
+                Some(status) => div.status { (switch::toggle(cx, id, key, status)) (super::badge(status)) },
+                None if *id == cx.environment => (super::status(cx, flag)),
+                None => a.muted href=(url_in(id, &format!("flags/{key}"), &[])) { "Not there" },
+            }
+            @if *id == cx.environment { (coming(key)) }
+        };
+        let name = html! { div.selectable {
+            @if may_select { label.check { input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) }; } }
+            div { (cx.link("flags", key)) @for tag in flag.tags.iter().take(3) { " " span.tag { (tag) } } small.clipped { (flag.description) } }
+        } };
+        let last = row![usage(cx, summary), ui::titled(cx.time(flag.update_time), &flag.owner)];
+        [name].into_iter().chain(environments.iter().map(status)).chain(last).collect()
+    });
+    let headings = [&["Flag"], &environments[..], &["#Evaluations, 7 days", "#Changed"]].concat();
+    Ok(html! { form.stack data-sheet action="/console/bulk/flags" {
+        (hidden("env", &cx.environment))
+        (card("", table(&headings, rows, "")))
+        @if may_select { div.bulk {
+            button.quiet type="button" data-select-all data-needs-script hidden { "Select all" }
+            input name="tags" aria-label="Tag to add or remove" placeholder="Tag" autocomplete="off";
+            button name="do" value="tag" { "Add tag" }
+            button name="do" value="untag" { "Remove tag" }
+            button.danger name="do" value="archive" { "Archive" }
+        } }
+    } })
+}
+
+fn usage(cx: &Context, summary: &Summary) -> Markup {
+    html! { @match &summary.usage {
+        None => (text::MISSING),
+        Some(usage) if usage.evaluations > 0 => (text::count(usage.evaluations)),
+        // Clients that read all flags at once may use it.
+        Some(usage) if usage.hidden_clients => span.muted { "None counted" },
+        Some(usage) if usage.last_use_time.is_some() => span.muted { "Last " (cx.time(usage.last_use_time)) },
+        Some(_) => span.muted { "None" },
+    } }
+}
+
+fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
+    if !cx.page_token().is_empty() {
+        return cx.pager(&found.next_page_token);
+    }
+    let first = u64::from(request(cx).skip);
+    let end = first + found.flags.len() as u64;
+    let kept = ["q", "filter", "owner", "tag", "sort"].map(|name| (name, cx.form.raw(name)));
+    let url = |skip: u64| cx.url_with("flags", &[&kept[..], &[("skip", &skip.to_string())]].concat());
+    html! { @if !found.flags.is_empty() && (first > 0 || end < found.total) { div.actions.end {
+        span.muted { (text::count(first + 1)) " to " (text::count(end)) " of " (text::count(found.total)) }
+        @if first > 0 { a.button href=(url(first.saturating_sub(PAGE_SIZE.unsigned_abs().into()))) rel="prev" { "Previous page" } }
+        @if end < found.total { a.button href=(url(end)) rel="next" { "Next page" } }
+    } } }
 }
 
 /// What users get who match no rule's conditions, and how many rules serve others.

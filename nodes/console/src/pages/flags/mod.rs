@@ -1,15 +1,19 @@
-//! One flag: its heading, tabs and kill switch.
+//! One flag: its heading, environments, tabs and kill switch.
 
+pub mod bulk;
 pub mod create;
 mod exceptions;
 mod explain;
 mod history;
 pub mod list;
 mod pending;
+pub mod release;
 mod review;
-mod rollout;
+pub mod rollout;
 mod rule_form;
+mod sentences;
 mod settings;
+pub mod switch;
 mod targeting;
 mod usage;
 
@@ -36,19 +40,25 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let tabs = [
         ("", "Targeting"),
         ("/guardrails", "Guardrails"),
-        ("/environments", "Environments"),
         ("/usage", "Usage"),
+        ("/environments", "Compare"),
         ("/explain", "Test a user"),
         ("/history", "History"),
         ("/settings", "Settings"),
     ];
-    let page =
-        Page::new(cx.key(), html! { (warnings(cx, &flag)) (rollout::show(cx, &flag).await?) (pending::show(cx, &flag).await?) (content) })
-            .status(status(cx, &flag))
-            .summary(&flag.description)
-            .actions(actions(cx, &flag))
-            .tabs(cx.tabs(&tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label))))
-            .live();
+    let tabs = tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label));
+    let content = html! {
+        (warnings(cx, &flag).await?)
+        @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) }
+        (pending::show(cx, &flag).await?)
+        (content)
+    };
+    let page = Page::new(cx.key(), content)
+        .status(status(cx, &flag))
+        .summary(&flag.description)
+        .actions(actions(cx, &flag).await?)
+        .tabs(html! { (environments::tabs(cx).await?) (cx.tabs(&tabs)) })
+        .live();
     Ok(if cx.segment(2) == "explain" { page.result_last() } else { page })
 }
 
@@ -114,55 +124,77 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
+    badge(&featureops_evaluation::lint::status(flag, cx.now_ms))
+}
+
+pub fn badge(status: &v1::FlagStatus) -> Markup {
     use v1::flag_status::Kind;
-    let status = featureops_evaluation::lint::status(flag, cx.now_ms);
     let tone = match status.kind() {
         Kind::Off | Kind::Archived | Kind::Unspecified => Tone::Neutral,
         Kind::On => Tone::Good,
         Kind::RolledBack => Tone::Bad,
         Kind::Share | Kind::Targeted | Kind::RollingOut | Kind::InExperiment => Tone::Info,
     };
-    ui::badge(tone, &featureops_text::internal::review::status(&status))
+    ui::badge(tone, &featureops_text::internal::review::status(status))
 }
 
-fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
-    html! { @if !flag.archived {
+async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    Ok(html! { @if !flag.archived {
         a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
-        @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.trip.is_none() && flag.rollout_basis_points.is_none() {
-            @if cx.caller.feature_level >= 6 { (rollout::start_dialog(cx, flag)) }
-            a.button href=(cx.url_with("new/experiments", &[("flag", cx.key())])) { "Create experiment" }
+        @if flag.trip.is_some() { (resume_button(cx, flag)) } @else {
+            @if cx.may(Role::Operate) { (kill_switch(cx, flag)) }
+            (switch::button(cx, flag))
+            @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
         }
-        @if cx.may(Role::Operate) && flag.trip.is_some() {
-            (cx.confirm("resume", "Resume", "primary", html! { p { "The flag's rules and experiment apply again." } @if flag.allocation.as_ref().is_some_and(|own| !own.salt.is_empty()) { p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) } } (cx.field("reason", "Reason").required().hint(if cx.requires_approval { "Nothing changes until another person approves." } else { "" })) }))
-        } @else if cx.may(Role::Operate) {
-            (cx.confirm("trip", "Kill switch", "danger", html! {
-                @if let Some(safe) = &flag.safe_variant {
-                    p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " until a person resumes the flag." }
-                } @else if cx.requires_approval && cx.caller.feature_level >= 6 {
-                    p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the default in their code." }
-                } @else {
-                    p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
-                }
-                (cx.field("reason", "Reason").required())
-            }))
-        }
-    } }
+    } })
 }
 
-fn warnings(cx: &Context, flag: &v1::Flag) -> Markup {
-    html! {
+pub fn resume_button(cx: &Context, flag: &v1::Flag) -> Markup {
+    html! { @if cx.may(Role::Operate) { (cx.confirm("resume", "Resume", "primary", html! {
+        p { "The rules of " (ui::chip(cx.key())) " apply again." @if flag.rollout_basis_points.is_some() { " Its rollout starts from the first stage." } }
+        @if flag.allocation.as_ref().is_some_and(|own| !own.salt.is_empty()) {
+            p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) }
+        }
+        (cx.field("reason", "Reason").required().hint(if cx.requires_approval { "Nothing changes until another person approves." } else { "" }))
+    })) } }
+}
+
+fn kill_switch(cx: &Context, flag: &v1::Flag) -> Markup {
+    cx.confirm("trip", "Kill switch", "danger", html! {
+        @if let Some(safe) = &flag.safe_variant {
+            p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " at once, until a person resumes the flag. It needs no approval." }
+        } @else if cx.requires_approval && cx.caller.feature_level >= 6 {
+            p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the default in their code." }
+        } @else {
+            p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
+        }
+        (cx.field("reason", "Reason").required())
+    })
+}
+
+/// Why a flag serves its safe variant, and who decided so.
+pub async fn trip_reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
+    let decision = match trip.decision.as_str() {
+        "" => None,
+        name => cx.optional(v1::GetDecisionRequest { name: cx.name("decisions", key_of(name)) }).await?,
+    };
+    Ok(html! {
+        p { (decision.as_ref().map_or_else(|| trip.reason.clone(), super::decisions::reason)) }
+        p {
+            "Rolled back by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
+            @if decision.is_some() { a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" } }
+        }
+    })
+}
+
+async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    Ok(html! {
         @if let Some(trip) = &flag.trip {
-            (ui::banner(Tone::Bad, &format!("Everyone gets the safe variant, {}", flag.safe_variant()), html! {
-                p { (text::rounded(&trip.reason)) }
-                p {
-                    "Tripped by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
-                    @if !trip.decision.is_empty() { a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" } }
-                }
-            }))
+            (ui::banner(Tone::Bad, &format!("Everyone gets the safe variant, {}", flag.safe_variant()), trip_reason(cx, trip).await?))
         }
         @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the default in their code. Restore a version from its history to bring it back.")) }
         @if !flag.warnings.is_empty() { (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings))) }
-    }
+    })
 }
 
 /// The flag's variants as choices, after one for none.

@@ -5,7 +5,7 @@ use v1::schedule::{Action, State};
 use crate::pages::changes;
 use crate::pages::prelude::*;
 
-/// How long a failed schedule stays on its flag's page.
+/// How long a failed schedule or a rejected change stays on its flag's page.
 const FAILURE_SECONDS: i64 = 7 * 86_400;
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
@@ -26,7 +26,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     });
     schedules.sort_by_key(|schedule| schedule.time.map(|time| time.seconds));
     let requested = requests.iter().map(|change| {
-        let when = change.apply_time.map_or_else(|| "On approval".to_owned(), |time| text::utc(Some(time)));
+        let when = change.apply_time.map_or_else(|| html! { "On approval" }, |time| text::moment(Some(time)));
         row![
             ui::titled(changes::link(cx, change), &change.reason),
             when,
@@ -38,15 +38,34 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let scheduled = schedules.iter().map(|schedule| {
         let is_pending = schedule.state() == State::Pending;
         let cancel = html! { @if is_pending && cx.may(Role::Edit) { (cx.confirm("unschedule", "Cancel change", "quiet", html! {
-            (hidden("schedule", key_of(&schedule.name))) p { "The change on " (text::utc(schedule.time)) " will not happen. Neither will the other parts of its change request." }
+            (hidden("schedule", key_of(&schedule.name))) p { "The change on " (text::moment(schedule.time)) " will not happen. Neither will the other parts of its change request." }
         })) } };
         let state = ui::titled(ui::state(if is_pending { "scheduled" } else { "failed" }), ui::prose(&schedule.reason));
-        row![describe(flag, schedule), text::utc(schedule.time), state, text::author(schedule.author.as_ref()), cancel]
+        row![describe(flag, schedule), text::moment(schedule.time), state, text::author(schedule.author.as_ref()), cancel]
     });
     let rows: Vec<_> = requested.chain(scheduled).collect();
-    Ok(
-        html! { @if !rows.is_empty() { (card("Pending changes", table(&["Change", "When", "Status", "By", "#Actions"], rows, ""))) } },
-    )
+    Ok(html! {
+        (rejection(cx).await?)
+        @if !rows.is_empty() { (card("Pending changes", table(&["Change", "When", "Status", "By", "#Actions"], rows, ""))) }
+    })
+}
+
+/// Says so if the flag's latest change was rejected in the last days.
+async fn rejection(cx: &Context) -> Result<Markup> {
+    let request = v1::ListChangesRequest {
+        parent: cx.parent(),
+        flag: cx.key().to_owned(),
+        page_size: 1,
+        ..Default::default()
+    };
+    let latest = cx.optional(request).await?.and_then(|page| page.changes.into_iter().next());
+    let is_news = |change: &v1::ChangeRequest| {
+        change.state() == v1::change_request::State::Rejected
+            && change.review_time.is_some_and(|time| cx.now_ms / 1_000 - time.seconds < FAILURE_SECONDS)
+    };
+    Ok(html! { @if let Some(change) = latest.filter(is_news) { p.banner.neutral { span {
+        (text::author(change.reviewer.as_ref())) " rejected " (changes::link(cx, &change)) " " (cx.time(change.review_time)) ". " (change.comment)
+    } } } })
 }
 
 /// The author's description, above what the schedule writes.

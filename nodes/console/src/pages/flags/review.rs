@@ -73,19 +73,23 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
     Ok(Outcome::Show(html! {}))
 }
 
-/// The form around an editor's fields and their [`panel`].
-pub fn editor(cx: &Context, current: &v1::Flag, fields: Markup, review: Markup) -> Markup {
+/// The form around an editor's fields. Its [`panel`] stays in view beside them, in place of `aside`.
+pub fn editor(cx: &Context, current: &v1::Flag, fields: Markup, review: Markup, aside: Markup) -> Markup {
     let is_editable = cx.may(Role::Edit) && !current.archived;
     cx.editor(
         "review",
         html! {
             (hidden("base", if cx.is_editing() { cx.form.raw("base") } else { &current.etag }))
-            fieldset.stack disabled[!is_editable] { (fields) }
-            @if is_editable { div.actions {
-                (submit("review", "Review changes", if review.0.is_empty() { "primary" } else { "" }))
-                a.button.quiet data-discard href=(cx.url(&cx.path)) { "Discard" }
-            } }
-            (review)
+            div.columns.with-aside {
+                fieldset.stack disabled[!is_editable] { (fields) }
+                div.stack.beside {
+                    @if is_editable { div.actions.pending {
+                        (submit("review", "Review changes", ""))
+                        a.button.quiet data-discard href=(cx.url(&cx.path)) { "Discard" }
+                    } }
+                    @if review.0.is_empty() { (aside) } @else { (review) }
+                }
+            }
         },
     )
 }

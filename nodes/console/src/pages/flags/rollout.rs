@@ -5,23 +5,53 @@ use featureops_text::internal::review::parse_stages;
 use v1::change_rollout_request::Action;
 use v1::rollout::State;
 
-use super::change;
+use super::{change, release};
+use crate::pages::metrics;
 use crate::pages::prelude::*;
 
-pub fn start_dialog(cx: &Context, flag: &v1::Flag) -> Markup {
-    cx.confirm("rollout-start", "Roll out", "", html! {
-        p { "Each stage waits until errors and latency show no gross harm. A guardrail rolls the flag back if they do." }
-        div.fields {
-            (cx.field("rollout_variant", "Variant to roll out").select(super::variant_choices(flag, "The one that means on")))
-            (cx.field("rollout_stages", "Stages (%)").example("1, 5, 25, 50, 100").hint("A stage may have a time, as 25:2h."))
-        }
-        (cx.field("rollout_audience", "Only for").example(r#"country = "DE""#))
-        (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))
-        (change::reason(cx))
-    })
+/// Of the gate's checks, which come with those that have not passed first.
+const CHECKS_MAX: usize = 4;
+
+/// The guardrails that a rollout of this flag gets without being asked.
+async fn standing_guardrails(cx: &Context) -> Result<Vec<v1::GuardRule>> {
+    let settings = cx.optional(v1::GetGuardSettingsRequest { parent: cx.parent() }).await?;
+    let own = cx.optional(v1::GetGuardRequest { name: cx.name("guards", cx.key()) }).await?;
+    Ok(settings
+        .into_iter()
+        .flat_map(|own| own.effective_rules)
+        .chain(own.into_iter().flat_map(|own| own.rules))
+        .collect())
 }
 
-fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
+pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let (standing, metrics) = (standing_guardrails(cx).await?, metrics::all(cx).await?);
+    let watched: Vec<String> = standing.iter().map(wording::name).collect();
+    let (label, none) = if standing.is_empty() {
+        ("Metric to watch", "Choose…")
+    } else {
+        ("Another metric to watch", "None")
+    };
+    let keys = metrics.iter().map(|metric| (key_of(&metric.name), key_of(&metric.name)));
+    Ok(cx.post(html! {
+        @if standing.is_empty() {
+            p { "No traces of requests arrive in " (cx.environment) ". Choose a metric to watch instead, or " a href=(cx.url("connect/events")) { "send telemetry" } "." }
+        } @else {
+            p { "Watches " (watched.join(", ")) "." }
+        }
+        div.fields {
+            (cx.field("rollout_guardrail", label).select([("", none)].into_iter().chain(keys)))
+            (cx.field("rollout_stages", "Stages (%)").example("1, 5, 25, 50, 100").hint("A stage may have a time, as 25:2h."))
+            (release::variant_field(cx, flag, "rollout_variant"))
+        }
+        (release::audience_fields(cx, "rollout_audience", "rollout_by"))
+        (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))
+        (change::reason(cx))
+        @if cx.action() == "rollout-start" { (ui::field_error(cx.unplaced_error("rollout_"))) }
+        (release::buttons(submit("rollout-start", "Start rollout", "primary")))
+    }))
+}
+
+pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
     let button = |action: &str, label: &str| cx.post(submit(action, label, ""));
     html! { @if cx.may(Role::Edit) || cx.may(Role::Operate) { div.actions {
         @if rollout.state() == State::Running { (button("rollout-pause", "Pause rollout")) }
@@ -38,70 +68,107 @@ fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
     } } }
 }
 
-/// Nothing unless the flag has a rollout that has not ended.
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    if flag.rollout_basis_points.is_none() {
-        return Ok(html! {});
-    }
-    let rollout = cx.read(v1::GetRolloutRequest { name: cx.name("rollouts", cx.key()) }).await?;
-    let status = rollout.status.clone().unwrap_or_default();
-    let stage = |stage: &v1::rollout::Stage| {
-        let tone = match stage.basis_points.cmp(&rollout.basis_points) {
-            std::cmp::Ordering::Less => Tone::Good,
-            std::cmp::Ordering::Equal => Tone::Info,
-            std::cmp::Ordering::Greater => Tone::Neutral,
-        };
-        ui::badge(tone, &text::share(stage.basis_points))
-    };
-    let checks = status.guard.iter().flat_map(|guard| &guard.gate).take(6).map(|check| {
+pub async fn of_flag(cx: &Context, key: &str) -> Result<v1::Rollout> {
+    cx.read(v1::GetRolloutRequest { name: cx.name("rollouts", key) }).await
+}
+
+/// The stages as a line, with the present one marked.
+pub fn stages(rollout: &v1::Rollout) -> Markup {
+    let is_stopped = rollout.state() == State::RolledBack;
+    let now = rollout
+        .stages
+        .iter()
+        .rposition(|stage| stage.basis_points <= rollout.basis_points)
+        .filter(|_| !is_stopped);
+    html! { ol.stages aria-label="Stages" { @for (index, stage) in rollout.stages.iter().enumerate() {
+        li.passed[Some(index) < now] aria-current=[(Some(index) == now).then_some("step")] {
+            strong { (text::share(stage.basis_points)) }
+            small { @if Some(index) < now { "Passed" } @else { (featureops_text::span::span_text(stage.seconds.into())) } }
+        }
+    } } }
+}
+
+/// What the rollout waits for, and until when.
+pub fn next_step(rollout: &v1::Rollout) -> Markup {
+    html! { @if let Some(status) = &rollout.status {
+        (ui::prose(&status.next_step)) "."
+        @if status.expected_time.is_some() { " This stage is expected to end on " (text::moment(status.expected_time)) "." }
+    } }
+}
+
+/// The stages, what they wait for, and the evidence so far.
+pub fn progress(rollout: &v1::Rollout) -> Markup {
+    let gate = rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.gate);
+    let checks = gate.clone().take(CHECKS_MAX).map(|check| {
         let rule = check.rule.clone().unwrap_or_default();
         let amount = |value: f64| {
             if check.events > 0.0 { wording::amount(&rule, value) } else { text::MISSING.to_owned() }
         };
         let verdict = if check.passed {
-            ui::badge(Tone::Good, "Excluded")
+            ui::badge(Tone::Good, "No gross harm")
         } else {
-            ui::badge(Tone::Warning, "Not excluded yet")
+            ui::badge(Tone::Neutral, "Needs more data")
         };
         row![
-            wording::name(&rule),
-            text::count(check.events.round() as u64),
-            amount(check.value),
+            text::sentence(&wording::name(&rule)),
             amount(check.expected),
+            amount(check.value),
+            text::count(check.events.round() as u64),
             verdict
         ]
     });
-    Ok(card(
-        "Rollout",
-        html! {
-            dl.facts {
-                (fact("Status", ui::state(rollout.state().as_str_name())))
-                (fact("Serves", html! {
-                    (ui::chip(&rollout.variant)) " to " (text::share(rollout.basis_points)) " of users"
-                    @if !rollout.conditions.is_empty() { " where " (words::conditions(&rollout.conditions)) }
-                    @if !rollout.earlier_rules.is_empty() { ", apart from those of earlier rules" }
-                }))
-                (fact("Stages", html! { @for own in &rollout.stages { (stage(own)) " " } }))
-                @if status.expected_time.is_some() { (fact("Stage ends", text::utc(status.expected_time))) }
-            }
-            p { (ui::verbatim(&status.next_step)) }
-            (table(&["Measure", "#Events", "#Variant", "#Control", "Gross harm"], checks, ""))
-            (buttons(cx, &rollout))
-        },
-    ))
+    let (control, variant) = (format!("#{}", rollout.control), format!("#{}", rollout.variant));
+    html! {
+        (stages(rollout))
+        p { (next_step(rollout)) }
+        (table(&["Guardrail", &control, &variant, "#Events", "Evidence"], checks, ""))
+        @if gate.clone().count() > CHECKS_MAX { small { "Checks that still need data come first. " (text::plural((gate.count() - CHECKS_MAX) as u64, "more check")) " not shown." } }
+    }
 }
 
-fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
+/// Nothing unless the flag has a rollout that has not ended.
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    if flag.rollout_basis_points.is_none() {
+        return Ok(html! {});
+    }
+    let rollout = of_flag(cx, cx.key()).await?;
+    Ok(html! { section.card {
+        div.heading {
+            div.title {
+                h2 {
+                    "Rollout of " (ui::chip(&rollout.variant))
+                    @if !rollout.conditions.is_empty() { " where " (words::conditions(&rollout.conditions)) }
+                }
+                (ui::state(rollout.state().as_str_name()))
+                @if !rollout.earlier_rules.is_empty() { small { "Earlier rules keep their users." } }
+            }
+            (buttons(cx, &rollout))
+        }
+        (progress(&rollout))
+    } })
+}
+
+async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
     let given = |field: &str| Some(cx.form.text(field)).filter(|text| !text.is_empty());
     let stages = given("rollout_stages").map(|text| parse_stages(&text)).transpose();
-    let conditions =
-        given("rollout_audience").map(|text| featureops_text::rule::parse_clause(&text)).transpose();
+    let guardrail = given("rollout_guardrail").map(|metric| v1::GuardRule { metric, ..Default::default() });
+    let by_time = cx.form.get("rollout_by_time").is_some();
+    if guardrail.is_none() && !by_time && standing_guardrails(cx).await?.is_empty() {
+        return Err(invalid(
+            "rollout_guardrail",
+            "Nothing could tell whether the rollout does harm. Choose a metric, or advance by time alone.",
+        ));
+    }
     Ok(v1::Rollout {
         name,
         variant: cx.form.text("rollout_variant"),
-        stages: stages.map_err(|error| invalid("rollout_stages", error))?.unwrap_or_default(),
-        conditions: conditions.map_err(|error| invalid("rollout_audience", error))?.unwrap_or_default(),
-        by_time: cx.form.get("rollout_by_time").is_some(),
+        stages: stages
+            .map_err(|error| invalid("rollout_stages", text::sentence(&format!("{error}."))))?
+            .unwrap_or_default(),
+        conditions: release::audience(cx, "rollout_audience")?,
+        attribute: cx.form.text("rollout_by"),
+        guardrails: guardrail.into_iter().collect(),
+        by_time,
         ..Default::default()
     })
 }
@@ -110,7 +177,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.name("rollouts", cx.key());
     let (action, notice) = match cx.action() {
         "rollout-start" => {
-            let request = v1::StartRolloutRequest { rollout: Some(planned(cx, name)?), ..Default::default() };
+            let request =
+                v1::StartRolloutRequest { rollout: Some(planned(cx, name).await?), ..Default::default() };
             return change::one(cx, Operation::StartRollout(request), "Rollout started").await;
         }
         "rollout-pause" => (Action::Pause, "Rollout paused"),

@@ -95,11 +95,11 @@ pub fn client_field(cx: &Context, is_set: bool) -> Markup {
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
-    let editor = review::editor(cx, flag, fields(cx, flag), review);
+    let editor = review::editor(cx, flag, fields(cx, flag), review, html! {});
     let usage =
         cx.optional(v1::GetFlagUsageRequest { name: cx.resource(), days: 7 }).await?.unwrap_or_default();
     let levels = flag.autonomy.unwrap_or_default();
-    Ok(html! { div.columns.with-aside { (editor) div.stack {
+    Ok(html! { (editor) div.columns.with-aside { div.columns {
         (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
             (cx.field("growth", "Growth").initial(levels.growth).hint("Giving a variant more traffic.").select(text::AUTONOMY))
             (cx.field("protection", "Protection").initial(levels.protection).hint("Reducing traffic and rolling back.").select(text::AUTONOMY))

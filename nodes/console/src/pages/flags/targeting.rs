@@ -1,9 +1,9 @@
-//! The rule editor.
+//! A flag's rules: each reads as a sentence, and opens for editing in place.
 
 use featureops_evaluation::lint;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix};
-use super::{exceptions, review, variant_choices};
+use super::{exceptions, review, sentences, variant_choices};
 use crate::pages::conditions::{self, ConditionForm, Known};
 use crate::pages::prelude::*;
 
@@ -42,33 +42,95 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
     let known = Known::of_users(cx).await?;
     let lints = lints(flag, &rules, &known);
-    let serves_safe = flag.safe_variant.is_some()
-        && if flag.disabled { flag.disabled_serves_safe } else { cx.has_changes() };
+    let off = if flag.disabled_serves_safe { flag.safe_variant() } else { "" };
     let fields = html! {
-        div.card { label.check {
-            input.switch type="checkbox" role="switch" name="enabled" checked[enabled];
-            span { strong { "Enabled" } small {
-                "The first matching rule decides. Off keeps the rules, and everyone gets "
-                @if serves_safe { (ui::chip(flag.safe_variant())) } @else { "the default in their code" } "."
-            } }
-        } }
-        (exceptions::fields(cx, flag).await?)
-        (known.suggestions())
-        @for (index, rule) in rules.iter().enumerate() { (rule_fields(cx, (flag, &known, &lints), rule, (index, rules.len()))) }
-        @if has_logic {
-            (card("", cx.field("targeting", "Targeting (JsonLogic)").initial(&flag.targeting).hint("Clear it and save to use rules instead.").area()))
-        } @else {
-            div.adds { (submit("add-rule", "+ Add rule", "add")) (submit("add-rollout", "+ Add percentage rollout", "add")) }
+        @if enabled { (hidden("enabled", "on")) } @else {
+            p.banner.neutral { span { "The flag is turned off, so everyone gets " (sentences::variant(flag, off)) ". What follows applies once it is turned on." } }
         }
-        (card("Everyone else", html! {
-            @if let Some(allocation) = &flag.allocation {
-                p { a href=(cx.url_with("experiments", &[("q", cx.key())])) { "An experiment" } " assigns these users." }
-                (chart::split(&allocation.variants, &allocation.weights_basis_points))
+        (known.suggestions())
+        div.rules.idle[!enabled || flag.trip.is_some()] {
+            div.rule-line.caption { (sentences::line("", html! { "Who, first match wins" }, html! { "Gets" })) }
+            (exceptions::fields(cx, flag).await?)
+            @for (index, rule) in rules.iter().enumerate() {
+                (rule_line(cx, flag, rule, index, rule_fields(cx, (flag, &known, &lints), rule, (index, rules.len())), is_reached(&lints, index)))
             }
-            (cx.field("default", "Default variant").initial(flag.default_variant()).select(variant_choices(flag, "The default in code")))
-        }))
+            @if has_logic {
+                (editable(cx, true, sentences::line("", html! { strong { "JsonLogic targeting" } }, html! {}),
+                    cx.field("targeting", "Targeting (JsonLogic)").initial(&flag.targeting).hint("Clear it and save to use rules instead.").area()))
+            }
+            (everyone_else(cx, flag, &rules))
+        }
+        @if cx.may(Role::Edit) && !flag.archived { div.actions {
+            @if !has_logic { (submit("add-rule", "+ Add rule", "add")) (submit("add-rollout", "+ Add percentage", "add")) }
+            (exceptions::buttons(cx, flag))
+        } }
     };
-    Ok(html! { div.columns.with-aside { (review::editor(cx, flag, fields, review)) (about(cx, flag)) } })
+    Ok(review::editor(cx, flag, fields, review, about(cx, flag)))
+}
+
+/// A line that opens to show its fields. They are submitted also while it is closed.
+pub fn editable(cx: &Context, is_open: bool, line: Markup, fields: Markup) -> Markup {
+    html! { details.rule open[is_open] {
+        summary.rule-line { (line) span.edit { @if cx.may(Role::Edit) { "Edit" } @else { "Show" } } }
+        div.stack { (fields) }
+    } }
+}
+
+fn is_about(finding: &lint::Finding, index: usize) -> bool {
+    finding.code.contains("-never-") && finding.path.starts_with(&format!("rules[{index}]"))
+}
+
+fn is_reached(lints: &[lint::Finding], index: usize) -> bool {
+    !lints.iter().any(|finding| is_about(finding, index))
+}
+
+fn rule_line(
+    cx: &Context,
+    flag: &v1::Flag,
+    form: &RuleForm,
+    index: usize,
+    fields: Markup,
+    is_reached: bool,
+) -> Markup {
+    let rule = form.parse(index).ok();
+    let stored =
+        flag.rules.iter().find(|own| own.id == form.id).and_then(|own| RuleForm::of(own).parse(index).ok());
+    let is_open = cx.is_editing()
+        && (rule.is_none() || rule != stored || cx.action().starts_with(&format!("{}:", prefix(index))));
+    let who = html! {
+        @match &rule { Some(rule) => (sentences::audience(&rule.conditions)), None => span.muted { "Not finished" } }
+        @if !is_reached { " " (ui::badge(Tone::Warning, "Never matches")) }
+        small { (form.name) }
+    };
+    let gets = rule.as_ref().map(|rule| sentences::served(flag, rule)).unwrap_or_default();
+    let line = html! { span.sentence data-check={ (prefix(index)) ".sentence" } { (sentences::line(index + 1, who, gets)) } };
+    editable(cx, is_open, line, fields)
+}
+
+fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
+    let default = if cx.is_editing() { cx.form.raw("default") } else { flag.default_variant() };
+    let who = html! {
+        strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
+        @if rules.iter().any(|rule| rule.conditions.is_empty()) { small { "Only those whom a rule for everyone cannot place, as without a key" } }
+        @else if flag.allocation.is_some() { small { "An experiment assigns these users" } }
+    };
+    let gets = flag.allocation.as_ref().map_or_else(
+        || sentences::variant(flag, default),
+        |own| {
+            sentences::split(
+                flag,
+                own.variants.iter().map(String::as_str).zip(own.weights_basis_points.iter().copied()),
+            )
+        },
+    );
+    let line = html! { span.sentence data-check="default" { (sentences::line("", who, gets)) } };
+    let field = cx.field("default", "Default variant").initial(flag.default_variant());
+    editable(
+        cx,
+        default != flag.default_variant(),
+        line,
+        field.select(variant_choices(flag, "The default in code")),
+    )
 }
 
 /// Findings about the rules as they are typed. One that is not finished is taken to match nobody in particular.
@@ -150,15 +212,12 @@ fn rule_fields(
     let name = |field: &str| format!("{}.{field}", prefix(index));
     let variants = flag.variants.keys().map(|variant| (format!("{VARIANT}{variant}"), variant.as_str()));
     let choices =
-        variants.chain([("split".to_owned(), "A percentage rollout"), ("ramp".to_owned(), "A timed ramp")]);
+        variants.chain([("split".to_owned(), "A percentage of users"), ("ramp".to_owned(), "A timed ramp")]);
     let unused = flag.variants.keys().filter(|variant| rule.shares.iter().all(|(used, _)| used != *variant));
     let shares = rule.shares.iter().cloned().chain(unused.map(|variant| (variant.clone(), String::new())));
-    let is_own = |finding: &&lint::Finding| {
-        finding.code.contains("-never-") && finding.path.starts_with(&format!("rules[{index}]"))
-    };
-    html! { fieldset.card.rule aria-label={ "Rule " (index + 1) } {
+    html! { fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
         div.rule-head {
-            span.order { (index + 1) }
+            span { "Name" }
             @if cx.caller.feature_level >= 6 {
                 (hidden(&name("id"), &rule.id))
                 input name=(name("name")) value=(if rule.name.is_empty() { &rule.id } else { &rule.name }) aria-label="Rule name";
@@ -169,7 +228,7 @@ fn rule_fields(
             button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
             (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
         }
-        div.lints data-check=(name("lints")) { @for finding in lints.iter().filter(is_own) { p.banner.warning { (text::sentence(&finding.message)) "." } } }
+        div.lints data-check=(name("lints")) { @for finding in lints.iter().filter(|finding| is_about(finding, index)) { p.banner.warning { (text::sentence(&finding.message)) "." } } }
         (conditions::fields(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
         div.clause { span { "Serve" } select name=(name("serve")) aria-label="Serve" { (ui::options(choices, &rule.serve)) } }
         div.stack.indented.shares data-when=(name("serve")) data-is="split" {
@@ -191,9 +250,9 @@ fn rule_fields(
 }
 
 fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Markup {
-    let labels = ["Growing variant", "The rest get", "From (%)", "Start (UTC)", "To (%)", "End (UTC)"];
+    let labels = ["Growing variant", "The rest get", "From (%)", "Start", "To (%)", "End"];
     html! { @for (at, ((field, label), value)) in RAMP_FIELDS.iter().zip(labels).zip(&rule.ramp).enumerate() { label.field {
-        span { (label) }
+        span { (label) @if matches!(at, 3 | 5) { " " (ui::zone()) } }
         @match at {
             0 | 1 => select name=(name(field)) { (ui::options(variant_choices(flag, if at == 0 { "Choose…" } else { "The default variant" }), value)) },
             2 | 4 => { input name=(name(field)) value=(value) inputmode="decimal" placeholder=(if at == 2 { "0" } else { "100" }); }
@@ -206,8 +265,9 @@ fn about(cx: &Context, flag: &v1::Flag) -> Markup {
     card(
         "About",
         html! { dl.facts {
+            @if flag.allocation.is_some() { (fact("Experiment", html! { a href=(cx.url_with("experiments", &[("q", cx.key())])) { "See its result" } })) }
             (fact("Variants", html! { @for (name, value) in &flag.variants {
-                p.clipped { (ui::chip(name)) " " (text::value_text(value).chars().take(100).collect::<String>()) }
+                p.clipped { (sentences::variant(flag, name)) " " span.muted { (text::value_text(value).chars().take(100).collect::<String>()) } }
             } }))
             (fact("Safe variant", ui::chip(flag.safe_variant())))
             @if !flag.dependent_flags.is_empty() {

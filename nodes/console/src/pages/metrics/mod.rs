@@ -42,7 +42,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = html! { (card("", table(&["Metric", "Type", "Goal", "Window"], rows, empty))) (cx.pager(&page.next_page_token)) };
     Ok(Page::new("Metrics", content)
         .summary("What experiments optimize and guardrails protect.")
-        .actions(html! { a.button href=(cx.url("connect/events")) { "Incoming events" } (create_button(cx, "metrics", "Create metric")) })
+        .actions(html! { (create_button(cx, "metrics", "Create metric")) })
         .live())
 }
 
@@ -56,12 +56,17 @@ fn window_label(metric: &v1::Metric) -> String {
 
 /// The fields `metric` and `guardrail`.
 pub async fn choices(cx: &Context) -> Result<Markup> {
-    choices_for(cx, &v1::Experiment::default()).await
+    let metrics = all(cx).await?;
+    let keys = metrics.iter().map(|metric| (key_of(&metric.name), key_of(&metric.name)));
+    Ok(html! {
+        @if metrics.is_empty() { p.banner.warning { span { "There are no metrics yet. " a href=(cx.url("new/metrics")) { "Create one first." } } } }
+        (cx.field("metric", "Primary metric").required().select([("", "Choose…")].into_iter().chain(keys)))
+        (guardrail_choices(cx, &metrics, &v1::Experiment::default()))
+    })
 }
 
-/// The same fields, filled in from a draft.
-pub async fn choices_for(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
-    let metrics = all(cx).await?;
+/// The field `guardrail`, filled in from a draft.
+pub fn guardrail_choices(cx: &Context, metrics: &[v1::Metric], draft: &v1::Experiment) -> Markup {
     let keys = metrics.iter().map(|metric| key_of(&metric.name));
     let guarded = |key: &str| draft.guardrails.iter().find(|guardrail| guardrail.metric == key);
     // A guardrail that had no checkbox would be removed on saving.
@@ -79,17 +84,12 @@ pub async fn choices_for(cx: &Context, draft: &v1::Experiment) -> Result<Markup>
             .unwrap_or(500);
         format!("{key} {harm} by more than {}", text::share(limit))
     };
-    let primary = cx.field("metric", "Primary metric").required();
-    let primary =
-        if draft.primary_metric.is_empty() { primary } else { primary.initial(&draft.primary_metric) };
-    Ok(html! {
-        @if metrics.is_empty() { p.banner.warning { "There are no metrics yet. " a href=(cx.url("new/metrics")) { "Create one first." } } }
-        (primary.select([("", "Choose…")].into_iter().chain(keys.clone().map(|key| (key, key)))))
+    html! {
         fieldset.choices {
             legend { "Guardrails: stop a variant if" }
             @for key in keys.clone().chain(unlisted) { (cx.checkbox("guardrail", key, &label(key), guarded(key).is_some())) }
         }
-    })
+    }
 }
 
 pub fn chosen_guardrails(cx: &Context) -> Vec<v1::Guardrail> {

@@ -1,13 +1,12 @@
-//! Rewrites the API's messages for someone without a terminal: no field paths, options or commands.
+//! Puts an error of the API beside the form field that it is about.
 
 use tonic::Status;
 
 use super::text;
 
-/// What the console calls the things that messages name by their option or command. Longer phrases come first.
-const PHRASES: &str = include_str!("wording.txt");
 /// The end of a field's path in the API, and the form field that sets it.
-const FIELDS: [(&str, &str, &str); 16] = [
+const FIELDS: [(&str, &str, &str); 17] = [
+    ("rollout_audience", "rollout_audience", "Only for"),
     ("token.name", "name", "Name"),
     ("name", "key", "Key"),
     ("primary_metric", "metric", "Primary metric"),
@@ -42,14 +41,14 @@ impl Problem {
                 && outside.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c))
         };
         let Some((path, rest)) = message.split_once(": ").filter(|(path, _)| is_path(path)) else {
-            return Self { field: String::new(), sentence: finished(&plain(&message)) };
+            return Self { field: String::new(), sentence: finished(&message) };
         };
         let bare: String = path.split(['[', ']']).step_by(2).collect();
         let last = bare.rsplit('.').next().unwrap_or_default();
         let known = FIELDS.iter().find(|(end, ..)| *end == last || *end == bare);
         let (field, label) = known
             .map_or_else(|| (last, text::label(last)), |(_, field, label)| (*field, (*label).to_owned()));
-        let rest = plain(rest).replace("tokens/{token}, of", "").replace("'tokens/", "'");
+        let rest = rest.to_owned();
         let continues =
             ["is ", "must ", "has ", "needs ", "can ", "cannot ", "takes ", "exceeds ", "lies ", "'"]
                 .iter()
@@ -90,64 +89,19 @@ fn finished(sentence: &str) -> String {
     if sentence.ends_with(['.', '?']) { sentence } else { sentence + "." }
 }
 
-/// The message with the console's own words, and without the clauses that only make sense in a terminal.
-pub fn plain(message: &str) -> String {
-    let is_for_terminal = |text: &str| {
-        ["`featureops ", "'featureops "].iter().any(|start| text.contains(start))
-            || text.match_indices("--").any(|(at, _)| {
-                text.get(..at)
-                    .is_some_and(|before| before.is_empty() || before.ends_with([' ', '`', '(', '\'']))
-                    && text
-                        .get(at + 2..)
-                        .is_some_and(|after| after.starts_with(|c: char| c.is_ascii_lowercase()))
-            })
-    };
-    let mut message = message.to_owned();
-    for (phrase, replacement) in PHRASES.lines().filter_map(|line| line.split_once(" => ")) {
-        if message.contains(phrase) {
-            message = message.replace(phrase, replacement);
-        }
-    }
-    for (level, label) in text::AUTONOMY {
-        let name = featureops_proto::v1::AutonomyLevel::try_from(level).unwrap_or_default().as_str_name();
-        message = message.replace(name, label);
-    }
-    if !is_for_terminal(&message) {
-        return message;
-    }
-    let sentences = message.split_inclusive(". ").filter_map(|sentence| {
-        let kept: Vec<&str> = sentence
-            .trim_end_matches(['.', ' '])
-            .split("; ")
-            .filter(|clause| !is_for_terminal(clause))
-            .collect();
-        (!kept.is_empty()).then(|| kept.join("; "))
-    });
-    match sentences.collect::<Vec<_>>().join(". ") {
-        // An unknown hint is better than none.
-        kept if kept.is_empty() => message,
-        kept if message.ends_with('.') => kept + ".",
-        kept => kept,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn errors_name_a_field_and_no_path_or_command() {
+    fn an_error_names_its_field_instead_of_a_path() {
         for (message, field, sentence) in [
             (
                 "flag.rules[1].conditions[0].values: has too many",
                 "values",
                 "Rule 2, condition 1: has too many.",
             ),
-            (
-                "experiment.primary_metric: is missing; see 'featureops metric list'",
-                "metric",
-                "Primary metric is missing.",
-            ),
+            ("experiment.primary_metric: is missing", "metric", "Primary metric is missing."),
             ("rule.0.values.1: Enter a value.", "rule.0.values.1", "Enter a value."),
             ("name: the flag is tripped; resume it first", "key", "The flag is tripped; resume it first."),
             ("Try again: later", "", "Try again: later."),
@@ -155,6 +109,5 @@ mod tests {
             let expected = Problem { field: field.to_owned(), sentence: sentence.to_owned() };
             assert_eq!(Problem::of(&Status::invalid_argument(message)), expected);
         }
-        assert_eq!(plain("Fine -- really. Run it with --fast. Then wait."), "Fine -- really. Then wait.");
     }
 }

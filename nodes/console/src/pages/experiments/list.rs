@@ -1,0 +1,100 @@
+//! The list of experiments, each with its result.
+
+use featureops_text::internal::fallback;
+use v1::experiment::State;
+
+use super::{headline, shipping};
+use crate::pages::create_button;
+use crate::pages::prelude::*;
+
+/// Each row costs a result.
+const ROWS: i32 = 20;
+/// A filtered list reads at most this many pages of the API before it offers the next page.
+const PAGES_MAX: usize = 100;
+const FILTERS: [(State, &str); 6] = [
+    (State::Unspecified, "All"),
+    (State::Running, "Running"),
+    (State::Draft, "Drafts"),
+    (State::Paused, "Paused"),
+    (State::Tripped, "Rolled back"),
+    (State::Stopped, "Ended"),
+];
+
+/// About a page of the experiments that contain the lowercase text and have the state, if it is not 0. Then the next page's token.
+pub async fn matching(
+    cx: &Context,
+    query: &str,
+    state: i32,
+    mut page_token: String,
+) -> Result<(Vec<v1::Experiment>, String)> {
+    let mut experiments = Vec::new();
+    for _ in 0..PAGES_MAX {
+        let request = v1::ListExperimentsRequest {
+            parent: cx.parent(),
+            page_size: ROWS,
+            page_token,
+            ..Default::default()
+        };
+        let page = cx.read(request).await?;
+        experiments.extend(page.experiments.into_iter().filter(|experiment| {
+            let texts = [key_of(&experiment.name), &experiment.flag, &experiment.hypothesis];
+            (state == 0 || experiment.state == state)
+                && texts.iter().any(|text| text.to_lowercase().contains(query))
+        }));
+        page_token = page.next_page_token;
+        if page_token.is_empty() || experiments.len() >= ROWS as usize {
+            break;
+        }
+    }
+    Ok((experiments, page_token))
+}
+
+async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
+    match experiment.state() {
+        State::Draft => Ok(v1::ExperimentResult::default()),
+        State::Stopped => {
+            let name = cx.name("summaries", key_of(&experiment.name));
+            match cx.optional(v1::GetExperimentSummaryRequest { name }).await? {
+                Some(v1::ExperimentSummary { archived: true, analysis: Some(own), .. }) => {
+                    Ok(fallback::of_analysis(&own).into_owned())
+                }
+                _ => shipping::result(cx, &experiment.name).await,
+            }
+        }
+        _ => shipping::result(cx, &experiment.name).await,
+    }
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let query = cx.form.text("q").to_lowercase();
+    let (mut experiments, page_token) =
+        matching(cx, &query, cx.form.choice("filter"), cx.page_token()).await?;
+    experiments.sort_by_key(|own| {
+        (own.state() == State::Stopped, std::cmp::Reverse(own.create_time.map(|time| time.seconds)))
+    });
+    let mut rows = Vec::new();
+    for experiment in &experiments {
+        let result = result(cx, experiment).await?;
+        rows.push(row![
+            ui::titled(cx.link("experiments", &experiment.name), &experiment.hypothesis),
+            ui::titled(super::status(experiment), &experiment.shipped_variant),
+            ui::titled(ui::reading(result.reading()), headline::changes(&result)),
+            html! { @if experiment.start_time.is_some() { (text::count(result.enrolled_users)) } },
+            cx.time(experiment.start_time)
+        ]);
+    }
+    let empty = ui::empty(
+        "No experiments found",
+        html! { "Create one on any flag, or " a href=(cx.url("design")) { "start from a goal" } "." },
+    );
+    let content = html! {
+        (cx.search("Search by key, flag or hypothesis"))
+        (card("", table(&["Experiment", "Status", "Result", "#Users", "#Started"], rows, empty)))
+        (cx.pager(&page_token))
+    };
+    Ok(Page::new("Experiments", content)
+        .summary("A/B tests and bandits, with results that are valid whenever you look.")
+        .tabs(cx.filters(&FILTERS.map(|(state, label)| (state.into(), label))))
+        .actions(create_button(cx, "experiments", "Create experiment"))
+        .live())
+}

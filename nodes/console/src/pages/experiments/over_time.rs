@@ -1,0 +1,112 @@
+//! An experiment's charts: its lift, its traffic and its enrollment over time.
+
+use std::collections::BTreeMap;
+
+use v1::get_experiment_series_request::Resolution;
+
+use super::results::weight;
+use crate::pages::prelude::*;
+
+/// The primary metric's lift among the users of each day. It reads the event history.
+pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
+    let request = v1::QueryExperimentRequest { name: cx.name("experiments", key), ..Default::default() };
+    let is_kept = cx
+        .optional(v1::GetHistoryRequest {})
+        .await?
+        .and_then(|own| own.settings)
+        .is_some_and(|own| own.enabled);
+    match cx.read(request).await {
+        Ok(answer) => Ok(daily_lift(&answer)),
+        Err(_) if !is_kept => Ok(html! { p.muted {
+            "The lift over time needs the event history. " a href=(cx.url("settings/history")) { "Turn it on" } " for later experiments."
+        } }),
+        Err(error) => Err(error),
+    }
+}
+
+/// With the interval of the leading variant, or else the first.
+pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
+    let metric = answer.rows.first().map_or("", |row| row.metric.as_str());
+    let mut lines: BTreeMap<&str, Vec<(i64, &v1::QueryRow)>> = BTreeMap::new();
+    for row in answer.by_day.iter().filter(|row| row.lift.is_some() && row.metric == metric) {
+        let noon = crate::form::time("", &format!("{}T12:00", row.day)).ok().flatten();
+        lines.entry(&row.variant).or_default().extend(noon.map(|noon| (noon.seconds, row)));
+    }
+    let leader = answer.result.as_ref().map_or("", |result| result.variant.as_str());
+    let mut lines: Vec<_> = lines.into_iter().collect();
+    lines.sort_by_key(|(variant, _)| *variant != leader);
+    if lines.iter().all(|(_, days)| days.len() < 2) {
+        return html! { p.muted { "The lift over time appears once users have joined on two days." } };
+    }
+    let mut daily = chart::Chart::of(chart::Unit::Lift);
+    for (index, (variant, days)) in lines.iter().enumerate() {
+        daily.line(variant, days.iter().map(|(time, row)| (*time, row.lift())));
+        if index == 0 {
+            daily.band(
+                days.iter().filter_map(|(time, row)| Some((*time, [row.lift_lower?, row.lift_upper?]))),
+            );
+        }
+    }
+    daily.card(&format!("Lift in {metric} over time, by the day that users joined"), "")
+}
+
+/// A bandit's shares of traffic, and each variant's chance of being best.
+pub async fn traffic(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    current: &v1::ExperimentStatus,
+    is_partly_shipped: bool,
+) -> Result<Markup> {
+    let history = cx.read(v1::GetAllocationHistoryRequest { name: cx.resource() }).await?;
+    let [mut traffic, mut best] = [chart::Unit::Share; 2].map(chart::Chart::of);
+    let last = experiment.end_time.or(current.log_time).unwrap_or_default().seconds;
+    let share = |basis_points: u32| f64::from(basis_points) / 10_000.0;
+    let is_unchanged =
+        experiment.allocation.as_ref().is_some_and(|now| (now.generation, now.allocation_version) == (1, 1));
+    let start = experiment.start_time.filter(|_| is_unchanged).map(|time| time.seconds);
+    for (index, arm) in current.arms.iter().enumerate() {
+        let weights = history
+            .points
+            .iter()
+            .filter_map(|point| Some((point.time?.seconds, share(*point.weights_basis_points.get(index)?))));
+        let first = start.map(|time| (time, share(arm.weight_basis_points)));
+        let latest =
+            (last, share(weight(experiment, arm, is_partly_shipped).unwrap_or(arm.weight_basis_points)));
+        traffic.line(&arm.variant, weights.chain(first).chain([latest]));
+        let chances = history
+            .points
+            .iter()
+            .filter_map(|point| Some((point.time?.seconds, *point.probability_best.get(&arm.variant)?)));
+        best.line(&arm.variant, chances.chain(arm.probability_best.map(|chance| (last, chance))));
+    }
+    Ok(html! { div.columns {
+        (traffic.card("Share of traffic", ""))
+        (best.card("Chance of being best", "It is recorded with each decision of a bandit."))
+    } })
+}
+
+pub async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+    let age = cx.now_ms / 1_000 - experiment.start_time.unwrap_or_default().seconds;
+    let (resolution, title) = if age < 7_200 {
+        (Resolution::Minutes, "New users per minute")
+    } else {
+        (Resolution::Hours, "New users per hour")
+    };
+    let request = v1::GetExperimentSeriesRequest {
+        name: cx.resource(),
+        resolution: resolution.into(),
+        ..Default::default()
+    };
+    let series = cx.optional(request).await?.unwrap_or_default();
+    let mut users = chart::Chart::default();
+    for (index, variant) in series.variants.iter().enumerate() {
+        users.line(
+            variant,
+            series
+                .periods
+                .iter()
+                .filter_map(|period| Some((period.start?.seconds, period.arms.get(index)?.new_units as f64))),
+        );
+    }
+    Ok(users.card(title, "Completed periods of the last 7 days appear here."))
+}

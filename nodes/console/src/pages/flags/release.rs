@@ -1,0 +1,65 @@
+//! The Release button: a guarded rollout, a share or an experiment.
+
+use featureops_proto::internal::flag::{off_variant, on_variant};
+
+use super::rollout;
+use crate::pages::experiments;
+use crate::pages::prelude::*;
+
+const AUDIENCE_EXAMPLE: &str = r#"Everyone. Or, as: country = "DE""#;
+
+pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let has_rollouts = cx.caller.feature_level >= 6;
+    let way = |value, is_chosen, title, detail| ui::option_card("way", value, is_chosen, title, detail);
+    // The style sheet shows the form of the chosen way.
+    Ok(html! {
+        button.primary type="button" popovertarget="release" { "Release" }
+        dialog #release .stack popover aria-label="Release" data-reopen[cx.action() == "rollout-start"] {
+            h2 { "Release " (cx.key()) " in " (ui::environment(&cx.environment)) }
+            div.options role="radiogroup" aria-label="Way to release" {
+                @if has_rollouts { (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm.")) }
+                @if cx.has_changes() { (way("share", false, "Share", "A fixed percentage, until you change it.")) }
+                (way("experiment", !has_rollouts, "Experiment", "Measures the effect on a metric."))
+            }
+            @if has_rollouts { div.way-rollout { (rollout::start_form(cx, flag).await?) } }
+            div.way-share { (share_form(cx, flag)) }
+            div.way-experiment { (experiments::create::short_form(cx, flag).await?) }
+        }
+    })
+}
+
+/// The buttons that end each of the dialog's forms.
+pub fn buttons(confirm: Markup) -> Markup {
+    html! { div.actions.end { button type="button" popovertarget="release" popovertargetaction="hide" { "Cancel" } (confirm) } }
+}
+
+/// Nothing if only one variant can be meant.
+pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
+    let variants = flag.variants.keys().filter(|variant| Some(*variant) != off_variant(flag));
+    html! { @if on_variant(flag).is_none() || flag.variants.len() > 2 { (cx.field(name, "Variant").select(variants.map(|own| (own, own)))) } }
+}
+
+/// The fields that choose who takes part, and what they are split by.
+pub fn audience_fields(cx: &Context, audience: &str, by: &str) -> Markup {
+    html! { div.fields {
+        (cx.field(audience, "Only for").example(AUDIENCE_EXAMPLE))
+        (cx.field(by, "Split by").example("The user. Or, as: accountId"))
+    } }
+}
+
+pub fn audience(cx: &Context, field: &str) -> Result<Vec<v1::Condition>> {
+    match cx.form.text(field).as_str() {
+        "" => Ok(Vec::new()),
+        text => featureops_text::rule::parse_clause(text).map_err(|error| invalid(field, error)),
+    }
+}
+
+fn share_form(cx: &Context, flag: &v1::Flag) -> Markup {
+    html! { form.stack data-sheet action={ "/console/flags/" (cx.key()) "/release" } {
+        (hidden("env", &cx.environment))
+        (hidden("to", "share"))
+        div.fields { (cx.field("share", "Share of users (%)").kind("number").initial(10).required()) (variant_field(cx, flag, "variant")) }
+        (audience_fields(cx, "audience", "by"))
+        (buttons(html! { button.primary { "Review share" } }))
+    } }
+}

@@ -1,0 +1,55 @@
+//! A flag's rules as sentences: who, and what they get.
+
+use v1::rule::Serve;
+
+use crate::pages::prelude::*;
+
+/// A longer list of values is cut in a sentence. The rule's fields show all of it.
+const VALUES_MAX: usize = 8;
+
+/// One line of the targeting list.
+pub fn line(mark: impl maud::Render, who: Markup, gets: Markup) -> Markup {
+    html! { span.order { (mark) } span.who { (who) } span.gets { (gets) } }
+}
+
+pub fn audience(conditions: &[v1::Condition]) -> Markup {
+    let phrase = |condition: &v1::Condition| {
+        let values = condition.values.iter().take(VALUES_MAX).cloned().collect();
+        let shown = words::conditions(&[v1::Condition { values, ..condition.clone() }]);
+        html! { strong { (shown) } @if condition.values.len() > VALUES_MAX { " and more values" } }
+    };
+    html! {
+        @if conditions.is_empty() { strong { "Everyone" } }
+        @for (index, condition) in conditions.iter().enumerate() { @if index == 0 { "If " } @else { " and " } (phrase(condition)) }
+    }
+}
+
+/// A variant, in the colour that it has throughout the flag's page.
+pub fn variant(flag: &v1::Flag, name: &str) -> Markup {
+    html! { @if name.is_empty() { (words::CODE_DEFAULT) } @else { (chart::swatch(colour(flag, name), name)) } }
+}
+
+/// The variant that means off is grey.
+fn colour(flag: &v1::Flag, name: &str) -> usize {
+    let off = featureops_proto::internal::flag::off_variant(flag);
+    flag.variants.keys().filter(|own| Some(*own) != off).position(|own| own == name).map_or(0, |at| at + 1)
+}
+
+pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -> Markup {
+    chart::coloured_split(&parts.map(|(name, weight)| (colour(flag, name), name, weight)).collect::<Vec<_>>())
+}
+
+pub fn served(flag: &v1::Flag, rule: &v1::Rule) -> Markup {
+    html! { @match &rule.serve {
+        Some(Serve::Variant(name)) => (variant(flag, name)),
+        Some(Serve::Split(own)) => {
+            (split(flag, own.variants.iter().map(|part| (part.variant.as_str(), part.weight_basis_points))))
+            @if !own.attribute.is_empty() { small { "Split by " (own.attribute) } }
+        }
+        Some(Serve::Ramp(ramp)) => {
+            (variant(flag, &ramp.variant)) " from " (text::share(ramp.start_basis_points)) " to " (text::share(ramp.end_basis_points.unwrap_or(10_000)))
+            small { (text::moment(ramp.start_time)) " to " (text::moment(ramp.end_time)) }
+        }
+        None => {}
+    } }
+}

@@ -1,0 +1,112 @@
+//! Turning a flag on or off, or giving it to a share of users: the switch, and the review that it opens.
+
+use featureops_evaluation::lint;
+use featureops_proto::internal::flag::{off_variant, on_variant};
+use v1::edit_flag_request::{Audience, Edit, Share};
+use v1::flag_status::Kind;
+
+use crate::pages::changes::submit::{self as change, Change};
+use crate::pages::prelude::*;
+
+/// What the review's address asks for.
+const FIELDS: [&str; 5] = ["to", "variant", "share", "audience", "by"];
+
+/// The way that a switch goes from this status. A rollback is only ended by resuming the flag.
+const fn direction(kind: Kind) -> Option<&'static str> {
+    match kind {
+        Kind::Off => Some("on"),
+        Kind::Share | Kind::Targeted | Kind::On | Kind::RollingOut | Kind::InExperiment => Some("off"),
+        Kind::RolledBack | Kind::Archived | Kind::Unspecified => None,
+    }
+}
+
+fn url(environment: &str, key: &str, to: &str) -> String {
+    url_in(environment, &format!("flags/{key}/release"), &[("to", to)])
+}
+
+/// For a row of the list.
+pub fn toggle(cx: &Context, environment: &str, key: &str, status: &v1::FlagStatus) -> Markup {
+    let to = direction(status.kind());
+    let is_on = to == Some("off");
+    html! { @match to.filter(|_| cx.has_changes() && cx.may_in(Role::Edit, environment)) {
+        Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},
+        None => span.switch.on[is_on] {},
+    } }
+}
+
+/// For the flag's own page.
+pub fn button(cx: &Context, flag: &v1::Flag) -> Markup {
+    let to =
+        direction(lint::status(flag, cx.now_ms).kind()).filter(|_| cx.has_changes() && cx.may(Role::Edit));
+    html! { @if let Some(to) = to { a.button data-sheet href=(url(&cx.environment, cx.key(), to)) { "Turn " (to) } } }
+}
+
+/// The edit, and the label of the button that confirms it. `None` until a variant is chosen.
+fn asked(cx: &Context, flag: &v1::Flag) -> Result<Option<(Edit, &'static str)>> {
+    let variant = cx.form.text("variant");
+    let kept = lint::status(&v1::Flag { disabled: false, ..flag.clone() }, cx.now_ms).kind();
+    Ok(Some(match cx.form.raw("to") {
+        "off" => (Edit::TurnOff(Audience::default()), "Turn off"),
+        "on" if flag.disabled && kept != Kind::Off => (Edit::Restore(true), "Turn on"),
+        "on" | "share" if variant.is_empty() && on_variant(flag).is_none() => return Ok(None),
+        "on" => (Edit::TurnOn(Share { variant, ..Default::default() }), "Turn on"),
+        "share" => {
+            let percent = cx.form.number("share")?.filter(|percent| *percent <= 100.0);
+            let percent = percent.ok_or_else(|| invalid("share", "must be a percentage from 0 to 100"))?;
+            let share = Share {
+                variant,
+                basis_points: Some(basis_points(percent)),
+                conditions: super::release::audience(cx, "audience")?,
+                attribute: cx.form.text("by"),
+                ..Default::default()
+            };
+            (Edit::TurnOn(share), "Release")
+        }
+        _ => return unknown_action(),
+    }))
+}
+
+fn change(cx: &Context, edit: Edit) -> Result<Change> {
+    let request = v1::EditFlagRequest { name: cx.resource(), edit: Some(edit), end_time: None };
+    Change::new(cx, [Operation::EditFlag(request)])
+}
+
+async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let fields = FIELDS.map(|name| (name, cx.form.raw(name)));
+    let Some((edit, label)) = asked(cx, flag)? else {
+        let variants = flag.variants.keys().filter(|variant| Some(*variant) != off_variant(flag));
+        let link = |variant: &str| cx.url_with(&cx.path, &[&fields[..], &[("variant", variant)]].concat());
+        return Ok(card(
+            &format!("Which variant of {} should users get?", cx.key()),
+            html! { div.actions { @for variant in variants { a.button data-sheet href=(link(variant)) { (variant) } } } },
+        ));
+    };
+    let note = match edit {
+        Edit::Restore(_) => "The flag serves by the rules that it had before it was turned off.",
+        Edit::TurnOff(_) if !flag.rules.is_empty() => {
+            "The flag keeps its rules for when it is turned on again."
+        }
+        _ => "",
+    };
+    let preview = change(cx, edit)?.preview(cx).await?;
+    let title = html! { (label) " " (cx.key()) " in " (ui::environment(&cx.environment)) };
+    Ok(cx.post(html! {
+        @for (name, value) in fields { (hidden(name, value)) }
+        (change::confirmation(cx, &preview, (title, label), true, html! { p.muted { (note) } }))
+    }))
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let flag = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
+    let content = review(cx, &flag).await.unwrap_or_else(|error| ui::error(&error));
+    Ok(Page::new(cx.key(), html! { div #sheet .narrow { (content) } })
+        .status(super::status(cx, &flag))
+        .actions(html! { a.button href=(cx.url_of("flags", cx.key())) { "Back to the flag" } }))
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let flag = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
+    let Some((edit, _)) = asked(cx, &flag)? else { return unknown_action() };
+    let done = change(cx, edit)?.confirmed(cx, &format!("flags/{}", cx.key()), "Changes saved").await?;
+    Ok(done.unwrap_or_else(|_| change::outdated()))
+}

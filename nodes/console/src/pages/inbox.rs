@@ -1,0 +1,133 @@
+//! Everything that waits for a person, in all environments, with the evidence beside its buttons.
+
+use v1::inbox::Item;
+use v1::inbox::item::Kind;
+
+use super::experiments::{effects, shipping};
+use super::{changes, decisions, flags, guardrails, incidents};
+use crate::pages::prelude::*;
+
+/// Further items are listed without their evidence, to keep the page small.
+const DETAILED_MAX: usize = 12;
+
+/// An item's environment, and the path of its page.
+pub fn place(item: &Item) -> Option<(&str, String)> {
+    let [_, environment, collection, id] = Vec::from_iter(item.name.split('/'))[..] else { return None };
+    let collection = if item.kind() == Kind::Rollout { "flags" } else { collection };
+    Some((environment, format!("{collection}/{id}")))
+}
+
+fn badge(item: &Item) -> Markup {
+    let (tone, label) = match item.kind() {
+        Kind::Incident | Kind::Unspecified => (Tone::Bad, "Incident"),
+        Kind::RolledBack => (Tone::Bad, "Rolled back"),
+        Kind::Rollout => (Tone::Warning, "Rollout waits"),
+        Kind::Change => (Tone::Warning, "Awaiting approval"),
+        Kind::Proposal | Kind::Campaign => (Tone::Info, "Proposed"),
+        Kind::RejectedChange => (Tone::Neutral, "Rejected"),
+        Kind::FailedChange => (Tone::Bad, "Failed"),
+        Kind::Removal => (Tone::Good, "Finished"),
+    };
+    ui::badge(tone, label)
+}
+
+/// An item as an entry of a feed.
+pub fn entry(cx: &Context, item: &Item) -> Markup {
+    html! { @if let Some((environment, path)) = place(item) { li {
+        div {
+            a.key href=(url_in(environment, &path, &[])) { (item.summary) }
+            @if environment != cx.environment { " " (ui::environment(environment)) }
+            small.brief { (ui::prose(&item.detail)) }
+        }
+        div { (ui::titled(badge(item), cx.time(item.time))) }
+    } } }
+}
+
+/// The number beside the menu's entry.
+pub async fn count(cx: &Context) -> Result<Markup> {
+    let total = cx.read(v1::GetInboxRequest {}).await?.total;
+    Ok(html! { @if total > 0 { (text::count(total)) } })
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let inbox = cx.read(v1::GetInboxRequest {}).await?;
+    let (detailed, brief) = inbox.items.split_at(inbox.items.len().min(DETAILED_MAX));
+    let unlisted = inbox.total.saturating_sub(inbox.items.len() as u64);
+    let content = html! {
+        @if inbox.items.is_empty() {
+            (card("", ui::empty("Nothing waits for you", "Approvals, incidents, rollbacks and stalled rollouts of all environments appear here.")))
+        }
+        @for item in detailed { (detail(cx, item).await?) }
+        @if !brief.is_empty() { (card("Also waiting", html! { ul.feed { @for item in brief { (entry(cx, item)) } } })) }
+        @if unlisted > 0 { p.muted { (text::plural(unlisted, "more item")) " will appear as you work through these." } }
+    };
+    Ok(Page::new("Inbox", content).summary("What waits for a person, in all environments.").live())
+}
+
+async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
+    let Some((environment, path)) = place(item) else { return Ok(html! {}) };
+    let own = cx.embed(environment, &path).await?;
+    let open = |label: &str| html! { a.button href=(own.url(&path)) { (label) } };
+    // An item that was settled or cannot be read meanwhile still links to its page.
+    let (evidence, buttons) = Box::pin(evidence(&own, item)).await.ok().flatten().unwrap_or_else(|| {
+        (
+            html! { p { (ui::prose(&item.detail)) } },
+            open(if item.kind() == Kind::Campaign { "Review variants" } else { "Open" }),
+        )
+    });
+    Ok(html! { article.card.item {
+        div.heading {
+            div.title { h2 { a.key href=(own.url(&path)) { (item.summary) } } (badge(item)) (ui::environment(environment)) small { (cx.time(item.time)) } }
+            div.actions { (buttons) }
+        }
+        (evidence)
+    } })
+}
+
+/// What to decide on, and the buttons that do so. `cx` is that of the item's page.
+async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>> {
+    let name = item.name.clone();
+    Ok(Some(match item.kind() {
+        Kind::Change => {
+            let change = cx.read(v1::GetChangeRequest { name }).await?;
+            let evidence = html! {
+                p {
+                    strong { (text::author(change.author.as_ref())) } @if !change.reason.is_empty() { ": " (change.reason) }
+                    @if change.apply_time.is_some() { small { "It applies on " (text::moment(change.apply_time)) "." } }
+                }
+                (changes::obstacles(cx, &change).await?)
+                (changes::submit::review(cx, &change))
+            };
+            (evidence, changes::actions(cx, &change))
+        }
+        Kind::Proposal => {
+            let decision = cx.read(v1::GetDecisionRequest { name }).await?;
+            let evidence = html! {
+                p { strong { (decisions::headline(&decision)) ". " } (decisions::reason(&decision)) }
+                @if let Some(point) = &shipping::promotion_limit(cx, &decision).await? { (shipping::notice(point)) }
+                @if let Some(result) = &shipping::proposed_result(cx, &decision).await? {
+                    (shipping::caution(result, &decision.variant))
+                    (effects::metrics(&result.metrics))
+                } @else { (decisions::traffic(&decision)) }
+                @if let Some(guard) = &decision.guard { (guardrails::readings(cx, &guard.findings)) }
+            };
+            (evidence, decisions::actions(cx, &decision))
+        }
+        Kind::Incident => (
+            html! { p { (item.detail) } },
+            html! { a.button href=(cx.url(&cx.path)) { "Investigate" } (incidents::resolve_button(cx)) },
+        ),
+        Kind::RolledBack => {
+            let flag = cx.read(v1::GetFlagRequest { name }).await?;
+            let Some(trip) = &flag.trip else { return Ok(None) };
+            (flags::trip_reason(cx, trip).await?, flags::resume_button(cx, &flag))
+        }
+        Kind::Rollout => {
+            let rollout = flags::rollout::of_flag(cx, cx.key()).await?;
+            (flags::rollout::progress(&rollout), flags::rollout::buttons(cx, &rollout))
+        }
+        Kind::Campaign | Kind::RejectedChange | Kind::FailedChange | Kind::Removal | Kind::Unspecified => {
+            return Ok(None);
+        }
+    }))
+}

@@ -1,0 +1,46 @@
+//! Finds flags, experiments and pages for the box at the top of every page.
+
+use super::{experiments, flags};
+use crate::pages::prelude::*;
+
+/// Of each kind.
+const SUGGESTIONS_MAX: usize = 5;
+/// A longer text is a question.
+const WORDS_MAX: usize = 3;
+
+/// The page of the flag or experiment that has exactly this key.
+pub async fn exact(cx: &Context, key: &str) -> Result<Option<String>> {
+    if featureops_proto::check_id(key).is_err() {
+        return Ok(None);
+    }
+    if cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?.is_some() {
+        return Ok(Some(format!("flags/{key}")));
+    }
+    let experiment = cx.optional(v1::GetExperimentRequest { name: cx.name("experiments", key) }).await?;
+    Ok(experiment.map(|_| format!("experiments/{key}")))
+}
+
+pub async fn suggestions(cx: &Context) -> Result<Markup> {
+    let query = cx.form.text("q").to_lowercase();
+    if !(1..=WORDS_MAX).contains(&query.split_whitespace().count()) {
+        return Ok(html! {});
+    }
+    let request = v1::ListFlagMatchesRequest {
+        parent: cx.parent(),
+        query: query.clone(),
+        page_size: PAGE_SIZE,
+        ..Default::default()
+    };
+    let mut found = cx.read(request).await?.flags;
+    found.sort_by_key(|flag| !key_of(&flag.name).to_lowercase().starts_with(&query));
+    let (experiments, _) = experiments::list::matching(cx, &query, 0, String::new()).await?;
+    Ok(html! {
+        @for flag in found.iter().take(SUGGESTIONS_MAX) {
+            a href=(cx.url_of("flags", &flag.name)) { strong { (key_of(&flag.name)) } small { "Flag" } (flags::status(cx, flag)) }
+        }
+        @for own in experiments.iter().take(SUGGESTIONS_MAX) {
+            a href=(cx.url_of("experiments", &own.name)) { strong { (key_of(&own.name)) } small { "Experiment" } (experiments::status(own)) }
+        }
+        @for (path, label) in ui::pages_named(&query).take(SUGGESTIONS_MAX) { a href=(cx.url(path)) { strong { (label) } small { "Page" } } }
+    })
+}
