@@ -1,4 +1,8 @@
 //! Compares totals before and after a flag changed or grew. Only timing links such a shift to the flag.
+//!
+//! A shift must begin while a ramp grows, or within 15 periods with data after a change of the flag, its segments or its
+//! prerequisites. It leads only to a proposal if it began in the middle of a ramp, if another flag changed then, or if more
+//! requests fail than the flag reaches.
 
 use featureops_proto::timestamp;
 use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardTotals};
@@ -101,8 +105,8 @@ fn test(rule: &GuardRule, is_rate: bool, past: Points<'_>, since: Points<'_>) ->
     {
         return None;
     }
-    let bar = (3.0 + 10.0 / past.len() as f64) * spread;
-    let stands_out = since.iter().filter(|[_, own]| sign(rule) * (own - level) > bar).count();
+    let threshold = (3.0 + 10.0 / past.len() as f64) * spread;
+    let stands_out = since.iter().filter(|[_, own]| sign(rule) * (own - level) > threshold).count();
     let by_level = (stands_out >= 4 && 5 * stands_out >= 4 * since.len())
         .then_some(MIN_LOG_EVIDENCE + stands_out as f64 / since.len() as f64);
     let by_count = failed.map(|failed| {

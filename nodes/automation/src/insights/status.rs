@@ -15,6 +15,7 @@ use featureops_proto::v1::{
     experiment,
 };
 use featureops_state::{ArmTotals, ExperimentView};
+use featureops_text::format::share_text;
 
 use super::outcome::Outcome;
 use super::{Material, hygiene, phases};
@@ -31,8 +32,8 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         Some((material, safe_variant, policy_state))
     })?;
     let outcome = material.outcome().ok();
-    let hygiene = match &outcome {
-        Some(outcome) => outcome.hygiene.clone(),
+    let findings = match &outcome {
+        Some(outcome) => outcome.quality.clone(),
         None => material.findings().iter().map(hygiene::message).collect(),
     };
     let earlier_phases = phases::results(&material.view, &material.phases);
@@ -79,7 +80,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         kept: view.kept,
         thinned_units: view.thinned,
         folded: view.folded,
-        hygiene,
+        hygiene: findings,
         experiment: Some(view.experiment),
         result: outcome.map(|own| own.found.result),
     })
@@ -223,11 +224,10 @@ fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Optio
     let held =
         new(&allocation.weights) == cap && wanted > cap.saturating_add(thompson::MOVE_MIN_BASIS_POINTS);
     held.then(|| {
-        let percent = |points: u32| f64::from(points) / 100.0;
         format!(
-            "new-arm cap: new variants are limited to {}% of traffic and would otherwise get {}%",
-            percent(cap),
-            percent(wanted)
+            "new-arm cap: new variants are limited to {} of traffic and would otherwise get {}",
+            share_text(cap),
+            share_text(wanted)
         )
     })
 }

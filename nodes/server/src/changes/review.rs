@@ -51,8 +51,11 @@ pub fn of(
 ) -> ChangeReview {
     let environment = caller.environment.as_str();
     let mut review = ChangeReview::default();
+    // A schedule writes to the flag as the rest of the change leaves it.
+    let seen_by =
+        |command: &Command| if matches!(command, Command::CreateSchedule(_)) { after } else { before };
     let mut actions: Vec<String> =
-        commands.iter().map(|command| action(environment, before, command)).collect();
+        commands.iter().map(|command| action(environment, seen_by(command), command)).collect();
     actions.dedup();
     review.summary = actions.join(", then ").replace(char::is_control, " ") + ".";
     if let Some(first) = review.summary.get_mut(..1) {
@@ -563,8 +566,10 @@ fn describe_schedule(
     };
     let mut old = state.flag(environment, key).unwrap_or_default();
     change.base.iter().for_each(|base| old.rules.clone_from(&base.rules));
-    let [old, new] = [Some(old.clone()), featureops_core::definition::changed(old, change).ok()]
-        .map(|flag| flag.as_ref().map(words::flag).unwrap_or_default());
+    let Ok(new) = featureops_core::definition::changed(old.clone(), change) else {
+        return format!("change the flag {key} on {time} in a way that cannot be shown");
+    };
+    let [old, new] = [old, new].map(|flag| words::flag(&flag));
     let only = |own: &str, other: &str| {
         own.lines().filter(|line| !other.lines().any(|known| known == *line)).collect::<Vec<_>>().join("; ")
     };

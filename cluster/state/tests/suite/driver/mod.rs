@@ -1,5 +1,7 @@
 //! Drives a state as a log would: builds entries, applies them at rising positions, keeps them for a replay.
 
+mod traffic;
+
 use std::collections::BTreeMap;
 
 use featureops_proto::log::{self, Entry, Reply, entry, reply};
@@ -78,10 +80,10 @@ impl Driver {
 
     /// Sends one batch, and returns the verdicts of the events that were not counted.
     pub fn send(&mut self, fill: impl FnOnce(&mut log::Batch)) -> Vec<v1::Verdict> {
-        let mut facts = batch(&format!("sender-{}", self.log.len()), 1);
-        facts.events = Some(log::EventLog::default());
-        fill(&mut facts);
-        let reply = self.ingest(vec![facts]).remove(0);
+        let mut events = batch(&format!("sender-{}", self.log.len()), 1);
+        events.events = Some(log::EventLog::default());
+        fill(&mut events);
+        let reply = self.ingest(vec![events]).remove(0);
         assert_eq!(reply.refusal, None);
         reply.verdicts.iter().map(log::DoorVerdict::verdict).collect()
     }

@@ -1,4 +1,7 @@
 //! The steps that change who gets which variant: at once, in stages, or for a while.
+//!
+//! Enabling a killed flag for an audience asks back, because a resume applies the old rules, which may serve everyone. A
+//! rollout with a later start, an end time or several audiences becomes schedules, and its guardrails stay on the flag.
 
 use featureops_evaluation::lint;
 use featureops_language::request::Verb;
@@ -6,6 +9,7 @@ use featureops_language::{Action, Intent};
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::{self, Flag, schedule};
+use featureops_text::format::share_text;
 use prost_types::value::Kind;
 
 use super::later::Overtaking;
@@ -93,7 +97,7 @@ impl Planner<'_> {
         }
         let parts: Vec<_> = variants
             .iter()
-            .map(|own| format!("\"{}\" to {}%", own.variant, f64::from(own.weight_basis_points) / 100.0))
+            .map(|own| format!("\"{}\" to {}", own.variant, share_text(own.weight_basis_points)))
             .collect();
         let flag = edited(&flag, &Edit::TurnOn(Share { split: variants, ..Share::default() }))?;
         self.overtake(Overtaking::Start);
