@@ -18,15 +18,15 @@ use crate::workload::rollouts::Rollout;
 pub struct Options {
     /// A bug to inject into what these workloads recorded.
     pub bug: Option<&'static FeatureBug>,
-    /// Turns the event history on in multi-node runs, with its events in the replicated buffer and no files. The run may
-    /// then not repeat exactly, because the history's upkeep task uses a real thread.
+    /// Turns the event history on in every multi-node run, instead of every fourth seed's. Its events stay in the
+    /// replicated buffer, without files.
     pub event_history: bool,
 }
 
 impl Options {
     pub(crate) fn has_history(self, plan: &Plan) -> bool {
         // A single node would keep its history in a real folder.
-        self.event_history && plan.machines > 1 && are_active(plan)
+        (self.event_history || plan.seed.is_multiple_of(4)) && plan.machines > 1 && are_active(plan)
     }
 }
 
@@ -100,10 +100,9 @@ pub(crate) mod counter {
 }
 
 impl Observed {
-    /// Every counter that a run with these options can reach, also those at zero.
-    pub fn coverage(&self, options: Options) -> impl Iterator<Item = (&'static str, u64)> {
-        let names =
-            counter::ALWAYS.iter().chain(counter::WITH_HISTORY.iter().filter(move |_| options.event_history));
+    /// Every counter, also those at zero.
+    pub fn coverage(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let names = counter::ALWAYS.iter().chain(counter::WITH_HISTORY);
         names.map(|name| (*name, self.counters.get(name).copied().unwrap_or(0)))
     }
 }

@@ -157,7 +157,7 @@ pub struct Kind {
     /// Simulated seconds under faults [default: chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(8..=3_600))]
     seconds: Option<u64>,
-    /// Judge experiments by the event history, in multi-node runs that check results. Such a run may not repeat exactly
+    /// Judge experiments by the event history in every multi-node run that checks results, instead of every fourth seed
     #[arg(long)]
     event_history: bool,
 }

@@ -149,7 +149,7 @@ fn simulate(plan: Plan, options: Options, ambient: &dyn Ambient, trace: &Trace) 
     read_again(&simulation, &mut seen);
     let mut observed = recorder.with(std::mem::take);
     let mut marks = Marks::of(&seen);
-    marks.extend(observed.coverage(options));
+    marks.extend(observed.coverage());
     let is_unplanted = !plant(&simulation.plan, &mut seen)
         || options.bug.is_some_and(|bug| (bug.inject)(&mut observed).is_none());
     if is_unplanted {

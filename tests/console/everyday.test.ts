@@ -165,7 +165,7 @@ test("selected flags are tagged and archived together, with a warning about one 
 
 test("a flag with five rules shows who gets what without scrolling", async () => {
   const rules = ['email ends_with "@example.com" -> on', 'plan in ["pro","team"] and seats >= 10 -> on', 'country = "FR" -> off'];
-  rules.push('country in ["DE","AT","CH"] -> sticky on=25%,off=75% by accountId', 'platform = "ios" -> sticky on=5%,off=95%');
+  rules.push('dach: country in ["DE","AT","CH"] -> sticky on=25%,off=75% by accountId', 'ios: platform = "ios" -> sticky on=5%,off=95%');
   node.run("flag set flag-010 --update --description Rules", ...rules.flatMap((rule) => ["--rule", rule]));
   await tab.go("flags/flag-010");
   for (const text of [/email ends with/, /seats is at least 10/, /country is "FR"/, "on 25%", /platform is "ios"/, "on 5%", "Everyone else"])
@@ -222,4 +222,20 @@ test("the inbox has every environment's items, each with its evidence and its bu
   await tab.confirm("Resume", { Reason: "Fixed" });
   await tab.see("Flag resumed");
   assert.equal(await node.variant("search"), "on");
+});
+
+test("a review suggests stages for a release, and none for a withdrawal", async () => {
+  node.run("flag on flag-007 --share 10%");
+  for (let user = 0; user < 400; user++) await node.variant("flag-007", { targetingKey: `user-${user}` });
+  for (const [query, isAdvised] of [["to=share&share=100", true], ["to=share&share=0", false], ["to=off", false]] as const) {
+    await until("a predicted impact", async () => (await tab.go(`flags/flag-007/release?${query}`), tab.page.getByText("Users affected").count()));
+    assert.equal(/Suggested rollout|Rollback risk/.test(await tab.page.innerText("#review")), isAdvised, query);
+  }
+});
+
+test("events that only a guardrail reads are not listed as lost", async () => {
+  const outcomes = Array.from({ length: 30 }, (_, user) => ({ metric: "error", unit: `user-${user}`, value: 0 }));
+  await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes });
+  await tab.go("connect/events");
+  assert.equal(await tab.page.getByRole("row", { name: /^error 30 30 error Guardrail of cart-badge/ }).count(), 1);
 });

@@ -11,13 +11,19 @@ await populate(node);
 const tab = await Tab.open(browser, node.url);
 
 /** Command-line options, commands, field paths, basis points and names of enums or records. */
-const JARGON = /\s--[a-z]|[`']featureops |\b[a-z]+\.[a-z_]+\[\d|basis.points|\bA\d_[A-Z]|record\.put|unbounded/;
+const JARGON = /\s--[a-z]|[`']featureops |\b[a-z]+\.[a-z_]+\[\d|basis.points|\bA\d_[A-Z]|environments\/|record\.put|unbounded/;
 
 for (const path of PAGES) {
   test(`/console/${path} is accessible, and in plain words`, async () => {
     assert.equal(await visit(tab, path), 200);
-    // These two show code and operators' commands.
-    if (!/^(connect|cluster)/.test(path)) assert.doesNotMatch((await tab.page.textContent("main")) ?? "", JARGON);
+    await tab.settle();
+    // These two show code and operators' commands. Elsewhere, a command for a job in a repository is set as code.
+    const prose = await tab.page.locator("main").evaluate((main) => {
+      const copy = main.cloneNode(true) as Element;
+      for (const code of copy.querySelectorAll("code.chip")) if (code.textContent.startsWith("featureops stale ")) code.remove();
+      return copy.textContent;
+    });
+    if (!/^(connect|cluster)/.test(path)) assert.doesNotMatch(prose, JARGON);
     for (const [size, colorScheme] of [
       [PHONE, "dark"],
       [DESKTOP, "light"],

@@ -35,8 +35,8 @@ await take("ask", "ask", async () => {
   await tab.press("Ask");
 });
 
-const rules = ['email ends_with "@example.com" -> on', 'platform = "android" -> off', 'country in ["DE","FR"] -> sticky on=25%,off=75%'];
-node.run("flag set search-ranking --update", ...[...rules, "always -> sticky on=5%,off=95%"].flatMap((rule) => ["--rule", rule]));
+const rules = ['email ends_with "@example.com" -> on', 'platform = "android" -> off', 'europe: country in ["DE","FR"] -> sticky on=25%,off=75%'];
+node.run("flag set search-ranking --update", ...[...rules, "rest: always -> sticky on=5%,off=95%"].flatMap((rule) => ["--rule", rule]));
 await take("review", "flags/search-ranking", async () => {
   await tab.expand(/country is/);
   await tab.fill({ "on ": "50" });

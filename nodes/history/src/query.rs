@@ -115,7 +115,7 @@ fn early_note(metric: &MetricPlan, plan: &Plan, young: u64) -> QueryNote {
     }
     let text = format!(
         "{key}: {users} were not followed for the whole window, so a variant that only makes people act sooner looks better; \
-         --complete-windows leaves them out"
+         ask for complete windows to leave them out"
     );
     note("early", text)
 }

@@ -56,7 +56,7 @@ pub fn is_explained(plan: &Plan, check: &Check) -> bool {
         "ledger" | "exposures" => plan.brim.is_some(),
         // The shop's traffic ends before the nodes are examined.
         "guardrails" => plan.has_shop() && check.detail.contains("no events"),
-        // With `--event-history`, the nodes have no shared folder on purpose.
+        // In a run with the event history, the nodes have no shared folder on purpose.
         "event history" => check.detail.contains("needs a shared folder"),
         // The slowest sync stays in the report for a while.
         "disk sync" => met(|fault| {

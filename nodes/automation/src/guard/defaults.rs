@@ -24,8 +24,12 @@ pub fn effective(state: &State, environment: &str) -> Vec<GuardRule> {
             });
             own.rules
         }
+        // Logs are no requests: healthy traffic may write none, so a guardrail on them would wait for ever.
         None => suggest::guardrails(&Vec::from_iter(
-            events.into_iter().map(|(name, events)| (name.to_owned(), events)),
+            events
+                .into_iter()
+                .filter(|(name, _)| *name != "log.error")
+                .map(|(name, events)| (name.to_owned(), events)),
         )),
     }
 }

@@ -59,8 +59,11 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
     let mut found = points(&draft, needed, duration.as_ref().map(|left| left.days));
     for (point, needed) in found.iter_mut().filter(|own| is_unplanned && own.id == "size").zip(needed) {
         point.open = false;
-        point.text =
-            format!("a lift of {}% needs {} units for 80% power", digits(100.0 * lift, 6), needed.ceil());
+        point.text = format!(
+            "a lift of {}% needs {} users for 80% power",
+            digits(100.0 * lift, 6),
+            featureops_text::format::count_text(needed.ceil() as u64)
+        );
     }
     let mut check = ExperimentCheck {
         points: found

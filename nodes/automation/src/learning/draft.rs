@@ -4,13 +4,32 @@ use std::collections::BTreeSet;
 
 use featureops_core::usage::rule_attributes::{is_attribute, variables};
 use featureops_core::{Core, definition, refusal};
-use featureops_evaluation::lint::audiences;
+use featureops_evaluation::lint::{Audience, audiences};
 use featureops_evaluation::{CompiledFlag, Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, FlagDraft, Ramp, Rule, ScheduledChange, ValueType};
 use prost_types::Struct;
 use tonic::Status;
+
+/// Whether the draft gives the variant that means off to more users, and no other variant to anybody new.
+pub(super) fn is_withdrawal(before: &Flag, after: &Flag) -> bool {
+    let Some(off) = featureops_proto::internal::flag::off_variant(before) else { return false };
+    let audiences = audiences(before, after);
+    let gives_nothing = |own: &Audience| {
+        let has_not_grown = |(variant, share): (&String, &f64)| {
+            variant == off || own.before.get(variant).is_some_and(|had| share <= had)
+        };
+        !own.before.is_empty() && !own.after.is_empty() && own.after.iter().all(has_not_grown)
+    };
+    // A change of either could give a variant to users outside the audiences, unless the flag ends up off.
+    let has_same_exceptions =
+        after.disabled || (&before.forced, &before.prerequisites) == (&after.forced, &after.prerequisites);
+    before.variants == after.variants
+        && has_same_exceptions
+        && audiences.iter().all(gives_nothing)
+        && audiences.iter().any(|own| own.before != own.after)
+}
 
 /// The flag as `SetFlag` would leave it.
 ///

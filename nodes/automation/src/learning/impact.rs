@@ -526,7 +526,16 @@ pub fn assess_with(
         return Ok(ImpactAssessment { risk_level: "none".to_owned(), notes, ..subject });
     }
     notes.append(&mut forecast.assessment.notes);
-    Ok(message(forecast, &replay, ImpactAssessment { model_version: version, notes, ..subject }))
+    let mut assessment =
+        message(forecast, &replay, ImpactAssessment { model_version: version, notes, ..subject });
+    if draft::is_withdrawal(current, &next) {
+        (assessment.recommended_stages, assessment.recommended_start_share) = (Vec::new(), 0.0);
+        assessment.notes.insert(
+            0,
+            "The draft only takes the flag away from users, so no rollout is suggested.".to_owned(),
+        );
+    }
+    Ok(assessment)
 }
 
 /// The reason why a draft needs no forecast, if its definition alone shows that.

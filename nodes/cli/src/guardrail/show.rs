@@ -10,11 +10,13 @@ use crate::page::{Cell, Page, Tone};
 
 pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
     let row = |reading: &v1::GuardReading| {
+        let rule = reading.rule.clone().unwrap_or_default();
+        let amount = |value: f64| featureops_guard::wording::amount(&rule, value);
         vec![
             Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default()),
             Cell::new(if reading.variant.is_empty() { "all traffic" } else { &reading.variant }),
-            Cell::number(text::digits(reading.value, 3)),
-            Cell::number(text::digits(reading.expected, 3)),
+            Cell::number(amount(reading.value)),
+            Cell::number(amount(reading.expected)),
             Cell::number(text::change(reading)),
             Cell::new(if reading.evidence == 0 { "" } else { text::evidence(reading.evidence()) }),
             Cell::new(reading.onset_time.map(|time| moment_text(Some(&time))).unwrap_or_default())

@@ -322,6 +322,9 @@ fn advised_options(assessed: &v1::ImpactAssessment) -> String {
 }
 
 fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
+    if assessed.recommended_stages.is_empty() {
+        return;
+    }
     page.heading("Risk factors");
     factors(page, &assessed.factors);
     page.heading("Recommendation");

@@ -101,6 +101,15 @@ fn detail(record: &v1::AuditRecord) -> Markup {
     let points = |text: &str| text.trim().parse().map_or_else(|_| text.to_owned(), text::share);
     let readable = match record.action.as_str() {
         "record.put" | "record.delete" | "blob.put" | "oversight.set" => None,
+        // The decision's name and its status.
+        "decision.submit" => {
+            let (name, status) = detail.split_once(' ').unwrap_or((&detail, ""));
+            let ["environments", environment, "decisions", number] = Vec::from_iter(name.split('/'))[..]
+            else {
+                return html! {};
+            };
+            return html! { a href=(url_in(environment, &format!("decisions/{number}"), &[])) { "Decision " (number) } ", " (status.to_lowercase()) };
+        }
         "experiment.set_allocation" => detail.split_once("weights [").and_then(|(start, rest)| {
             let (weights, end) = rest.split_once(']')?;
             Some(format!("{start}to {}{end}", weights.split(',').map(points).collect::<Vec<_>>().join(", ")))
@@ -122,7 +131,21 @@ fn detail(record: &v1::AuditRecord) -> Markup {
         }
         _ => Some(detail),
     };
-    ui::prose(&text::sentence(&readable.unwrap_or_default().replace(" -> ", " to ")))
+    ui::prose(&text::sentence(&with_labels(&readable.unwrap_or_default())))
+}
+
+/// A detail is hashed into the log as released versions wrote it, with the API's names of levels and decisions.
+fn with_labels(detail: &str) -> String {
+    let label = |word: &str| {
+        let name = word.trim_end_matches([',', ';', ':']);
+        match (v1::AutonomyLevel::from_str_name(name), name.split_once("/decisions/")) {
+            (Some(level), _) => word.replacen(name, text::autonomy(level.into()), 1),
+            (None, Some((_, number))) => word.replacen(name, &format!("decision {number}"), 1),
+            (None, None) if word == "->" => "to".to_owned(),
+            (None, None) => word.to_owned(),
+        }
+    };
+    detail.split(' ').map(label).collect::<Vec<_>>().join(" ")
 }
 
 pub async fn verify(cx: &Context) -> Result<Outcome> {

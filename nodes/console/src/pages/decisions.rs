@@ -166,6 +166,13 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
 
 /// The main statistics, which are recorded as `NAME.VARIANT`, with one row per variant.
 fn variant_statistics(decision: &v1::Decision) -> Markup {
+    let primary = decision.inputs.iter().flat_map(|inputs| &inputs.metrics).next();
+    let [value_text, difference_text]: [fn(f64) -> String; 2] =
+        if primary.is_some_and(|own| own.kind() == v1::metric::Kind::Proportion) {
+            [text::percent, text::points]
+        } else {
+            [text::number; 2]
+        };
     let rows = variants(decision).into_iter().enumerate().filter_map(|(index, variant)| {
         let value = |statistic: &str| {
             let name = format!("{statistic}.{variant}");
@@ -177,8 +184,8 @@ fn variant_statistics(decision: &v1::Decision) -> Markup {
             row![
                 chart::swatch(index, &variant),
                 text::number(users),
-                text::number(mean),
-                text::estimate(["lower", "difference", "upper"].map(value), text::number),
+                value_text(mean),
+                text::estimate(["lower", "difference", "upper"].map(value), difference_text),
                 chart::meter(best, &text::probability(best))
             ]
         })

@@ -15,7 +15,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     // The digest lists at most 100 of each kind, so the count comes from where the home page gets it.
     let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
     let highlights = digest.highlights.iter().map(|entry| {
-        let link = html! { a.key href=(cx.url_of("decisions", &entry.decision)) { (text::label(&entry.action)) " " (entry.flag) } };
+        let link = html! { a.key href=(cx.url_of("decisions", &entry.decision)) {
+            @match entry.action.to_uppercase().as_str() { "TRIP" => "Roll back", "PROMOTE" => "Ship a variant of", _ => "Shift traffic on" } " " (entry.flag)
+        } };
         row![ui::titled(link, &entry.reason), ui::state(&entry.status), cx.time(entry.time)]
     });
     let content = html! {

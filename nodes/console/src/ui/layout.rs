@@ -80,7 +80,6 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                         div.jumps aria-live="polite" {}
                     }
                     button #live .quiet hidden title="Pause or resume live updates" {}
-                    select #theme aria-label="Theme" hidden { (options([("", "Auto"), ("light", "Light"), ("dark", "Dark")], "")) }
                 }
                 main #main tabindex="-1" data-events=[events] data-revision=(cx.caller.revision) {
                     div.heading {
@@ -101,6 +100,7 @@ fn sidebar(cx: &Context) -> Markup {
     html! { nav #navigation popover aria-label="Main" {
         a.brand href=(cx.url("")) { (logo()) "featureops" }
         (navigation::links(cx))
+        select #theme aria-label="Theme" hidden { (options([("", "Automatic theme"), ("light", "Light theme"), ("dark", "Dark theme")], "")) }
         div.account {
             @if cx.caller.id.is_empty() {
                 a href=(cx.url("settings/people")) { "Authentication is off" }

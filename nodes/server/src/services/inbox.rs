@@ -13,7 +13,7 @@ use featureops_proto::v1::list_flag_statuses_response::Row;
 use featureops_proto::v1::{self, Principal, decision, incident};
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::State;
-use featureops_text::format::{key_of, word_of};
+use featureops_text::format::key_of;
 use prost_types::Timestamp;
 
 use crate::access::grant::Grant;
@@ -161,8 +161,12 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
         let decisions =
             state.environment_decisions(environment).filter(|own| own.status() == decision::Status::Proposed);
         for own in decisions.filter(|own| key_of(&own.flag).starts_with(prefix)) {
-            let summary =
-                format!("Proposal to {} {}", word_of(own.action().as_str_name(), ""), key_of(&own.flag));
+            let verb = match own.action() {
+                decision::Action::Trip => "roll back",
+                decision::Action::Promote => "ship a variant of",
+                _ => "move traffic on",
+            };
+            let summary = format!("Proposal to {verb} {}", key_of(&own.flag));
             add(Kind::Proposal, own.name.clone(), summary, own.reason.clone(), own.time);
         }
         for stored in state.stored_in::<v1::Campaign>(environment, "") {

@@ -93,14 +93,13 @@ pub(super) async fn run(host: Arc<Host>) {
 }
 
 /// Whether a part was finished under an earlier url.
-async fn has_strays(host: &Host) -> bool {
-    let replica = host.replica.clone();
-    let look = move || {
-        let state = replica.copy();
+async fn has_strays(host: &Arc<Host>) -> bool {
+    let look = |host: &Host| {
+        let state = host.replica.copy();
         let home = home(&state);
         Ok(parts(&state).any(|part| part.root != home))
     };
-    crate::connectors::compute(look).await.unwrap_or(true)
+    featureops_core::offload(host, look).await.unwrap_or(true)
 }
 
 /// Returns whether all went well.
@@ -122,9 +121,8 @@ async fn maintain(host: &Arc<Host>, erasures: &[HistoryErasure], obstacle: Optio
 }
 
 async fn expire(host: &Arc<Host>, progress: &mut HistoryProgress) -> Result<()> {
-    let replica = host.replica.clone();
-    let read = move || {
-        let state = replica.copy();
+    let read = |host: &Host| {
+        let state = host.replica.copy();
         Ok((
             parts(&state).collect::<Vec<_>>(),
             settings(&state),
@@ -132,7 +130,8 @@ async fn expire(host: &Arc<Host>, progress: &mut HistoryProgress) -> Result<()> 
             super::root_in(&state, "/"),
         ))
     };
-    let (all, settings, now_ms, own_folder) = crate::connectors::compute(read).await?;
+    let (all, settings, now_ms, own_folder) =
+        featureops_core::offload(host, read).await.map_err(|status| status.message().to_owned())?;
     let size = |part: &HistoryPart| part.files.values().sum::<u64>();
     let mut bytes: u64 = all.iter().map(size).sum();
     for (at, part) in all.iter().enumerate() {

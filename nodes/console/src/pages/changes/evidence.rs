@@ -44,6 +44,8 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
         row![format!("{} = {}", segment.attribute, segment.value), chart::meter(share, &text::percent(share))]
     });
     let risk = match assessment.lowest_risk {
+        // A withdrawal is no rollout that could be rolled back.
+        _ if plan.is_empty() => text::MISSING.to_owned(),
         Some(_) => "Unknown".to_owned(),
         None if assessment.from_prior => text::label(&assessment.risk_level),
         None => format!("{}, {}", text::probability(assessment.risk), assessment.risk_level),
@@ -60,6 +62,10 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
         ("Worst case per day", text::number(estimate(stage.exposed_revenue))),
     ];
     figures.retain(|(_, value)| value != text::MISSING);
+    // Revenue that a failure would cost says nothing about a withdrawal, nor where none is recorded.
+    let has_revenue = !plan.is_empty() && estimate(stage.exposed_revenue) != 0.0;
+    figures
+        .retain(|(label, _)| has_revenue || matches!(*label, "Users affected" | "Per day" | "Rollback risk"));
     html! {
         dl.facts { @for (label, value) in &figures { (fact(label, value)) } }
         @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) ". " span.muted { "The flag's Release button starts one." } } }

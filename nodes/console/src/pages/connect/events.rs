@@ -26,6 +26,18 @@ fn outcome(verdict: Verdict) -> String {
     }
 }
 
+/// Whether the event is valid, and only lacks an experiment to count for.
+const fn reaches_guardrails(verdict: Verdict) -> bool {
+    matches!(
+        verdict,
+        Verdict::Unused
+            | Verdict::Waiting
+            | Verdict::NoExposure
+            | Verdict::BeforeExposure
+            | Verdict::OutsideWindow
+    )
+}
+
 pub async fn show(cx: &Context) -> Result<Page> {
     let mut events =
         cx.optional(v1::ListEventsRequest { parent: cx.parent() }).await?.unwrap_or_default().events;
@@ -42,7 +54,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
     events.sort_by_key(|event| std::cmp::Reverse(event.received));
     let names = events.iter().take(NAMES_MAX).map(|event| {
-        let is_guarded = |reason: &&v1::EventReason| reason.verdict() == Verdict::Unused && !event.guarded_flags.is_empty();
+        let is_guarded = |reason: &&v1::EventReason| reaches_guardrails(reason.verdict()) && !event.guarded_flags.is_empty();
         let counted = event.counted + event.reasons.iter().filter(is_guarded).map(|reason| reason.events).sum::<u64>();
         let reasons = html! {
             @for reason in event.reasons.iter().filter(|reason| !is_guarded(reason)) { p { (text::count(reason.events)) ": " (outcome(reason.verdict())) } }
@@ -59,7 +71,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
         let is_guarded = events.iter().any(|own| own.name == event.name && !own.guarded_flags.is_empty());
         let result = match event.verdict() {
             Verdict::Counted => ui::badge(Tone::Good, "Counted"),
-            Verdict::Unused if is_guarded => ui::badge(Tone::Good, "Read by a guardrail"),
+            verdict if is_guarded && reaches_guardrails(verdict) => {
+                ui::badge(Tone::Good, "Read by a guardrail")
+            }
             verdict => ui::badge(Tone::Neutral, &outcome(verdict)),
         };
         let properties: String = event.properties.chars().take(200).collect();

@@ -130,7 +130,7 @@ fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Marku
         @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
         @if let Some(whole) = &result.result { (effects::summary(whole, html! {})) (effects::details(cx, whole)) }
         @else { (card("", html! {
-            (rows(metric, &result.rows, "Users", |row| &row.segment))
+            (rows(metric, &result.rows, "Group", |row| &row.segment))
             @if result.exploratory { small { "This question was chosen after the start. Confirm a finding with a new experiment before acting on it." } }
             div.muted { (ui::bullets(result.notes.iter().map(|note| &note.text))) }
         })) }

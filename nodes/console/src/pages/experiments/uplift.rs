@@ -61,7 +61,7 @@ fn report(report: &v1::UpliftReport, format: Format) -> Markup {
         .iter()
         .map(|found| row![found.name, text::number(found.responders_mean), text::number(found.others_mean)]);
     html! {
-        (ui::banner(Tone::Info, title, html! { p { (report.summary) } (ui::bullets(&report.notes)) }))
+        (ui::banner(Tone::Info, title, html! { @if report.heterogeneity { p { (report.summary) } } (ui::bullets(&report.notes)) }))
         (card(&format!("Effect of {} on {}", report.treatment, report.outcome), html! {
             dl.facts {
                 (fact("Users", text::count(report.users.into())))

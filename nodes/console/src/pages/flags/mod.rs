@@ -49,8 +49,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let tabs = tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label));
     let content = html! {
         (warnings(cx, &flag).await?)
-        @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) }
-        (pending::show(cx, &flag).await?)
+        @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) (pending::show(cx, &flag).await?) }
         (content)
     };
     let page = Page::new(cx.key(), content)
