@@ -9,6 +9,7 @@
     [60, "{HH}:{mm}"],
     [0, "{HH}:{mm}:{ss}"],
   ];
+  const DAY_STEPS = [1, 2, 7, 14, 28, 91].map((days) => days * 86_400);
   // Counts change without an event.
   const POLL_MS = 10_000;
   const REFRESH_GAP_MS = 400;
@@ -91,7 +92,7 @@
       series: [{ value: (_plot, time) => (time ? new Date(time * 1000).toLocaleString() : "") }, ...series, ...ends.map(() => ({ width: 0, class: "band", points: { show: false } }))],
       bands: ends.length > 0 ? [{ series: [lines.length + 1, lines.length + 2], fill: "#7a73f329" }] : [],
       axes: [
-        { ...axis, space: 80, size: 32, grid: { show: false }, values: TIME_LABELS },
+        { ...axis, space: 80, size: 32, grid: { show: false }, values: TIME_LABELS, ...(isLift && { incrs: DAY_STEPS }) },
         { ...axis, size: 52, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },
       ],
       scales: {

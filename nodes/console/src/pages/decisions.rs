@@ -15,6 +15,9 @@ pub fn headline(decision: &v1::Decision) -> String {
     match (decision.action(), decision.guard.as_ref().map(v1::GuardDecision::action)) {
         (Action::Trip, _) => format!("Roll back {flag}"),
         (Action::Promote, _) => format!("Ship {variant} on {flag}"),
+        _ if decision.guard.as_ref().is_some_and(|guard| guard.advance) => {
+            format!("Advance the rollout of {flag}")
+        }
         (_, Some(GuardAction::Unspecified)) => format!("Resume the rollout of {flag}"),
         (_, Some(GuardAction::Hold)) => format!("Hold the rollout of {flag}"),
         (_, Some(GuardAction::StepDown)) => format!("Reduce the rollout of {flag}"),

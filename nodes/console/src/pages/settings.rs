@@ -1,7 +1,5 @@
 //! An environment's approvals, autonomy limits and freezes.
 
-use featureops_text::span::parse_moment;
-
 use crate::pages::prelude::*;
 
 const ACTION_CLASSES: [(&str, &str); 3] =
@@ -94,9 +92,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             oversight.action_limits.retain(|_, level| *level != 0);
         }
         "freeze" => {
-            let time = |name| match cx.form.raw(name) {
-                "" => Ok(featureops_proto::timestamp(cx.now_ms)),
-                minute => parse_moment(&format!("{minute}:00Z")).map_err(Status::invalid_argument),
+            let time = |name| {
+                cx.form.time(name).map(|time| time.unwrap_or_else(|| featureops_proto::timestamp(cx.now_ms)))
             };
             oversight.freezes.push(v1::FreezeWindow {
                 start: Some(time("start")?),

@@ -14,7 +14,7 @@ const COLOURS: usize = 8;
 #[derive(Default)]
 pub struct Chart {
     lines: Vec<(String, BTreeMap<i64, f64>)>,
-    /// An interval around the first line.
+    /// An interval around one of the lines.
     band: BTreeMap<i64, [f64; 2]>,
     unit: Unit,
 }

@@ -24,7 +24,7 @@ pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
     }
 }
 
-/// With the interval of the leading variant, or else the first.
+/// With the interval of the leading variant.
 pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
     let metric = answer.rows.first().map_or("", |row| row.metric.as_str());
     let mut lines: BTreeMap<&str, Vec<(i64, &v1::QueryRow)>> = BTreeMap::new();
@@ -33,15 +33,18 @@ pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
         lines.entry(&row.variant).or_default().extend(noon.map(|noon| (noon.seconds, row)));
     }
     let leader = answer.result.as_ref().map_or("", |result| result.variant.as_str());
-    let mut lines: Vec<_> = lines.into_iter().collect();
-    lines.sort_by_key(|(variant, _)| *variant != leader);
+    // In the variants' own order, so that each has its colour.
+    let treatments = answer.rows.iter().filter(|row| row.metric == metric).skip(1);
+    let lines: Vec<_> = treatments
+        .map(|row| (row.variant.as_str(), lines.remove(row.variant.as_str()).unwrap_or_default()))
+        .collect();
     if lines.iter().all(|(_, days)| days.len() < 2) {
         return html! { p.muted { "The lift over time appears once users have joined on two days." } };
     }
     let mut daily = chart::Chart::of(chart::Unit::Lift);
-    for (index, (variant, days)) in lines.iter().enumerate() {
+    for (variant, days) in &lines {
         daily.line(variant, days.iter().map(|(time, row)| (*time, row.lift())));
-        if index == 0 {
+        if *variant == leader || lines.len() == 1 {
             daily.band(
                 days.iter().filter_map(|(time, row)| Some((*time, [row.lift_lower?, row.lift_upper?]))),
             );

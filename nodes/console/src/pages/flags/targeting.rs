@@ -84,6 +84,11 @@ fn is_reached(lints: &[lint::Finding], index: usize) -> bool {
     !lints.iter().any(|finding| is_about(finding, index))
 }
 
+/// Whether the name is one that a rule gets by itself, such as `rule-2`.
+fn is_numbered(name: &str) -> bool {
+    matches!(name.rsplit_once('-'), Some(("rule" | "rollout", number)) if number.parse::<u32>().is_ok())
+}
+
 fn rule_line(
     cx: &Context,
     flag: &v1::Flag,
@@ -98,9 +103,9 @@ fn rule_line(
     let is_open = cx.is_editing()
         && (rule.is_none() || rule != stored || cx.action().starts_with(&format!("{}:", prefix(index))));
     let who = html! {
-        @match &rule { Some(rule) => (sentences::audience(&rule.conditions)), None => span.muted { "Not finished" } }
+        @match &rule { Some(rule) if rule.conditions.is_empty() && index > 0 => strong { "Everyone else" }, Some(rule) => (sentences::audience(&rule.conditions)), None => span.muted { "Not finished" } }
         @if !is_reached { " " (ui::badge(Tone::Warning, "Never matches")) }
-        small { (form.name) }
+        @if !is_numbered(&form.name) { small { (form.name) } }
     };
     let gets = rule.as_ref().map(|rule| sentences::served(flag, rule)).unwrap_or_default();
     let line = html! { span.sentence data-check={ (prefix(index)) ".sentence" } { (sentences::line(index + 1, who, gets)) } };
@@ -110,9 +115,12 @@ fn rule_line(
 fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
     let default = if cx.is_editing() { cx.form.raw("default") } else { flag.default_variant() };
     let who = html! {
-        strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
-        @if rules.iter().any(|rule| rule.conditions.is_empty()) { small { "Only those whom a rule for everyone cannot place, as without a key" } }
-        @else if flag.allocation.is_some() { small { "An experiment assigns these users" } }
+        @if rules.iter().any(|rule| rule.conditions.is_empty()) {
+            span.muted { "Fallback, for a request that has no key to split by" }
+        } @else {
+            strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
+            @if flag.allocation.is_some() { small { "An experiment assigns these users" } }
+        }
     };
     let gets = flag.allocation.as_ref().map_or_else(
         || sentences::variant(flag, default),
