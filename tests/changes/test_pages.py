@@ -36,3 +36,38 @@ class Pages(NodeTest):
         self.assertRegex(node.page(path), "(?s)Copy its segments too.*staff has other users")
         node.page("environments/copy", Forms(node.page(f"{path}&replace_segments=on")).having("from"), "save")
         self.assertEqual(node.variants(USERS)["cart"], ["off", "on", "off"])
+
+    def test_a_review_names_only_the_values_that_move(self):
+        node = self.node
+        node.ok("flag create cart --variant a --variant b --variant c")
+        node.ok("""flag set cart --update --rule 'eu: country in ["DE","FR"] -> b'""")
+        for rule, moved in (
+            ('["DE"] -> b', {'If country is "FR"': "a"}),
+            ('["DE","FR","NL"] -> b', {'If country is "NL"': "b"}),
+            ('["NL","DE"] -> c', {'If country is "FR"': "a", 'If country is "DE"': "c", 'If country is "NL"': "c"}),
+        ):
+            line = f"change submit --dry-run --reason Try -- flag set cart --update --rule 'eu: country in {rule}'"
+            rows = node.json(line)["review"]["audiences"]
+            changed = [own for own in rows if own["before"] != own["after"]]
+            self.assertEqual({own["audience"]: min(own["after"]) for own in changed}, moved)
+
+    def test_a_release_that_drops_the_rules_of_a_flag_that_is_off_is_reviewed_first(self):
+        node = self.node
+        for line in ("create cart", """on cart --for 'plan = "pro"'""", "off cart"):
+            node.ok(f"flag {line}")
+        self.assertIn("removes 1 rule that it kept", node.page("flags/cart/release?to=share&share=10"))
+        form = [*Forms(node.page("flags/cart")).having("rollout_stages"), ["rollout_by_time", "on"]]
+        page = node.page("flags/cart", form, "rollout-start")
+        self.assertIn("removes 1 rule that it kept", page)
+        self.assertTrue(node.flag("cart")["disabled"])
+        node.page("flags/cart", Forms(page).having("reviewed"), "save")
+        self.assertEqual(node.json("rollout status cart")["basisPoints"], 100)
+
+    def test_saving_a_rule_leaves_a_flag_off_that_was_turned_off_meanwhile(self):
+        node = self.node
+        for line in ("create cart", """on cart --for 'plan = "pro"'"""):
+            node.ok(f"flag {line}")
+        form = [*Forms(node.page("flags/cart")).having("base"), ["rule.0.name", "Customers"]]
+        node.ok("flag off cart")
+        node.page("flags/cart", Forms(node.page("flags/cart", form, "review")).having("reviewed"), "save")
+        self.assertEqual((node.flag("cart")["rules"][0]["name"], node.flag("cart")["disabled"]), ("Customers", True))

@@ -116,11 +116,32 @@ test("a guarded rollout and an A/B test each start in at most five clicks", asyn
   assert.deepEqual((await read("cart-tips")).allocation.weightsBasisPoints, [5_000, 5_000]);
 });
 
+test("a click beside a dialog closes it, and presses nothing behind it", async () => {
+  await tab.go("experiments/cart-tips-test");
+  const pause = await tab.page.getByRole("button", { name: "Pause", exact: true }).boundingBox();
+  assert(pause);
+  await tab.press("Ship a variant");
+  await tab.page.mouse.click(pause.x + 5, pause.y + 5);
+  await tab.page.locator("dialog[open]").waitFor({ state: "detached" });
+  await tab.go("experiments/cart-tips-test");
+  assert.equal((await node.call("ExperimentService/GetExperiment", { name: `${PRODUCTION}/experiments/cart-tips-test` })).state, "RUNNING");
+});
+
+test("a draft that optimizes is started on autopilot", async () => {
+  await tab.go("new/experiments?flag=flag-008");
+  for (const choice of ["purchase", "Optimize"]) await tab.field(choice).check();
+  await tab.press("Save as draft");
+  await tab.see("Draft created");
+  await tab.confirm("Start experiment");
+  await tab.see("The experiment is running");
+  assert.equal((await read("flag-008")).autonomy.growth, "A5_AUTOPILOT");
+});
+
 test("a rollout that nothing would watch is refused in its dialog", async () => {
   await tab.go("flags/flag-002");
   await tab.press("Release");
   await tab.press("Start rollout");
-  assert.match(await tab.page.innerText("#release:popover-open .invalid"), /Choose a metric/);
+  assert.match(await tab.page.innerText("#release[open] .invalid"), /Choose a metric/);
   tab.problems.length = 0;
   await tab.field("Share").check();
   await tab.fill({ "Share of users": "30", "Only for": 'plan = "pro"' });
@@ -213,7 +234,7 @@ test("the inbox has every environment's items, each with its evidence and its bu
   const change = tab.page.locator("article", { hasText: "Trial" });
   assert.match(await change.innerText(), /staging[^]*100% off\s+100% on/);
   await change.getByRole("button", { name: "Approve" }).click();
-  await tab.page.locator("dialog:popover-open .primary").click();
+  await tab.page.locator("dialog[open] .primary").click();
   await tab.see("Change approved");
   await tab.page.locator("article", { hasText: "Roll back search" }).getByRole("button", { name: "Approve" }).click();
   await tab.see("Decision approved");

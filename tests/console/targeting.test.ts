@@ -96,7 +96,7 @@ test("a scheduled change shows on its flag until it is cancelled", async () => {
   assert.equal(await node.variant("later"), "off");
   for (const button of [1, 0]) {
     await tab.page.getByRole("button", { name: "Cancel change" }).nth(button).click();
-    await tab.page.locator("dialog:popover-open .primary").click();
+    await tab.page.locator("dialog[open] .primary").click();
     await tab.page.waitForLoadState();
   }
   await tab.page.getByText("Pending changes").waitFor({ state: "detached" });

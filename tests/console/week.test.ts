@@ -68,7 +68,7 @@ async function approve(reason: string): Promise<void> {
   await reviewer.go("inbox");
   await reviewer.check();
   await reviewer.page.locator("article", { hasText: reason }).getByRole("button", { name: "Approve" }).click();
-  await reviewer.page.locator("dialog:popover-open .primary").click();
+  await reviewer.page.locator("dialog[open] .primary").click();
   await reviewer.see("Change approved");
 }
 

@@ -81,6 +81,8 @@
       points: { show: isLift || times.length < 3, size: 6 },
       ...(shares && { paths: uPlot.paths.stepped?.({ align: 1 }) }),
       value: (_plot, _value, _series, at) => {
+        // The last day's lift would be taken for the result.
+        if (isLift && at === null) return "";
         const value = values[at ?? values.length - 1];
         return value === null ? "–" : format(value);
       },
@@ -345,8 +347,8 @@
     const isInUse = () =>
       edited.size > 0 ||
       getSelection()?.type === "Range" ||
-      document.querySelector("#sheet-frame[open]") !== null ||
-      main.querySelector(":popover-open, details[open], :active, .selectable :checked, :is(input, select, textarea):focus") !== null;
+      document.querySelector("dialog[open]") !== null ||
+      main.querySelector("details[open], :active, .selectable :checked, :is(input, select, textarea):focus") !== null;
     /** @type {(text: string, tone: string) => unknown} */
     const indicate = (text, tone) =>
       Object.assign(indicator, { textContent: text, className: `quiet ${tone}`, hidden: false });
@@ -407,7 +409,7 @@
     for (const child of all("#main > *")) sources.set(child, sourceOf(child));
     enhance();
     all("[role=alert]")[0]?.focus();
-    all("dialog[data-reopen]")[0]?.showPopover();
+    for (const dialog of all("dialog[data-reopen]")) if (dialog instanceof HTMLDialogElement) dialog.showModal();
     for (const main of all("[data-events]")) followChanges(main, all("#live")[0]);
     setTimeout(() => all("#notice p")[0]?.remove(), NOTICE_MS);
     const [theme] = all("#theme");
@@ -453,6 +455,13 @@
       event.preventDefault();
       openSheet(target.href);
     }
+    // A popover would leave the page behind it open to clicks and to the keyboard.
+    const dialog = document.getElementById(target.getAttribute("popovertarget") ?? "");
+    if (dialog instanceof HTMLDialogElement) {
+      event.preventDefault();
+      if (dialog.open) dialog.close();
+      else dialog.showModal();
+    }
     if (target.matches("[data-select-all]")) {
       const boxes = Array.from(document.querySelectorAll("input")).filter((box) => box.closest(".selectable"));
       const isAll = boxes.every((box) => box.checked);
@@ -483,6 +492,10 @@
     if (at >= 0 && step) next = stops[at + step];
     else if (event.key === "k" && (event.ctrlKey || event.metaKey)) next = ask;
     else if (event.key === "/" && !isTyping) next = search ?? ask;
+    if (event.key === " " && event.target instanceof HTMLElement && event.target.matches("a.switch")) {
+      event.preventDefault();
+      event.target.click();
+    }
     if (!next) return;
     event.preventDefault();
     next.focus();

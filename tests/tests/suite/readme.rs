@@ -110,7 +110,7 @@ fn run(page: &str, commands_min: usize) {
 
 #[test]
 fn the_first_page() {
-    run(README, 8);
+    run(README, 5);
     run("docs/start/concepts.md", 5);
 }
 

@@ -230,6 +230,9 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
                 ),
             }
         }
+        (Phase::Paused, Reading::Early | Reading::Inconclusive) => {
+            "Resume the experiment, or stop it.".to_owned()
+        }
         (_, Reading::Inconclusive) => {
             "Keep it running, or stop it if no change within the interval would matter.".to_owned()
         }

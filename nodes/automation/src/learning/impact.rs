@@ -331,8 +331,8 @@ impl Replay {
                     .to_owned()
             }
             missing => format!(
-                "Cannot tell who is affected, because the sample does not keep {missing}. Pass --users FILE, or run \
-                 `featureops impact sample --add {missing}`."
+                "Cannot tell who is affected, because the sample does not keep {missing}. Add that to the sampled \
+                 attributes (`featureops impact sample --add {missing}`), or list the users."
             ),
         }
     }

@@ -14,14 +14,20 @@ fn copy_link(key: &str, from: &str, to: &str, label: &str) -> Markup {
     html! { a.button href=(url_in(to, "environments/copy", &[("from", from), ("flag", key)])) { (label) } }
 }
 
-/// A flag's environments, each with the flag's status there. Production comes last.
-pub async fn tabs(cx: &Context) -> Result<Markup> {
+/// The current environment, production and others, at most `count`. They keep one order, with production last.
+pub fn shown(cx: &Context, count: usize) -> Vec<&str> {
     let is_production = |id: &&str| *id == featureops_proto::internal::PRODUCTION;
     let mut shown: Vec<&str> = others(cx).collect();
     shown.sort_by_key(|id| !is_production(id));
-    shown.truncate(TABS_MAX - 1);
+    shown.truncate(count - 1);
     shown.push(&cx.environment);
     shown.sort_by_key(|id| (is_production(id), *id));
+    shown
+}
+
+/// A flag's environments, each with the flag's status there.
+pub async fn tabs(cx: &Context) -> Result<Markup> {
+    let shown = shown(cx, TABS_MAX);
     Ok(html! { nav.environments aria-label="Environments" { @for id in &shown {
         a href=(url_in(id, &cx.path, &[])) aria-current=[(*id == cx.environment).then_some("page")] {
             (ui::environment(id))

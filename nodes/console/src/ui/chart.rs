@@ -89,7 +89,10 @@ pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> M
         @for at in ["3%", "26.5%", "73.5%", "97%"] { line.tick x1=(at) x2=(at) y1="0" y2="32" {} }
         line.zero x1="50%" x2="50%" y1="0" y2="32" {}
         line.range x1=(x(lower)) x2=(x(upper)) y1="16" y2="16" {}
-        circle cx=(x(estimate)) cy="16" r="4" {}
+        @if estimate.abs() <= scale { circle cx=(x(estimate)) cy="16" r="4" {} }
+        // An interval that goes on beyond the axis must not look narrow.
+        @if lower < -scale { text x="0" y="21" { "◀" } }
+        @if upper > scale { text x="100%" y="21" text-anchor="end" { "▶" } }
     } }
 }
 

@@ -197,6 +197,11 @@ impl Context {
         } }
     }
 
+    /// Whether what the page shows belongs to one environment.
+    fn is_in_environment(&self) -> bool {
+        !matches!(self.path.as_str(), "settings/people" | "settings/tokens" | "environments")
+    }
+
     /// A button that opens a dialog, whose own button submits the action.
     pub fn confirm(&self, action: &str, label: &str, style: &str, content: Markup) -> Markup {
         let id = format!(
@@ -205,8 +210,8 @@ impl Context {
         );
         html! {
             button type="button" class=(style) popovertarget=(id) { (label) }
-            dialog id=(id) popover aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] { (self.post(html! {
-                h2 { (label) }
+            dialog id=(id) popover closedby="any" aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] { (self.post(html! {
+                h2 { (label) @if self.is_in_environment() { " " (super::environment(&self.environment)) } }
                 (content)
                 div.actions.end {
                     button type="button" popovertarget=(id) popovertargetaction="hide" { "Cancel" }

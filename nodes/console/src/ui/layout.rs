@@ -89,7 +89,7 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                     (page.tabs)
                     @if page.result_last { (page.content) (result) } @else { (result) (page.content) }
                 }
-                dialog #sheet-frame {}
+                dialog #sheet-frame closedby="any" {}
                 div #notice role="status" { @if let Some(notice) = notice.filter(|text| !text.is_empty()) { p { (notice) } } }
             }
         },

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::flag::{off_variant, serves_safe};
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, FlagStatus};
@@ -51,6 +52,58 @@ pub fn audiences(before: &Flag, after: &Flag) -> Vec<Audience> {
     all.extend(overlaps);
     all.push(audience(Vec::new()));
     all
+}
+
+/// The same for a reader, who takes each audience literally: a list of values that changes is cut where another audience's list overlaps it.
+#[doc(hidden)]
+#[must_use]
+pub fn literal_audiences(before: &Flag, after: &Flag) -> Vec<Audience> {
+    let (all, mut literal) = (audiences(before, after), Vec::<Audience>::new());
+    for own in &all {
+        let mut parts = vec![own.conditions.clone()];
+        for other in all.iter().take(MAX_PAIRED).filter(|_| own.before != own.after) {
+            parts = parts.into_iter().flat_map(|part| cut(part, &other.conditions)).collect();
+        }
+        for conditions in parts {
+            let is_same = |known: &Audience| {
+                shadow::covers(&known.conditions, &conditions)
+                    && shadow::covers(&conditions, &known.conditions)
+            };
+            if conditions.is_empty() || !literal.iter().any(is_same) {
+                literal.push(Audience {
+                    before: shares(before, &conditions),
+                    after: shares(after, &conditions),
+                    conditions,
+                });
+            }
+        }
+    }
+    literal
+}
+
+/// The users outside and inside `other`, if the two differ only in one list of values that they partly share.
+fn cut(own: Vec<Condition>, other: &[Condition]) -> Vec<Vec<Condition>> {
+    let is_list = |condition: &Condition| matches!(condition.operator(), Operator::In | Operator::Equals);
+    let mut differing = own.iter().zip(other).enumerate().filter(|(_, (one, two))| one != two);
+    let (Some((at, (list, others))), None, true) =
+        (differing.next(), differing.next(), own.len() == other.len())
+    else {
+        return vec![own];
+    };
+    let is_comparable = is_list(list)
+        && is_list(others)
+        && (&list.attribute, &list.options) == (&others.attribute, &others.options);
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        list.values.iter().cloned().partition(|value| others.values.contains(value));
+    if !is_comparable || inside.is_empty() || outside.is_empty() {
+        return vec![own];
+    }
+    let with = |values| {
+        let mut part = own.clone();
+        part.splice(at..=at, [Condition { values, ..list.clone() }]);
+        part
+    };
+    vec![with(outside), with(inside)]
 }
 
 /// What users get who meet no rule's conditions.

@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 
 #[doc(hidden)]
 pub use audiences::shares;
-pub use audiences::{Audience, Shares, audiences, shares_of_everyone_else, status};
+pub use audiences::{Audience, Shares, audiences, literal_audiences, shares_of_everyone_else, status};
 pub use nature::{Nature, Natures};
 #[doc(hidden)]
 pub use shadow::covers;

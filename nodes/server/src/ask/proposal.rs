@@ -17,7 +17,7 @@ pub fn audiences(
     direction: Option<Direction>,
     variant: &str,
 ) -> Result<Vec<String>, String> {
-    let (key, all) = (key_of(&after.name), lint::audiences(before, after));
+    let (key, all) = (key_of(&after.name), lint::literal_audiences(before, after));
     let name = |own: &lint::Audience| match own.conditions.as_slice() {
         [] if all.len() > 1 => "everyone else".to_owned(),
         [] => "everyone".to_owned(),

@@ -118,13 +118,14 @@ pub fn of(
         );
         if let Some(end) = &end {
             add_audiences(&mut review, key, &old, end);
-            review.warnings.extend(rollout_warnings(environment, (&old, after), end));
+            review.warnings.extend(rollout_warnings(environment, after, end));
         } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag { trip: None, ..flag.clone() });
             add_audiences(&mut review, key, &old, &new);
         } else {
             add_audiences(&mut review, key, &old, &new);
         }
+        review.warnings.extend(side_effects(&old, &new));
         review.warnings.extend(featureops_text::internal::review::idle_prerequisites(&old, &new));
         review.warnings.extend(inverse_prerequisites(environment, after, &new));
         review
@@ -145,7 +146,7 @@ pub fn of(
 }
 
 /// What keeps a new rollout from reaching its whole audience, or from protecting it.
-fn rollout_warnings(environment: &str, (old, state): (&Flag, &State), flag: &Flag) -> Vec<String> {
+fn rollout_warnings(environment: &str, state: &State, flag: &Flag) -> Vec<String> {
     let key = key_of(&flag.name);
     let (rollout, plan) = (
         state.rollout(environment, key).unwrap_or_default(),
@@ -160,19 +161,40 @@ fn rollout_warnings(environment: &str, (old, state): (&Flag, &State), flag: &Fla
             )
         })
         .collect();
-    let is_dropped = |rule: &&Rule| {
-        old.disabled && flag.rules.iter().all(|own| own.id != rule.id || own.conditions != rule.conditions)
-    };
-    warnings.extend(old.rules.iter().filter(is_dropped).take(5).map(|rule| {
-        format!(
-            "{key} is off, so this rule is removed; cancelling the rollout restores it: {}.",
-            featureops_text::rule::describe_rule(rule)
-        )
-    }));
     if !plan.rules.is_empty() && plan.autonomy < AutonomyLevel::A3Guarded {
         warnings.push(format!(
             "{key}: its protection level is below A3, so its guardrails cannot roll it back by themselves."
         ));
+    }
+    warnings
+}
+
+/// What an edit does that its audiences do not show.
+fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
+    let key = key_of(&new.name);
+    let is_dropped = |rule: &&Rule| {
+        old.disabled
+            && !new.disabled
+            && new.rules.iter().all(|own| own.id != rule.id || own.conditions != rule.conditions)
+    };
+    let dropped: Vec<&Rule> = old.rules.iter().filter(is_dropped).collect();
+    let mut warnings = Vec::new();
+    if !dropped.is_empty() {
+        let named: Vec<String> = dropped.iter().take(5).map(|rule| words::rule(rule)).collect();
+        warnings.push(format!(
+            "{key} is off, and this removes {} that it kept: {}. To keep the rules, turn the flag on first.",
+            plural(dropped.len() as u64, "rule"),
+            named.join("; ")
+        ));
+    }
+    if !new.prerequisites.is_empty() && !old.archived && old.default_variant != new.default_variant {
+        let variant = new.default_variant.as_deref().unwrap_or(words::CODE_DEFAULT);
+        warnings.push(format!(
+            "{key}: users who fail a prerequisite get the default too, which is now {variant}."
+        ));
+    }
+    if old.allocation.is_some() && new.disabled && !old.disabled {
+        warnings.push(format!("{key} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result; consider stopping it."));
     }
     warnings
 }
@@ -258,7 +280,7 @@ fn add_list_change(review: &mut ChangeReview, key: &str, lists: [Option<(Shards,
 }
 
 fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
-    let audiences = lint::audiences(old, new);
+    let audiences = lint::literal_audiences(old, new);
     if audiences.iter().all(|own| own.before == own.after) && old.targeting == new.targeting {
         return;
     }

@@ -23,7 +23,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 const ASSETS: [&str; 3] = ["assets/console.css", "assets/console.js", "assets/icon.svg"];
 const PAGES: &str = "? flags flags?q=9999 flags/test-0 flags/test-0/history flags/test-0/usage experiments \
                      experiments/test-0 decisions incidents guardrails stale campaigns digest memory models cluster \
-                     audit settings";
+                     audit settings inbox flags?sort=1 flags?sort=2 parts/waiting parts/jump?q=9999";
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let folder = folder(&plan.data)?;

@@ -68,7 +68,7 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
         .retain(|(label, _)| has_revenue || matches!(*label, "Users affected" | "Per day" | "Rollback risk"));
     html! {
         dl.facts { @for (label, value) in &figures { (fact(label, value)) } }
-        @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) ". " span.muted { "The flag's Release button starts one." } } }
+        @if plan.len() > 1 && share.estimate > 0.0 { p { "Suggested rollout: " (plan.join(" → ")) } }
         details {
             summary { "Who is affected, and how this was estimated" }
             p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }

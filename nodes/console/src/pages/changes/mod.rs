@@ -128,7 +128,7 @@ pub fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
             action,
             label,
             style,
-            html! { (hidden("etag", &change.etag)) p { strong { (summary(change)) } " in " (ui::environment(&cx.environment)) } p { (explanation) } (cx.field("comment", "Comment")) },
+            html! { (hidden("etag", &change.etag)) p { strong { (summary(change)) } } p { (explanation) } (cx.field("comment", "Comment")) },
         )
     };
     html! {

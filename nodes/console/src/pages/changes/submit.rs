@@ -125,6 +125,8 @@ pub fn reason(cx: &Context) -> Markup {
 
 pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
     let review = change.review.clone().unwrap_or_default();
+    let is_rollout =
+        change.operations.iter().any(|step| matches!(step.request, Some(Operation::StartRollout(_))));
     let rows = review.audiences.iter().take(200).map(|own| {
         let audience = html! { @if change.flags.len() > 1 { (ui::chip(&own.flag)) " " } (own.audience) };
         let after = html! { @if own.before == own.after && !own.after.is_empty() { span.muted { "No change" } } @else { strong { (words::shares(&own.after)) } } };
@@ -132,7 +134,8 @@ pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
     });
     html! {
         @if !review.warnings.is_empty() { div.banner.warning { (ui::bullets(&review.warnings)) } }
-        (table(&["Audience", "Before", "After"], rows, ""))
+        @if is_rollout { p { (review.summary) } }
+        (table(&["Audience", "Before", if is_rollout { "At the last stage" } else { "After" }], rows, ""))
         @if review.audiences.len() > 200 { p.muted { (text::plural(review.audiences.len() as u64 - 200, "more audience")) " are not shown." } }
         @if review.diff.is_empty() { p { (review.summary) } } @else { (ui::diff(&review.diff)) }
         (super::evidence::show(cx, &review))

@@ -234,6 +234,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     );
     let (experiment, metric) = submitted(cx, definition(cx, &flag, &key)).await?;
     let path = format!("experiments/{key}");
+    if cx.action() == "create" && flag.safe_variant.is_none() {
+        // The flag gets its safe variant together with the draft.
+        let mut operations = run::operations(&flag, metric, &experiment, Vec::new(), false);
+        operations.retain(|operation| !matches!(operation, Operation::StartExperiment(_)));
+        return Change::new(cx, operations)?.submit(cx, &path, "Draft created").await;
+    }
     if cx.action() == "create" {
         define(cx, metric).await?;
         cx.write(v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() }).await?;

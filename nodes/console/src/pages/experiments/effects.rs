@@ -41,6 +41,8 @@ fn expectation(result: &v1::ExperimentResult) -> Markup {
 
 /// The table of all metrics. Its counts, intervals and method show on demand.
 pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
+    let is_about_lifts =
+        |note: &&v1::ResultNote| matches!(note.id.as_str(), "reallocated" | "omitted" | "cuped");
     let source = match result.source() {
         Source::Unspecified => "",
         Source::Ledger => "Live counts",
@@ -49,13 +51,15 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
     html! {
         section.card.result.untrusted[result.reading() == Reading::Blocked] {
             (metrics(&result.metrics))
+            // These explain why a change is not the ratio of the two values beside it.
+            @for note in result.notes.iter().filter(is_about_lifts) { small { (ui::prose(&note.text)) } }
             details.more {
                 summary { "Show counts, intervals and method" @if !source.is_empty() { small { (source) ", " (cx.time(result.data_time)) } } }
                 ul.bullets {
                     @if headline::says_all(result) { li { (ui::prose(&result.headline)) } }
                     @for own in format::other_variants(result) { li { (ui::prose(&own.text)) } }
                     @for effect in &result.outlook { li { (detectable(effect)) ", with " (text::plural(effect.users, "user")) "." } }
-                    @for note in &result.notes { li { (ui::prose(&note.text)) } }
+                    @for note in result.notes.iter().filter(|note| !is_about_lifts(note)) { li { (ui::prose(&note.text)) } }
                 }
             }
         }
@@ -67,6 +71,16 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
 pub fn difference_format(result: &v1::ExperimentResult) -> fn(f64) -> String {
     let form = result.metrics.first().and_then(|metric| metric.metric.as_ref()).map(v1::ResultMetric::form);
     if form == Some(v1::result_metric::Form::Proportion) { text::points } else { text::number }
+}
+
+/// What a reader must know about a metric, starting with its unit.
+fn marks(metric: &v1::MetricResult) -> String {
+    let is_per_user = metric.metric.as_ref().is_some_and(|own| own.form() == v1::result_metric::Form::Mean);
+    let parts = [
+        is_per_user.then(|| "per user".to_owned()),
+        Some(format::marks(metric)).filter(|marks| !marks.is_empty()),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 /// An absent end is unbounded.
@@ -103,7 +117,7 @@ pub fn metrics(all: &[v1::MetricResult]) -> Markup {
         rows.extend(cells.map(|(index, (cell, row))| {
             let (tone, key) = (Tone::from(row.reading), format::metric_key(metric));
             let mut cells = row![
-                html! { @if index == 1 { strong { (key) } small { (format::marks(metric)) } } @else { span.muted { (key) } } },
+                html! { @if index == 1 { strong { (key) } small { (marks(metric)) } } @else { span.muted { (key) } } },
                 value(&control),
                 value(&row),
                 html! { div.figure.(tone) { strong { (on_demand(&row.lift, &row.interval)) } } },

@@ -167,7 +167,13 @@ fn actions(
 ) -> Markup {
     let result = fallback::of_status(current);
     let winner = result.variants.iter().find(|own| own.verdict == "ship").map(|own| own.variant.as_str());
-    let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
+    let kept =
+        format!("Keep the flag's level, {}", text::autonomy(current.autonomy.unwrap_or_default().growth));
+    let levels = [(0, kept.as_str())].into_iter().chain(text::AUTONOMY);
+    // A bandit without a cap is what "Optimize" drafts.
+    let optimizes = experiment.policy() == v1::experiment::Policy::Thompson
+        && experiment.new_arm_cap_basis_points == Some(10_000);
+    let level = if optimizes { v1::AutonomyLevel::A5Autopilot } else { v1::AutonomyLevel::Unspecified };
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
     html! {
         @if experiment.state() == State::Draft {
@@ -181,10 +187,13 @@ fn actions(
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
                 @for point in check.points.iter().filter(|point| point.id == "flag" && point.open) { (shipping::notice(point)) }
-                (cx.field("autonomy", "Autonomy").hint("A2 asks for approval, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
+                (cx.field("autonomy", "Autonomy").initial(level as i32).hint("A2 asks for approval before each move, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
                 (change::reason(cx))
             })),
-            State::Running => { (traffic::dialogs(cx, experiment)) (cx.post(submit("pause", "Pause", ""))) }
+            State::Running => {
+                (traffic::dialogs(cx, experiment))
+                (cx.post(html! { button name="action" value="pause" title="Users keep their variants, and automatic decisions stop" { "Pause" } }))
+            }
             State::Paused if cx.requires_approval => (cx.confirm("start", "Resume", "", change::reason(cx))),
             State::Paused => (cx.post(submit("start", "Resume", ""))),
             _ => {},
@@ -201,7 +210,7 @@ fn actions(
                 p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
                 (shipping::model_note(experiment))
                 @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }
-                (cx.field("winner", "Variant").initial(&result.variant).select(arms))
+                (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
                 (change::reason(cx))
             }))
         }

@@ -39,7 +39,7 @@ pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
         .map(|row| (row.variant.as_str(), lines.remove(row.variant.as_str()).unwrap_or_default()))
         .collect();
     if lines.iter().all(|(_, days)| days.len() < 2) {
-        return html! { p.muted { "The lift over time appears once users have joined on two days." } };
+        return html! { p.muted { "The lift over time appears from the second day on." } };
     }
     let mut daily = chart::Chart::of(chart::Unit::Lift);
     for (variant, days) in &lines {

@@ -38,7 +38,7 @@ pub async fn show(
         @if result.enrolled_users > 0 && result.reading() != Reading::Blocked {
             (cx.deferred(&format!("lift/{}", cx.key()), html! { a href=(breakdown) { "See the lift over time" } }))
             (card("Segments", html! {
-                @if result.segments.is_empty() { p.muted { "No group of users is known to respond differently." } } @else {
+                @if result.segments.is_empty() { p.muted { "So far, the data show no group of users that responds differently." } } @else {
                     ul.bullets { @for segment in &result.segments { li { (ui::prose(&segment.text)) } } }
                     small { "These were found by searching. Confirm one with a new experiment before acting on it." }
                 }
@@ -50,8 +50,8 @@ pub async fn show(
         (phases::show(cx, &analysis.earlier_phases))
         (card("Variants", html! {
             @let best = if is_early { "Chance of being best, early reading" } else { "Chance of being best" };
-            (table(["Variant", "#Users", "#Traffic", best].get(..3 + usize::from(is_bandit)).unwrap_or_default(), arms, ""))
-            @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason)))) } }
+            (table(["Variant", "#Users", "#Assigned share", best].get(..3 + usize::from(is_bandit)).unwrap_or_default(), arms, ""))
+            @if experiment.state() == State::Running && experiment.policy() != v1::experiment::Policy::Fixed { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason)))) } }
             @if !current.last_decision.is_empty() { p { a href=(cx.url_with("decisions", &[("q", &experiment.flag)])) { "See all decisions on this flag" } } }
         }))
     })

@@ -43,14 +43,6 @@ pub async fn matches(cx: &Context) -> Result<v1::ListFlagMatchesResponse> {
     cx.read(request(cx)).await
 }
 
-/// The current environment, then production, then others.
-fn environments(cx: &Context) -> Vec<&str> {
-    let mut others: Vec<&str> =
-        cx.caller.environments.iter().map(String::as_str).filter(|id| *id != cx.environment).collect();
-    others.sort_by_key(|id| *id != featureops_proto::internal::PRODUCTION);
-    [cx.environment.as_str()].into_iter().chain(others).take(ENVIRONMENTS_MAX).collect()
-}
-
 pub async fn show(cx: &Context) -> Result<Page> {
     let found = cx.read(v1::ListFlagMatchesRequest { summaries: true, ..request(cx) }).await?;
     let choice = |name: &str, any: &str, values: &[String]| {
@@ -96,7 +88,7 @@ fn empty(cx: &Context) -> Markup {
 async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result<Markup> {
     let (schedules, requests) = (changes::schedules(cx, "").await?, changes::pending(cx, "").await?);
     let (environments, may_select) = (
-        environments(cx),
+        crate::pages::environments::shown(cx, ENVIRONMENTS_MAX),
         cx.has_changes() && cx.may(Role::Edit) && cx.form.choice("filter") != Filter::Archived as i32,
     );
     let coming = |key: &str| {

@@ -113,7 +113,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             });
             change::direct_or_request(cx, set, "Raise a flag's autonomy", "Autonomy saved").await
         }
-        (_, action) if action.starts_with("rollout-") => rollout::act(cx).await,
+        (_, action) if action.starts_with("rollout-") || rollout::is_confirmed(cx) => rollout::act(cx).await,
         ("explain", _) => explain::act(cx).await,
         ("guardrails", _) => guardrails::act(cx).await,
         ("settings", _) => review::act(cx, settings::edit).await,

@@ -14,7 +14,7 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     // The style sheet shows the form of the chosen way.
     Ok(html! {
         button.primary type="button" popovertarget="release" { "Release" }
-        dialog #release .stack popover aria-label="Release" data-reopen[cx.action() == "rollout-start"] {
+        dialog #release .stack popover closedby="any" aria-label="Release" data-reopen[cx.action() == "rollout-start" && cx.problem.get().is_some()] {
             h2 { "Release " (cx.key()) " in " (ui::environment(&cx.environment)) }
             div.options role="radiogroup" aria-label="Way to release" {
                 @if has_rollouts { (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm.")) }
@@ -35,8 +35,10 @@ pub fn buttons(confirm: Markup) -> Markup {
 
 /// Nothing if only one variant can be meant.
 pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
-    let variants = flag.variants.keys().filter(|variant| Some(*variant) != off_variant(flag));
-    html! { @if on_variant(flag).is_none() || flag.variants.len() > 2 { (cx.field(name, "Variant").select(variants.map(|own| (own, own)))) } }
+    let mut variants: Vec<_> =
+        flag.variants.keys().filter(|variant| Some(*variant) != off_variant(flag)).collect();
+    variants.sort_by_key(|variant| *variant == flag.default_variant());
+    html! { @if on_variant(flag).is_none() || flag.variants.len() > 2 { (cx.field(name, "Variant").select(variants.into_iter().map(|own| (own, own)))) } }
 }
 
 /// The fields that choose who takes part, and what they are split by.

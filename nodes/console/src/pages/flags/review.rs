@@ -97,7 +97,9 @@ pub fn editor(cx: &Context, current: &v1::Flag, fields: Markup, review: Markup, 
 /// The review, if one was asked for. Call it before rendering the fields, which show its errors.
 pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Markup {
     match cx.action() {
-        "review" | "save" => try_panel(cx, current, edit).await.unwrap_or_else(|error| cx.reject(&error)),
+        "review" | "save" if cx.is_editing() => {
+            try_panel(cx, current, edit).await.unwrap_or_else(|error| cx.reject(&error))
+        }
         _ => html! {},
     }
 }

@@ -12,6 +12,15 @@ use crate::pages::prelude::*;
 /// Of the gate's checks, which come with those that have not passed first.
 const CHECKS_MAX: usize = 4;
 
+const FIELDS: [&str; 6] = [
+    "rollout_variant",
+    "rollout_stages",
+    "rollout_guardrail",
+    "rollout_audience",
+    "rollout_by",
+    "rollout_by_time",
+];
+
 /// The guardrails that a rollout of this flag gets without being asked.
 async fn standing_guardrails(cx: &Context) -> Result<Vec<v1::GuardRule>> {
     let settings = cx.optional(v1::GetGuardSettingsRequest { parent: cx.parent() }).await?;
@@ -173,14 +182,36 @@ async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
     })
 }
 
+/// The dialog says what an ordinary rollout does. One with warnings is reviewed first.
+async fn start(cx: &Context, name: String) -> Result<Outcome> {
+    let request = v1::StartRolloutRequest { rollout: Some(planned(cx, name).await?), ..Default::default() };
+    let new = || change::Change::new(cx, [Operation::StartRollout(request.clone())]);
+    let preview = match new()?.confirmed(cx, &cx.path, "Rollout started").await {
+        Ok(Ok(done)) => return Ok(done),
+        Ok(Err(preview)) => preview,
+        // A second click finds the rollout that the first one started.
+        Err(_) if new()?.was_submitted(cx).await? => v1::ChangeRequest::default(),
+        Err(error) => return Err(error),
+    };
+    if cx.action() != "save" && preview.review.as_ref().is_none_or(|review| review.warnings.is_empty()) {
+        return new()?.submit(cx, &cx.path, "Rollout started").await;
+    }
+    let title = html! { "Roll out " (cx.key()) " in " (ui::environment(&cx.environment)) };
+    Ok(Outcome::Show(cx.post(html! {
+        @for name in FIELDS { @if let Some(value) = cx.form.get(name) { (hidden(name, value)) } }
+        (change::confirmation(cx, &preview, (title, "Start rollout"), false, html! {}))
+    })))
+}
+
+/// Whether the request confirms the review of a rollout.
+pub fn is_confirmed(cx: &Context) -> bool {
+    cx.action() == "save" && cx.form.get("rollout_stages").is_some()
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.name("rollouts", cx.key());
     let (action, notice) = match cx.action() {
-        "rollout-start" => {
-            let request =
-                v1::StartRolloutRequest { rollout: Some(planned(cx, name).await?), ..Default::default() };
-            return change::one(cx, Operation::StartRollout(request), "Rollout started").await;
-        }
+        "rollout-start" | "save" => return start(cx, name).await,
         "rollout-pause" => (Action::Pause, "Rollout paused"),
         "rollout-resume" => (Action::Resume, "Rollout resumed"),
         "rollout-advance" => (Action::Advance, "Rollout advanced"),

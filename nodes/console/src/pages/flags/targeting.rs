@@ -9,7 +9,9 @@ use crate::pages::prelude::*;
 
 pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     let form = &cx.form;
-    let disabled = form.get("enabled").is_none();
+    // The form carries the state that it was opened in. Unless it asks for the other one, the flag stays as it is by now.
+    let asked = form.get("enabled").is_none();
+    let disabled = if form.raw("was_off") == asked.to_string() { flag.disabled } else { asked };
     // A flag that was disabled elsewhere keeps its way of being off.
     let disabled_serves_safe = if disabled == flag.disabled {
         flag.disabled_serves_safe
@@ -34,7 +36,11 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let (mut rules, enabled, has_logic) = if cx.is_editing() {
-        (RuleForm::read_all(&cx.form), cx.form.get("enabled").is_some(), cx.form.get("targeting").is_some())
+        (
+            RuleForm::read_all(&cx.form),
+            edit(cx, flag.clone()).map_or(!flag.disabled, |draft| !draft.disabled),
+            cx.form.get("targeting").is_some(),
+        )
     } else {
         (flag.rules.iter().map(RuleForm::of).collect(), !flag.disabled, !flag.targeting.is_empty())
     };
@@ -44,6 +50,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let lints = lints(flag, &rules, &known);
     let off = if flag.disabled_serves_safe { flag.safe_variant() } else { "" };
     let fields = html! {
+        (hidden("was_off", &flag.disabled.to_string()))
         @if enabled { (hidden("enabled", "on")) } @else {
             p.banner.neutral { span { "The flag is turned off, so everyone gets " (sentences::variant(flag, off)) ". What follows applies once it is turned on." } }
         }
@@ -116,7 +123,7 @@ fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
     let default = if cx.is_editing() { cx.form.raw("default") } else { flag.default_variant() };
     let who = html! {
         @if rules.iter().any(|rule| rule.conditions.is_empty()) {
-            span.muted { "Fallback, for a request that has no key to split by" }
+            span.muted { "Fallback, for a request that has no key to split by" @if !flag.prerequisites.is_empty() { " or fails a prerequisite" } }
         } @else {
             strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
             @if flag.allocation.is_some() { small { "An experiment assigns these users" } }
