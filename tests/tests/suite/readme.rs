@@ -69,7 +69,7 @@ fn what_is_not_run_starts_a_node_or_builds() {
         .filter(|(label, _)| label.is_empty())
         .map(|(_, body)| body)
         .collect();
-    assert!(plain.len() >= 2, "{plain:?}");
+    assert!(plain.iter().any(|body| body.contains("cargo install ")), "{plain:?}");
     for line in plain.iter().flat_map(|body| body.lines()) {
         let is_command = ["featureops ", "cargo ", "export "].iter().any(|word| line.starts_with(word));
         let may = KNOWN.iter().any(|known| line.starts_with(known));
