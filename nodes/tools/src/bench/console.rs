@@ -119,8 +119,9 @@ async fn get(address: SocketAddr, page: &str, encoding: &str) -> Result<Vec<u8>,
 }
 
 async fn send(address: SocketAddr, page: &str, encoding: &str) -> Result<TcpStream, Failure> {
+    let (separator, environment) = (if page.contains('?') { '&' } else { '?' }, key_of(ENVIRONMENT));
     let request = format!(
-        "GET /console/{page} HTTP/1.1\r\nhost: {address}\r\naccept-encoding: {encoding}\r\nconnection: close\r\n\r\n"
+        "GET /console/{page}{separator}env={environment} HTTP/1.1\r\nhost: {address}\r\naccept-encoding: {encoding}\r\nconnection: close\r\n\r\n"
     );
     let mut stream = TcpStream::connect(address).await.map_err(io_failure)?;
     stream.write_all(request.as_bytes()).await.map_err(io_failure)?;

@@ -34,11 +34,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = match if has_started { cx.segment(2) } else { "setup" } {
         "setup" => setup::show(cx, &experiment, &current, &check).await?,
         _ if is_breakdown => {
-            let (analysis, model) = (analysis(cx, &experiment, true).await?, uplift::read(cx).await?);
+            let (analysis, model, breakdown) = futures_util::future::try_join3(
+                analysis(cx, &experiment, true),
+                uplift::read(cx),
+                explore::show(cx, &experiment),
+            )
+            .await?;
             let difference = effects::difference_format(&fallback::of_analysis(&analysis));
             is_live = uplift::is_training(&model);
             html! {
-                (explore::show(cx, &experiment).await?)
+                (breakdown)
                 (segments::show(&analysis, difference))
                 (uplift::show(cx, &experiment, &model, difference))
             }
