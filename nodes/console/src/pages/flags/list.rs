@@ -61,7 +61,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (pager(cx, &found))
         @if !found.elsewhere.is_empty() { p.muted {
             "Only in other environments: "
-            @for key in &found.elsewhere { (cx.link("flags", key)) " " }
+            @for (index, key) in found.elsewhere.iter().enumerate() { @if index > 0 { ", " } (cx.link("flags", key)) }
         } }
     };
     Ok(Page::new("Flags", content)
