@@ -160,10 +160,10 @@
     }
   }
 
-  /** The markup at an address of the console; `undefined` if the session has ended or the node does not answer. @param {string} url */
+  /** The markup at an address of the console; `undefined` if the session has ended or the node cannot answer. @param {string} url */
   async function load(url) {
     const response = await fetch(url, { headers: { "featureops-refresh": "1" } }).catch(() => undefined);
-    return response?.redirected ? undefined : response?.text();
+    return !response || response.redirected || response.status >= 500 || response.status === 403 ? undefined : response.text();
   }
 
   /** Fills an element with the part that its `data-load` names. @param {HTMLElement} element */
