@@ -91,7 +91,7 @@ pub fn says_all(result: &v1::ExperimentResult) -> bool {
     }
 }
 
-/// The harms that the title leaves out, so that none is below the fold.
+/// The harms that the title leaves out, so that all show without scrolling.
 pub fn further_harms(result: &v1::ExperimentResult) -> Markup {
     html! { @for own in result.variants.iter().filter(|_| result.reading() != Reading::Blocked) {
         @let harms = harms(result, own);
