@@ -317,6 +317,11 @@ impl Plan {
         self.seed % 2 == 1 && self.brim.is_none() && !self.upgrades && self.plant.is_none()
     }
 
+    /// Whether a clock runs ahead at some time. Log time never goes back, so it can stand still once the clock is right again.
+    pub(crate) fn has_clock_ahead(&self) -> bool {
+        self.faults.iter().any(|own| matches!(own.fault, Fault::Clock { ahead_ms } if ahead_ms > 0))
+    }
+
     /// Whether the state machine halts in this run.
     #[must_use]
     pub fn stops(&self) -> bool {

@@ -4,10 +4,12 @@ use featureops_proto::v1::change_request::State;
 
 use super::Finding;
 use crate::features::Observed;
-use crate::workload::approvals::{Outcome, Verdict};
+use crate::workload::approvals::{Change, Outcome, Verdict};
 
 /// Log time within which a due change must apply when there are no faults.
 const SLACK_MS: i64 = 3_000;
+/// A change that applies later than this delays the next one of its flags by as much.
+const ON_TIME_MS: i64 = 5_000;
 
 /// K1: a change writes each of its flags once and all at one time, or none, as its state says.
 pub fn whole(observed: &Observed) -> Finding {
@@ -84,6 +86,19 @@ pub fn approved(observed: &Observed) -> Finding {
     finding
 }
 
+/// How long a change may wait to keep its distance from an earlier one that was late, or that waits itself.
+fn delay_ms(change: &Change, all: &[Change]) -> i64 {
+    let delays = all.iter().filter_map(|earlier| {
+        let due_ms = earlier.due_ms.filter(|_| earlier.due_ms < change.due_ms)?;
+        earlier.flags.iter().find(|flag| change.flags.contains(flag))?;
+        if earlier.state == Some(State::Scheduled) {
+            return Some(delay_ms(earlier, all));
+        }
+        Some(earlier.writes.first()?.time_ms - due_ms).filter(|late_ms| *late_ms > ON_TIME_MS)
+    });
+    delays.max().unwrap_or(0)
+}
+
 /// K4: a timed change applies no earlier than its time, and none is overdue after healing.
 pub fn on_time(observed: &Observed) -> Finding {
     let (mut finding, end_ms) = (Finding::default(), observed.approvals.end_ms);
@@ -92,9 +107,40 @@ pub fn on_time(observed: &Observed) -> Finding {
         finding.case(change.writes.iter().all(|write| write.time_ms >= due_ms), || {
             format!("a change applied early: {change:?}")
         });
-        finding.case(change.state != Some(State::Scheduled) || end_ms < due_ms + SLACK_MS, || {
+        let deadline_ms = || due_ms + delay_ms(change, &observed.approvals.changes) + SLACK_MS;
+        finding.case(change.state != Some(State::Scheduled) || end_ms < deadline_ms(), || {
             format!("a change is overdue at log time {end_ms}: {change:?}")
         });
     }
     finding
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::approvals::Write;
+
+    #[test]
+    fn a_change_may_wait_only_as_long_as_an_earlier_one_of_its_flag_was_late() {
+        let overdue = |flag, late_ms: i64, end_ms| {
+            let timed = |flag, due_ms, state| Change {
+                flags: vec![flag],
+                due_ms: Some(due_ms),
+                state: Some(state),
+                ..Change::default()
+            };
+            let writes = vec![Write { flag, time_ms: 1_000 + late_ms }];
+            let mut observed = Observed::default();
+            observed.approvals.end_ms = end_ms;
+            observed.approvals.changes = vec![
+                Change { writes, ..timed(flag, 1_000, State::Applied) },
+                timed("a", 2_000, State::Scheduled),
+            ];
+            on_time(&observed).violations.len()
+        };
+        assert_eq!(overdue("a", 60_000, 64_999), 0);
+        assert_eq!(overdue("a", 60_000, 65_000), 1);
+        assert_eq!(overdue("b", 60_000, 64_999), 1);
+        assert_eq!(overdue("a", 5_000, 6_000), 1);
+    }
 }

@@ -54,8 +54,13 @@ pub fn is_explained(plan: &Plan, check: &Check) -> bool {
         }
         // The ledger budgets were made tiny, so ledgers are nearly full and reject exposures.
         "ledger" | "exposures" => plan.brim.is_some(),
-        // The shop's traffic ends before the nodes are examined.
-        "guardrails" => plan.has_shop() && check.detail.contains("no events"),
+        // The shop's traffic ends before the nodes are examined. If log time stands still, a window that had just
+        // started never fills, and never empties either.
+        "guardrails" => {
+            let has_few =
+                ["events needed", "come from fewer than"].iter().any(|part| check.detail.contains(part));
+            plan.has_shop() && (check.detail.contains("no events") || has_few && plan.has_clock_ahead())
+        }
         // In a run with the event history, the nodes have no shared folder on purpose.
         "event history" => check.detail.contains("needs a shared folder"),
         // The slowest sync stays in the report for a while.

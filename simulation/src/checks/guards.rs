@@ -6,7 +6,6 @@ use featureops_proto::v1::GuardAction;
 
 use super::Finding;
 use crate::automation::GuardStep;
-use crate::faults::Fault;
 use crate::history::Seen;
 use crate::plan::Plan;
 use crate::workload::rollouts;
@@ -41,11 +40,7 @@ fn check(steps: &[GuardStep]) -> Finding {
 /// U2: the harmful flag ends rolled back. Guardrails measure in log time, which can stand still after a clock was ahead.
 pub fn rolled_back(plan: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
-    let was_ahead = plan
-        .faults
-        .iter()
-        .any(|scheduled| matches!(scheduled.fault, Fault::Clock { ahead_ms } if ahead_ms > 0));
-    if let Some((_, log)) = seen.refolded.first().filter(|_| plan.has_shop() && !was_ahead) {
+    if let Some((_, log)) = seen.refolded.first().filter(|_| plan.has_shop() && !plan.has_clock_ahead()) {
         finding.case(log.automation.rolled_back, || {
             format!(
                 "the harmful flag is still served; last decision: {:?}",

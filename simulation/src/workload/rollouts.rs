@@ -12,7 +12,6 @@ use featureops_proto::{unix_ms, v1};
 
 use super::client::{Client, rpc};
 use super::{Stage, World};
-use crate::faults::Fault;
 use crate::features::{Recorder, counter};
 use crate::trace::now_micros;
 
@@ -182,11 +181,8 @@ async fn drive(client: &mut Client, rollout: &mut Rollout) {
         if let Some((_, start_ms)) = closing.filter(|(since, _)| now_micros() - since > EXTRA_MICROS) {
             let passed_ms =
                 client.log_time_ms().await.zip(start_ms).map(|(end_ms, start_ms)| end_ms - start_ms);
-            let mut faults = client.simulation.plan.faults.iter();
-            let was_ahead =
-                faults.any(|scheduled| matches!(scheduled.fault, Fault::Clock { ahead_ms } if ahead_ms > 0));
-            rollout.had_time =
-                !was_ahead || passed_ms.is_none_or(|ms| ms * 1_000 >= EXTRA_MICROS as i64 * 9 / 10);
+            rollout.had_time = !client.simulation.plan.has_clock_ahead()
+                || passed_ms.is_none_or(|ms| ms * 1_000 >= EXTRA_MICROS as i64 * 9 / 10);
             return;
         }
     }
