@@ -183,11 +183,9 @@ async fn a_learner_far_behind_gets_the_snapshot_is_promoted_and_members_leave() 
     eventually("it is heard", || {
         [&second, &third].iter().all(|cluster| {
             !cluster.health().leads
-                || cluster
-                    .health()
-                    .members
-                    .iter()
-                    .all(|member| member.node == cluster.health().node || member.heard_ms_ago < Some(1_000))
+                || cluster.health().members.iter().all(|member| {
+                    member.node == cluster.health().node || member.heard_ms_ago.is_some_and(|ms| ms < 1_000)
+                })
         })
     })
     .await;
@@ -204,7 +202,7 @@ async fn leadership_is_handed_over_on_demand_and_at_an_end_and_a_voter_is_replac
     let (_machines, clusters) = voters::<Toy>(&net, 3).await;
     let all: Vec<_> = clusters.iter().collect();
     for to in [2, 3, 1, 2] {
-        // A member that was just silent is asked for again.
+        // A new leader hands over only to a member that has answered it.
         eventually("all are heard", || {
             all.iter().any(|cluster| {
                 cluster.health().leads
