@@ -155,6 +155,7 @@ def rollback(cluster: Cluster) -> None:
     repeat_until("the recovery", lambda: incidents(cluster)[0].get("recovery") == "RECOVERED", shop.visit)
     incident = incidents(cluster)[0]
     print(cluster.run("guardrail get checkout"), cluster.run(f"incident show {incident['name']}"), sep="\n")
+    assert "featureops resume checkout --reason" in cluster.run("guardrail get checkout")
     made = decisions(cluster, "checkout")
     assert [one["guard"]["action"] for one in made] == ["GUARD_ACTION_STEP_DOWN", "GUARD_ACTION_ROLLBACK"]
     assert not decisions(cluster, "search") and not shop.treated
