@@ -258,5 +258,6 @@ test("events that only a guardrail reads are not listed as lost", async () => {
   const outcomes = Array.from({ length: 30 }, (_, user) => ({ metric: "error", unit: `user-${user}`, value: 0 }));
   await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes });
   await tab.go("connect/events");
-  assert.equal(await tab.page.getByRole("row", { name: /^error 30 30 error Guardrail of cart-badge/ }).count(), 1);
+  const row = /^error 30 0 30: Only guardrails read it error Guardrail of cart-badge/;
+  assert.equal(await tab.page.getByRole("row", { name: row }).count(), 1);
 });

@@ -10,8 +10,10 @@ const NAMES_MAX: usize = 100;
 const LATEST_MAX: usize = 25;
 const SERIES_MAX: usize = 50;
 
-fn outcome(verdict: Verdict) -> String {
+/// Why no experiment counted an event. `is_guarded`: a guardrail reads events of its name.
+fn outcome(verdict: Verdict, is_guarded: bool) -> String {
     match verdict {
+        Verdict::Unused if is_guarded => "Only guardrails read it".to_owned(),
         Verdict::Waiting => "The user has not seen a variant yet".to_owned(),
         Verdict::NoExposure => "The user saw no variant".to_owned(),
         Verdict::Unused => "No running experiment uses it".to_owned(),
@@ -24,18 +26,6 @@ fn outcome(verdict: Verdict) -> String {
         Verdict::Early => "Its time is in the future".to_owned(),
         other => text::label(other.as_str_name()),
     }
-}
-
-/// Whether the event is valid, and only lacks an experiment to count for.
-const fn reaches_guardrails(verdict: Verdict) -> bool {
-    matches!(
-        verdict,
-        Verdict::Unused
-            | Verdict::Waiting
-            | Verdict::NoExposure
-            | Verdict::BeforeExposure
-            | Verdict::OutsideWindow
-    )
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
@@ -54,10 +44,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
     events.sort_by_key(|event| std::cmp::Reverse(event.received));
     let names = events.iter().take(NAMES_MAX).map(|event| {
-        let is_guarded = |reason: &&v1::EventReason| reaches_guardrails(reason.verdict()) && !event.guarded_flags.is_empty();
-        let counted = event.counted + event.reasons.iter().filter(is_guarded).map(|reason| reason.events).sum::<u64>();
+        let is_guarded = !event.guarded_flags.is_empty();
         let reasons = html! {
-            @for reason in event.reasons.iter().filter(|reason| !is_guarded(reason)) { p { (text::count(reason.events)) ": " (outcome(reason.verdict())) } }
+            @for reason in &event.reasons { p { (text::count(reason.events)) ": " (outcome(reason.verdict(), is_guarded)) } }
             @if let Some(near) = nearest(&event.name, read()).filter(|_| event.metrics.is_empty()) { small { "Did you mean " (ui::chip(near)) "?" } }
         };
         let metrics = html! {
@@ -65,16 +54,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
             @for key in event.guarded_flags.iter().take(5) { small { "Guardrail of " (cx.link("flags", key)) } }
             @if event.metrics.is_empty() && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
         };
-        row![html! { strong { (event.name) } }, text::count(event.received), text::count(counted), reasons, metrics, cx.time(event.last_time)]
+        row![html! { strong { (event.name) } }, text::count(event.received), text::count(event.counted), reasons, metrics, cx.time(event.last_time)]
     });
     let latest = latest.iter().rev().take(LATEST_MAX).map(|event| {
         let is_guarded = events.iter().any(|own| own.name == event.name && !own.guarded_flags.is_empty());
         let result = match event.verdict() {
             Verdict::Counted => ui::badge(Tone::Good, "Counted"),
-            verdict if is_guarded && reaches_guardrails(verdict) => {
-                ui::badge(Tone::Good, "Read by a guardrail")
+            verdict => {
+                let tone = if is_guarded && verdict == Verdict::Unused { Tone::Good } else { Tone::Neutral };
+                ui::badge(tone, &outcome(verdict, is_guarded))
             }
-            verdict => ui::badge(Tone::Neutral, &outcome(verdict)),
         };
         let properties: String = event.properties.chars().take(200).collect();
         row![
@@ -90,7 +79,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     );
     let content = html! {
         (card("Events", html! {
-            (table(&["Event", "#Received", "#Counted", "Not counted on arrival", "Read by", "Last seen"], names, empty))
+            (table(&["Event", "#Received", "#Counted in experiments", "The others, on arrival", "Read by", "Last seen"], names, empty))
             @if events.len() > NAMES_MAX { p.muted { "These are the most frequent of " (events.len()) " names." } }
         }))
         @if !events.is_empty() { (card("Latest events", table(&["Event", "#Value", "Result", "Received"], latest, ""))) }
