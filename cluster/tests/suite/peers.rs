@@ -207,7 +207,8 @@ async fn leadership_is_handed_over_on_demand_and_at_an_end_and_a_voter_is_replac
             all.iter().any(|cluster| {
                 cluster.health().leads
                     && cluster.health().members.iter().all(|member| {
-                        member.node == cluster.health().node || member.heard_ms_ago < Some(1_000)
+                        member.node == cluster.health().node
+                            || member.heard_ms_ago.is_some_and(|ms| ms < 1_000)
                     })
             })
         })
