@@ -149,7 +149,7 @@ fn ready(findings: &[Finding]) -> bool {
 
 fn findings(host: &Host, health: &Health, initialized: bool, log_time_ms: i64) -> Vec<Finding> {
     let mut findings = log_findings(health, initialized);
-    findings.extend(vital_findings(host, log_time_ms));
+    findings.extend(vital_findings(host, health, log_time_ms));
     findings.extend(serving_findings(host, health, log_time_ms));
     if host.advertised.is_some() {
         let restored = host.replica.read(|state| state.restored().is_some());
@@ -159,7 +159,7 @@ fn findings(host: &Host, health: &Health, initialized: bool, log_time_ms: i64) -
 }
 
 /// The checks that responses are current.
-fn vital_findings(host: &Host, log_time_ms: i64) -> Vec<Finding> {
+fn vital_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Finding> {
     let mut ended = if host.is_draining() { Vec::new() } else { host.vital.ended() };
     ended.extend(tasks::essential_failures(&host.owners.supervisor().health()));
     let behind_ms = log_time_ms.saturating_sub(host.publisher.load().snapshot.log_time_ms());
@@ -175,7 +175,7 @@ fn vital_findings(host: &Host, log_time_ms: i64) -> Vec<Finding> {
         Finding::new(
             "snapshot",
             true,
-            (behind_ms > SNAPSHOT_LAG_MS_MAX)
+            (behind_ms > SNAPSHOT_LAG_MS_MAX || health.arrived && host.is_blank())
                 .then(|| format!("evaluations use a state {behind_ms} ms behind the one applied here")),
             format!("{} ms behind the state applied here", behind_ms.max(0)),
             "see 'tasks' and 'publication'; give the node more CPU, or restart it",
@@ -521,8 +521,8 @@ fn own_finding(health: &Health, restored: bool) -> Option<(bool, String, &'stati
     }
     if let Some(why) = &health.joins {
         let remedy = "fix the reported problem; the node retries every few seconds";
-        // A member whose new address is refused serves as before.
-        return Some((health.cluster == 0, format!("it has not joined yet: {why}"), remedy));
+        // A member whose new address is refused serves as before. One that has only the start of the log cannot.
+        return Some((!health.arrived, format!("it has not joined yet: {why}"), remedy));
     }
     if health.cluster != 0 && !health.arrived {
         let fault = "it has not caught up with its cluster yet and cannot evaluate flags".to_owned();
@@ -648,7 +648,9 @@ mod tests {
         let refused = Health { joins: Some("a token is asked for".to_owned()), ..Health::default() };
         let moved = Health { joins: Some("its address is taken".to_owned()), ..joined(3, None) };
         let passing = Health { arrived: false, ..joined(3, None) };
+        let halfway = Health { arrived: false, ..moved.clone() };
         for (health, restored, needed, part) in [
+            (halfway, false, true, "has not joined yet"),
             (removed, false, true, "removed"),
             (refused, false, true, "a token is asked for"),
             (moved, false, false, "its address is taken"),
