@@ -72,7 +72,7 @@ pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation
             )
         }
         None => few_users(rule, side, situation).map(|needed| {
-            format!("the events of {name} come from fewer than {needed} users; check that each user has a targeting key of their own")
+            format!("the events of {name} come from fewer than {needed} users; raise its share or the guardrail's --window, or check that each user has a targeting key of their own")
         })?,
     };
     Some((Problem::NoData, detail))
