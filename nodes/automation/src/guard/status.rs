@@ -41,7 +41,9 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
     let growth =
         if plan.progress.held_ms != 0 { "Growth is held, and resumes by itself" } else { "This ends" };
     match (name, proposal(state, plan)) {
-        ("rolled_back", _) => "A person must resume the flag".to_owned(),
+        ("rolled_back", _) => {
+            format!("A person must resume the flag: featureops resume {flag} --reason TEXT")
+        }
         (_, Some((number, _))) => {
             let grows = if plan.grows && plan.progress.held_ms == 0 {
                 ". The rollout keeps growing until then"

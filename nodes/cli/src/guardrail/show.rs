@@ -57,15 +57,9 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
         let learned = learned.map(|examples| format!(", calibrated on {examples} earlier forecasts"));
         format!("{:.0}% within 15 periods{}", probability * 100.0, learned.unwrap_or_default())
     });
-    let next = match status.state.as_str() {
-        "rolled_back" => {
-            format!("{}: featureops resume {} --reason TEXT", status.next_step, key_of(&guard.name))
-        }
-        _ => status.next_step.clone(),
-    };
     page.facts([
         ("state", status.state.replace('_', " ")),
-        ("next", next),
+        ("next", status.next_step.clone()),
         ("control", status.control.clone()),
         ("autonomy", level_text(status.autonomy()).to_owned()),
         ("owner", owner.unwrap_or_default()),

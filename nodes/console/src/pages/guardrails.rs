@@ -103,12 +103,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
+    // The API names a command for this state. The flag's page has a button instead.
+    let next =
+        if status.state == "rolled_back" { "A person must resume the flag" } else { &status.next_step };
     card(
         "Current readings and forecast",
         html! {
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
-                @if !status.next_step.is_empty() { (fact("Next", ui::prose(&status.next_step))) }
+                @if !next.is_empty() { (fact("Next", ui::prose(next))) }
                 @if let Some(chance) = status.breach_probability { (fact("Chance of a breach in 15 min", chart::meter(chance, &text::probability(chance)))) }
                 (fact("Compared with", ui::chip(&status.control)))
                 (fact("Autonomy", text::autonomy(status.autonomy)))
