@@ -50,6 +50,17 @@ pub struct Folder {
     restores: bool,
 }
 
+/// A folder's lock. Closing the file would not release it while a starting child process has a copy of the
+/// descriptor.
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // If this fails, closing the last descriptor releases the lock.
+        drop(self.0.unlock());
+    }
+}
+
 /// Name of the file that marks an unfinished restore.
 const RESTORING: &str = "restoring";
 /// The files that a node or restore creates. A repeated restore removes them.
@@ -191,7 +202,7 @@ impl Folder {
         }
     }
 
-    fn lock(&self) -> Result<File, OpenError> {
+    fn lock(&self) -> Result<Lock, OpenError> {
         let path = self.path.join("lock");
         let file = OpenOptions::new()
             .write(true)
@@ -201,7 +212,7 @@ impl Folder {
             .open(&path)
             .map_err(|error| OpenError::io(path.display(), error))?;
         match file.try_lock() {
-            Ok(()) => Ok(file),
+            Ok(()) => Ok(Lock(file)),
             Err(TryLockError::WouldBlock) => {
                 Err(OpenError::InUse { folder: self.path.display().to_string() })
             }
@@ -405,5 +416,21 @@ impl Storage for Folder {
     fn spawn(&self, name: &'static str, lane: LaneFuture) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         std::thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(lane)).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_a_closed_folder_locked() {
+        let home = tempfile::tempdir().unwrap();
+        let folder = Folder::new(home.path());
+        let lock = folder.lock().unwrap();
+        let _inherited = lock.0.try_clone().unwrap();
+        assert!(matches!(folder.lock(), Err(OpenError::InUse { .. })));
+        drop(lock);
+        assert!(folder.lock().is_ok());
     }
 }
