@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use clap::Args;
 use featureops_analysis::input::Missing;
+use featureops_api::rpc::insights_client::InsightsClient;
 use featureops_datafile::Table;
 use featureops_proto::v1;
 
@@ -158,7 +159,10 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     send(session, &args, &producer, &mut events, plan.exposures, exposures_of, &mut summary).await?;
     send(session, &args, &producer, &mut events, outcomes, outcomes_of, &mut summary).await?;
 
-    let status = settled(session, &args.experiment, source.units).await?;
+    let mut status = settled(session, &args.experiment, source.units).await?;
+    if !Comparison::new(&source, &expected, &status).agrees() && refresh(session, &experiment).await.is_ok() {
+        status = calls::experiment_status(session, &args.experiment).await?;
+    }
     let comparison = Comparison::new(&source, &expected, &status);
     let mut value = comparison.json();
     if let Some(fields) = value.as_object_mut() {
@@ -271,4 +275,13 @@ async fn settled(session: &Session, experiment: &str, units: u64) -> Result<v1::
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Makes the node read the event history again. Its effects may date from the middle of a long replay.
+async fn refresh(session: &Session, experiment: &v1::Experiment) -> Result<(), Failure> {
+    let request = v1::AnalyzeExperimentRequest { name: experiment.name.clone(), ..Default::default() };
+    let answer = session.client.stream(request, |channel, request| async move {
+        InsightsClient::new(channel).analyze_experiment(request).await
+    });
+    answer.await.map(drop)
 }
