@@ -160,7 +160,9 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     send(session, &args, &producer, &mut events, outcomes, outcomes_of, &mut summary).await?;
 
     let mut status = settled(session, &args.experiment, source.units).await?;
-    if !Comparison::new(&source, &expected, &status).agrees() && refresh(session, &experiment).await.is_ok() {
+    let mut is_current = true;
+    if !Comparison::new(&source, &expected, &status).agrees() {
+        is_current = refresh(session, &experiment).await;
         status = calls::experiment_status(session, &args.experiment).await?;
     }
     let comparison = Comparison::new(&source, &expected, &status);
@@ -180,6 +182,12 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     }
     let mut failure = Failure::new(Exit::Refused, "the node's numbers differ from the file's");
     failure.notes = comparison.differences();
+    if !is_current {
+        failure = failure.note(format!(
+            "the node's effects may lack the latest events; see: featureops experiment analyze {}",
+            args.experiment
+        ));
+    }
     if status.thinned_units > 0 {
         failure = failure
             .note("the node dropped units to stay within its memory budget; see: featureops budget get");
@@ -278,10 +286,12 @@ async fn settled(session: &Session, experiment: &str, units: u64) -> Result<v1::
 }
 
 /// Makes the node read the event history again. Its effects may date from the middle of a long replay.
-async fn refresh(session: &Session, experiment: &v1::Experiment) -> Result<(), Failure> {
+/// Returns whether they now include every event.
+async fn refresh(session: &Session, experiment: &v1::Experiment) -> bool {
     let request = v1::AnalyzeExperimentRequest { name: experiment.name.clone(), ..Default::default() };
     let answer = session.client.stream(request, |channel, request| async move {
         InsightsClient::new(channel).analyze_experiment(request).await
     });
-    answer.await.map(drop)
+    let Ok(mut stream) = answer.await else { return false };
+    matches!(stream.message().await, Ok(Some(analysis)) if !analysis.stale)
 }
