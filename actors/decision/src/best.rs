@@ -358,6 +358,10 @@ fn dot(left: &[f64; 8], right: &[f64; 8]) -> f64 {
     left.iter().zip(right).map(|(left, right)| left * right).sum()
 }
 
+pub(crate) fn largest(values: impl Iterator<Item = f64>) -> usize {
+    values.enumerate().max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(at, _)| at)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

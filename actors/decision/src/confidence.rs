@@ -13,7 +13,7 @@
 //! P(any look excludes the true value) <= alpha once the central limit theorem applies, hence the minimum
 //! sample sizes.
 
-use crate::contrast::Contrast;
+use crate::means::Contrast;
 use crate::special::ln_normal_cdf;
 
 /// c(alpha) = 2 ln(1/alpha) + ln(1 + 2 ln(1/alpha)): the ratio at the planned size, where intervals are near their tightest.

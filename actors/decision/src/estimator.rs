@@ -10,8 +10,8 @@
 //!   cell's variance is shrunk to its cohort's, and small or thin samples use at least the variance under no effect. At an even
 //!   split that is the variance of the randomization test, whose sum is sub-Gaussian for any outcomes and any sample size.
 
+pub(crate) mod interval;
 mod moments;
-mod test;
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,6 @@ use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricSums, SumsGroup};
 
 pub use moments::{Accumulator, quantile_cell};
-pub(crate) use test::{ALPHA, Test, Tested};
 
 use crate::analysis::effect::is_thin;
 use crate::covariates::{FREEDOM_MIN, solve};

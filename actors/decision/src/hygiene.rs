@@ -25,10 +25,16 @@ use std::collections::BTreeMap;
 
 use featureops_proto::v1;
 
-use crate::blocks::{Block, CROSSED_SHARE_MAX, blocks};
+use crate::blocks::CROSSED_SHARE_MAX;
 use crate::confidence::planned;
+pub use crate::finding::Finding;
+use crate::finding::of_blocks;
+pub use crate::inputs::is_non_negative;
 use crate::number::ten_digits;
-pub use crate::quality::{block as blocking_event_problem, is_non_negative};
+use crate::result::findings::dominated;
+use crate::result::users::has_planned_size;
+use crate::rules::Rules;
+use crate::{quality, sums};
 
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
@@ -43,19 +49,6 @@ const SILENT_UNITS: u64 = 1_000;
 const RUN_MS_MAX: i64 = 56 * DAY_MS;
 /// Longest time a proposal waits for a person who looks.
 const ANSWER_MS_MAX: i64 = 7 * DAY_MS;
-
-/// What is wrong.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// Its name, always the same.
-    pub id: &'static str,
-    /// A sentence for people, without its full stop.
-    pub text: String,
-    /// Nothing is to be decided from the data as they are.
-    pub blocks: bool,
-    /// The arm that it concerns, where that is one.
-    pub arm: Option<String>,
-}
 
 /// Changes of the flag's definition while the experiment held it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -83,21 +76,6 @@ pub struct Evidence<'a> {
     pub edits: Edits,
     /// Log time of the newest decision, when it is proposed and waits for a person.
     pub proposed_ms: Option<i64>,
-}
-
-/// The signs that exposures do not mean what they say.
-pub(crate) fn of_blocks(inputs: &v1::DecisionInputs) -> Vec<Finding> {
-    let finding = |block: Block| {
-        let (id, fix) = match block {
-            Block::SampleRatio { .. } => ("sample_ratio", "check that every variant's exposures are sent"),
-            Block::Unrecorded { .. } | Block::UnequalMarks { .. } => {
-                ("unrecorded", "see 'featureops doctor'")
-            }
-            Block::Crossed { .. } => ("units_in_two_arms", "start a new experiment"),
-        };
-        Finding { id, text: format!("{}; {fix}", block.text()), blocks: true, arm: None }
-    };
-    blocks(inputs).into_iter().map(finding).collect()
 }
 
 /// Everything that is wrong, what blocks first.
@@ -148,9 +126,18 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
             say("zombie", false, text);
         }
     }
-    found.extend(crate::quality::findings(evidence.inputs, evidence.verdicts));
+    let inputs = evidence.inputs;
+    found.extend(quality::findings(inputs, evidence.verdicts, Rules::of(inputs).estimator));
+    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    found.extend(sums::of_result(inputs).iter().flatten().filter_map(|own| dominated(&variants, own)));
     found.sort_by_key(|finding| !finding.blocks);
     found
+}
+
+/// The first finding about metric events that forbids a verdict and stops the optimizer.
+#[must_use]
+pub fn blocking_event_problem(inputs: &v1::DecisionInputs) -> Option<Finding> {
+    quality::block(inputs, Rules::of(inputs).estimator)
 }
 
 /// A test for one look, read before its horizon: it finds effects that are not there more often than it says.
@@ -216,7 +203,7 @@ fn zombie(evidence: &Evidence<'_>) -> Vec<String> {
     let mut found = Vec::new();
     let planned = planned(inputs.planned_units);
     let running = now.saturating_sub(evidence.started_ms);
-    if crate::result::has_planned_size(inputs) && inputs.exposed_units >= planned.saturating_mul(2) {
+    if has_planned_size(inputs) && inputs.exposed_units >= planned.saturating_mul(2) {
         found.push(format!(
             "{} units, twice the planned {planned}; make a decision and stop the experiment",
             inputs.exposed_units

@@ -1,8 +1,8 @@
 //! An experiment's statistics and decision logic: what it shows, what to serve next, when to stop, and why.
 //!
 //! ```text
-//!   DecisionInputs ─┬─ ledger's moments ─> contrast ─> bandit policies, guardrails ─┬─> record ─> Decision
-//!                   └─ sums ─> estimator ─> result ─> promotion ────────────────────┘
+//!   inputs ─> sums ─> estimator ─> harms, beliefs ─> result ─> policies, records ─> rules ─> owner, replay
+//!                                                              retired policies ────┘
 //! ```
 //!
 //! `owner::Owner` is a step function: events in, actions out. `replay` recomputes a recorded decision.
@@ -11,35 +11,48 @@
 #![forbid(unsafe_code)]
 
 pub mod analysis;
+mod assessment;
+mod beliefs;
 pub mod best;
 pub mod blocks;
 pub mod campaign;
+mod cells;
 pub mod chance;
 pub mod confidence;
-pub mod contrast;
 pub mod covariates;
 pub mod distinct;
 pub mod draft;
+mod drift;
 pub mod error;
 mod estimator;
-pub mod follow_up;
-pub mod guardrail;
-pub mod harm;
+mod finding;
+mod guardrails;
+mod harms;
 pub mod hygiene;
+mod inputs;
 pub mod matrix;
+mod means;
 pub mod moments;
 pub mod number;
 pub mod owner;
-pub mod policy;
+mod policies;
+mod posteriors;
 mod quality;
-pub mod record;
+mod records;
+mod released;
 pub mod replay;
 mod result;
+mod retired;
+mod rules;
 pub mod sample_ratio;
 pub mod special;
+mod sums;
+mod timing;
 pub mod traffic;
-pub mod verdict;
-pub mod winner;
+mod weights;
+
+pub use records::ENGINE;
+pub use released::{contrast, follow_up, guardrail, harm, policy, record, verdict, winner};
 
 /// For the other crates of featureops. It is no part of the public interface.
 #[doc(hidden)]
@@ -48,17 +61,14 @@ pub mod internal {
         pub use crate::estimator::{Accumulator, quantile_cell};
     }
     pub mod result {
-        pub use crate::policy::promotion::{awaits_fresh_sums, next_for as next_promotion_step};
-        pub use crate::result::{
-            Context, Judgement, exploratory, harm_text, has_planned_size, is_fresh, is_from_history, judge,
-            judge_in, missed_events, percent, table, tuned_users,
-        };
+        pub use crate::inputs::{is_fresh, is_from_history};
+        pub use crate::policies::promotion::next_for as next_promotion_step;
+        pub use crate::result::findings::{Context, missed_events};
+        pub use crate::result::text::{harm_text, percent};
+        pub use crate::result::users::{has_planned_size, tuned_users};
+        pub use crate::result::{Judgement, exploratory, table};
+        pub use crate::rules::{awaits_fresh_sums, judge, judge_in};
     }
     pub use crate::analysis::fieller::Fieller;
-    pub use crate::verdict::assess_as_first_engine;
+    pub use crate::retired::verdict::assess_as_first_engine;
 }
-
-/// The version of the decisions' mathematics. Any change of a recorded number's bits is a new version.
-pub const ENGINE: &str = "featureops-decision/2";
-/// The version that weighted cohorts by their inverse variance. Its decisions still replay.
-const FIRST_ENGINE: &str = "featureops-decision/1";

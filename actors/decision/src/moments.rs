@@ -17,6 +17,7 @@
 
 use featureops_proto::v1;
 
+pub use crate::cells::{Cell, Table};
 use crate::covariates::{Beside, checked, take};
 use crate::error::InputError;
 
@@ -26,30 +27,6 @@ pub const ARMS_MAX: usize = 32;
 pub const STRATA_MAX: usize = 256;
 /// Units beyond which a cell's count no longer matters and floating point begins to.
 const UNITS_MAX: f64 = 1e12;
-
-/// One arm in one stratum.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Cell {
-    /// Exposed units; fractional only after a discount.
-    pub units: f64,
-    /// Mean per unit, in the metric's unit.
-    pub mean: f64,
-    /// Sum of squared deviations from `mean`, of its square; from clusters: what it would be expected to be.
-    pub squares: f64,
-    /// Clusters that `squares` rests on; 0: every unit by itself.
-    pub clusters: f64,
-}
-
-/// Arms by strata for one metric.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Table {
-    /// Columns.
-    pub arms: usize,
-    /// Rows; each holds `arms` cells.
-    pub strata: Vec<Vec<Cell>>,
-    /// A share of units: its variance is p (1 - p) without Bessel's correction.
-    pub proportion: bool,
-}
 
 /// Which strata a table takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

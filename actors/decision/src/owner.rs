@@ -25,13 +25,18 @@ use std::sync::Arc;
 use featureops_proto::v1::{self, AutonomyLevel, decision::Action as Kind, decision::Status};
 use featureops_proto::{ErrorCode, log, timestamp};
 
+use crate::assessment::Assessment;
 use crate::blocks::blocks;
 use crate::chance::Chance;
-use crate::policy::engine::{self, Evidence, Trainer};
-use crate::policy::thompson::{self, Verdict, moved};
-use crate::policy::{bandit, promotion, ramp};
-use crate::result::{self, Judgement};
-use crate::{guardrail, harm, record, verdict, winner};
+use crate::inputs::{configuration, variant};
+use crate::policies::evidence::{Evidence, Trainer};
+use crate::policies::{promotion, ramp};
+use crate::result::Judgement;
+use crate::result::findings::missed_events;
+use crate::retired::thompson::{self, Verdict};
+use crate::retired::{guardrail, record, winner};
+use crate::rules::{self, Rules};
+use crate::weights::moved;
 
 /// How often the owner acts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -277,7 +282,7 @@ impl Owner {
         }
         let inputs = &view.inputs;
         let trip = match inputs.optimizer {
-            Some(_) => harm::trip(inputs, &harm::findings(inputs)?),
+            Some(_) => rules::trip(inputs, &rules::harms(inputs)?),
             None => guardrail::trip(inputs)?.map(|judgement| record::trip(inputs, &judgement)),
         };
         if let Some(trip) = trip {
@@ -298,7 +303,7 @@ impl Owner {
     /// A search withdraws a harmful trial instead of tripping, but only if that needs no approval and nothing delays it.
     fn retire(&self, view: &FrozenView) -> Result<Option<v1::Decision>, Wait> {
         let now = view.inputs.log_time_ms;
-        let searches = engine::configuration(&view.inputs).is_some_and(|(settings, _)| settings.is_search());
+        let searches = configuration(&view.inputs).is_some_and(|(settings, _)| settings.is_search());
         let held = view.cool_down_until_ms.max(view.frozen_until_ms).max(self.pause_until_ms) > now;
         if !searches || held || is_closed(view) || view.growth < AutonomyLevel::A4Bounded {
             return Ok(None);
@@ -306,21 +311,21 @@ impl Owner {
         if now.saturating_sub(view.last_decision_ms) < self.config.pace_ms {
             return Err(Wait::Quiet);
         }
-        let decision = verdict::assess(&view.inputs).ok().and_then(|found| {
-            crate::policy::search::retirement(&Evidence::of(&view.inputs, &found)?).ok()?
-        });
+        let decision = rules::assess(&view.inputs)
+            .ok()
+            .and_then(|found| rules::retirement(&Evidence::of(&view.inputs, &found)?).ok()?);
         let (status, autonomy) = (Status::Applied as i32, view.growth as i32);
         Ok(decision.map(|decision| v1::Decision { status, autonomy, ..decision }))
     }
 
     /// The reallocation that the experiment's bandit wants.
-    fn reallocate(&self, view: &FrozenView, assessment: &verdict::Assessment) -> Result<v1::Decision, Wait> {
+    fn reallocate(&self, view: &FrozenView, assessment: &Assessment) -> Result<v1::Decision, Wait> {
         // A bandit reads the ledger, which must not lack more events of one variant than of another.
-        if result::missed_events(&view.inputs).is_some_and(|own| own.blocks) {
+        if missed_events(&view.inputs).is_some_and(|own| own.blocks) {
             return Err(Wait::Because("a data-quality check fails: late_exposures".to_owned()));
         }
         let Some(evidence) = Evidence::of(&view.inputs, assessment) else {
-            return bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet);
+            return rules::reallocation(&view.inputs, assessment)?.ok_or(Wait::Quiet);
         };
         // A model that was only proposed leaves the state as it was, and would be fitted again at every tick.
         let just_proposed = view.growth < AutonomyLevel::A4Bounded
@@ -365,7 +370,7 @@ impl Owner {
         if let Some(block) = blocks.iter().find(|block| block.stops_learning()) {
             return Err(Wait::Because(block.text()));
         }
-        if let Some(finding) = crate::quality::block(&view.inputs) {
+        if let Some(finding) = crate::quality::block(&view.inputs, Rules::of(&view.inputs).estimator) {
             return Err(Wait::Because(format!("a data-quality check fails: {}", finding.id)));
         }
         let finish = |decision: v1::Decision, status: Status| v1::Decision {
@@ -373,19 +378,19 @@ impl Owner {
             autonomy: view.growth as i32,
             ..decision
         };
-        let judged = view.inputs.optimizer.as_ref().map(|_| result::judge(&view.inputs)).transpose()?;
+        let judged = view.inputs.optimizer.as_ref().map(|_| rules::judge(&view.inputs)).transpose()?;
         if view.inputs.policy() == v1::experiment::Policy::Ramp {
             if judged.as_ref().is_some_and(Judgement::holds_ramp) {
                 return Err(Wait::Because(format!(
                     "the ramp is held: {} looks worse than control",
-                    harm::variant(&view.inputs, 1)
+                    variant(&view.inputs, 1)
                 )));
             }
-            let climb = match ramp::decide(&view.inputs)? {
+            let climb = match rules::ramp_verdict(&view.inputs)? {
                 ramp::Verdict::Go(climb) => climb,
                 ramp::Verdict::Wait(waits) => return Err(Wait::ramp(&waits)),
             };
-            let decision = ramp::record(&view.inputs, &climb)?;
+            let decision = rules::ramp_record(&view.inputs, &climb)?;
             if Self::is_step_known(view, &decision)
                 || is_closed(view) && decision.action() == Kind::Reallocate
             {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
-use crate::contrast::adjust;
-use crate::harm::variant;
-use crate::hygiene::Finding;
-use crate::moments::{Scope, metric_of, table};
+use crate::finding::Finding;
+use crate::inputs::{counts, variant};
+use crate::means::Estimator;
+use crate::moments::metric_of;
 use crate::sample_ratio::same_shares;
 
 /// Shares of fewer events say nothing.
@@ -39,10 +39,6 @@ struct Totals {
     sum: f64,
 }
 
-fn counts(inputs: &v1::DecisionInputs) -> Option<&v1::EventCounts> {
-    crate::follow_up::settings(inputs)?.counts.as_ref()
-}
-
 /// By arm; empty for experiments started below feature level 5.
 fn totals(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Vec<Totals> {
     let Some(counts) = counts(inputs) else { return Vec::new() };
@@ -62,46 +58,33 @@ fn totals(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Vec<Totals> 
     (0..inputs.arms.len()).map(of).collect()
 }
 
-/// The metric's values have never been negative, so no lift can be below -100%.
-#[must_use]
-pub fn is_non_negative(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> bool {
-    let is_clear = |slot: u32| {
-        counts(inputs).is_some_and(|own| own.negative_slots.checked_shr(slot).unwrap_or(0) & 1 == 0)
-    };
-    match metric.kind() {
-        Kind::Proportion | Kind::Count => true,
-        Kind::Ratio => is_clear(metric.slot) && is_clear(metric.denominator_slot),
-        Kind::Mean | Kind::Unspecified => is_clear(metric.slot),
-    }
-}
-
 fn finding(id: &'static str, blocks: bool, text: String) -> Finding {
     Finding { id, text, blocks, arm: None }
 }
 
 /// The first finding about metric events that forbids a verdict and stops the optimizer.
-#[must_use]
-pub fn block(inputs: &v1::DecisionInputs) -> Option<Finding> {
+pub(crate) fn block(inputs: &v1::DecisionInputs, estimator: Estimator) -> Option<Finding> {
     let primary = metric_of(inputs, v1::Role::Primary).ok()?;
     unmatched(inputs, primary)
         .into_iter()
         .chain(links(inputs, primary))
-        .chain(per_event(inputs, primary))
+        .chain(per_event(inputs, primary, estimator))
         .find(|own| own.blocks)
 }
 
 /// All findings. `verdicts` counts events by what became of them.
-pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, u64>) -> Vec<Finding> {
+pub(crate) fn findings(
+    inputs: &v1::DecisionInputs,
+    verdicts: &BTreeMap<String, u64>,
+    estimator: Estimator,
+) -> Vec<Finding> {
     let mut found =
         Vec::from_iter(metric_of(inputs, v1::Role::Primary).ok().and_then(|own| unmatched(inputs, own)));
     found.extend(metric_of(inputs, v1::Role::Primary).into_iter().flat_map(|own| links(inputs, own)));
     for metric in &inputs.metrics {
-        found.extend(per_event(inputs, metric));
+        found.extend(per_event(inputs, metric, estimator));
         found.extend(without_values(inputs, metric));
     }
-    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
-    let sums = crate::result::sums(inputs).unwrap_or_default();
-    found.extend(sums.iter().filter_map(|own| crate::result::dominated(&variants, own)));
     found.extend(silent_guardrail(inputs));
     let of = |name: &str| verdicts.get(name).map_or(0.0, |count| *count as f64);
     // Each user's first exposure is among the counted events.
@@ -203,7 +186,7 @@ pub(crate) fn shares_by_arm(
 }
 
 /// A mean adds up each user's values. For a metric such as latency, people expect the mean per event.
-fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
+fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput, estimator: Estimator) -> Option<Finding> {
     if metric.kind() != Kind::Mean || metric.capped {
         return None;
     }
@@ -214,7 +197,7 @@ fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Fi
     if !(repeats || metric.lower_is_better) {
         return None;
     }
-    let adjusted = adjust(&table(inputs, metric, Scope::Generation).ok()?).ok()??;
+    let adjusted = estimator.means(inputs, metric).ok()??;
     let is_dense = rate(control) >= DENSE_EVENTS;
     let conflict = totals.iter().enumerate().skip(1).find(|(arm, own)| {
         let Some(total) = adjusted.contrast(*arm) else { return false };

@@ -7,11 +7,18 @@ use std::fmt;
 
 use featureops_proto::{ALARM_POLICY, v1};
 
+use crate::assessment::Assessment;
 use crate::error::InputError;
-use crate::policy::engine::{self, Evidence};
-use crate::policy::thompson::{self, Verdict};
-use crate::policy::{bandit, promotion, ramp};
-use crate::{ENGINE, FIRST_ENGINE, guardrail, harm, record, verdict, winner};
+use crate::inputs::configuration;
+use crate::policies::evidence::Evidence;
+use crate::policies::{bandit, engine, promotion, ramp};
+use crate::records::ENGINE;
+use crate::retired::thompson::{self, Verdict};
+use crate::retired::{self, guardrail, record, verdict, winner};
+use crate::rules;
+
+/// The version whose results weighted cohorts by their inverse variance.
+const FIRST_ENGINE: &str = "featureops-decision/1";
 
 /// Why a recorded decision cannot be recomputed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,14 +83,18 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
             Verdict::Move(allocation) => record::reallocation(inputs, &allocation)?,
             Verdict::Stay(..) => return Err(Unavailable::NoAction),
         },
-        ramp::POLICY => match ramp::decide(inputs)? {
-            ramp::Verdict::Go(climb) => ramp::record(inputs, &climb)?,
+        retired::ramp::POLICY => match rules::ramp_verdict(inputs)? {
+            ramp::Verdict::Go(climb) => rules::ramp_record(inputs, &climb)?,
             ramp::Verdict::Wait(_) => return Err(Unavailable::NoAction),
         },
         guardrail::POLICY => record::trip(inputs, &guardrail::trip(inputs)?.ok_or(Unavailable::NoAction)?),
         winner::POLICY => record::promotion(inputs, &winner::winner(inputs)?.ok_or(Unavailable::NoAction)?)?,
-        harm::POLICY => harm::trip(inputs, &harm::findings(inputs)?).ok_or(Unavailable::NoAction)?,
-        bandit::POLICY => bandit::decide(inputs, &assess(recorded, inputs)?)?.ok_or(Unavailable::NoAction)?,
+        guardrail::SECOND_POLICY => {
+            rules::trip(inputs, &rules::harms(inputs)?).ok_or(Unavailable::NoAction)?
+        }
+        bandit::POLICY => {
+            rules::reallocation(inputs, &assess(recorded, inputs)?)?.ok_or(Unavailable::NoAction)?
+        }
         promotion::POLICY => match promotion_step(recorded, inputs)? {
             promotion::Step::Decide(decision) => *decision,
             promotion::Step::None | promotion::Step::Wait(_) => return Err(Unavailable::NoAction),
@@ -109,11 +120,11 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
     })
 }
 
-fn assess(recorded: &v1::Decision, inputs: &v1::DecisionInputs) -> Result<verdict::Assessment, InputError> {
+fn assess(recorded: &v1::Decision, inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
     if recorded.engine == FIRST_ENGINE {
         verdict::assess_as_first_engine(inputs)
     } else {
-        verdict::assess(inputs)
+        rules::assess(inputs)
     }
 }
 
@@ -122,9 +133,9 @@ fn promotion_step(
     inputs: &v1::DecisionInputs,
 ) -> Result<promotion::Step, InputError> {
     if recorded.engine == FIRST_ENGINE {
-        return promotion::first_engine::next(inputs);
+        return retired::promotion::next(inputs);
     }
-    promotion::next_for(inputs, &crate::result::judge(inputs)?)
+    promotion::next_for(inputs, &rules::judge(inputs)?)
 }
 
 /// A fitted model is taken from the record: its training data is not kept.
@@ -132,13 +143,13 @@ fn of_configured_policy(
     recorded: &v1::Decision,
     inputs: &v1::DecisionInputs,
 ) -> Result<v1::Decision, Unavailable> {
-    let name = engine::configuration(inputs).map(|(settings, _)| engine::policy(settings.algorithm()).name());
+    let name = configuration(inputs).map(|(settings, _)| engine::policy(settings.algorithm()).name());
     if name != Some(recorded.policy.as_str()) {
         return Err(Unavailable::Policy(recorded.policy.clone()));
     }
     let assessment = assess(recorded, inputs)?;
     let evidence = Evidence::of(inputs, &assessment).ok_or(Unavailable::NoInputs)?;
-    crate::policy::search::retirement(&evidence)?
+    rules::retirement(&evidence)?
         .or_else(|| evidence.decide(|| recorded.policy_state.clone().unwrap_or_default()).ok()?)
         .ok_or(Unavailable::NoAction)
 }

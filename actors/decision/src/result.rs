@@ -8,13 +8,15 @@
 //!
 //! A phase has one source of sums: the history if it was on at the phase's start and has no lasting gap, otherwise the ledger.
 
-mod findings;
-mod ledger;
-mod table;
+pub(crate) mod breaches;
+pub(crate) mod findings;
+mod ruling;
+mod scorecard;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
-mod text;
-mod users;
+pub(crate) mod text;
+pub(crate) mod users;
 mod verdicts;
 
 use featureops_proto::v1::experiment_result::{Reading, Source};
@@ -22,36 +24,27 @@ use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{self, ExperimentResult, MetricResult, MetricSums, ResultMetric};
 use featureops_proto::{timestamp, timestamp_if_set};
 
-pub(crate) use findings::dominated;
-pub use findings::missed_events;
-pub(crate) use table::Row;
-pub use text::{harm_text, percent};
-
-use crate::analysis::running::Comparison;
+use crate::analysis::comparison::Comparison;
+use crate::assessment::Assessment;
+use crate::beliefs::beliefs;
 use crate::confidence::planned;
 use crate::error::InputError;
-use crate::estimator::{Estimate, Test, estimate};
-use crate::harm::Harm;
+use crate::estimator::interval::Test;
+use crate::estimator::{Estimate, estimate};
+use crate::harms::Guardrails;
+use crate::inputs::{is_from_history, result_inputs};
 use crate::moments::metric_of;
-use crate::verdict::Assessment;
-use users::{Counted, FollowUp, followed, users};
+use crate::sums::{self, followed, users, users_of};
+use findings::{Context, dominated};
+use scorecard::Scorecard;
+use table::Row;
+use users::{FollowUp, Shortening, tuned_users};
 
-/// The least tuning. It must match the state machine's.
-const TUNED_USERS_MIN: u64 = 200;
-/// An automatic ship or kill needs sums that were stored at most this long ago.
-const FRESH_MS: i64 = 15_000;
-
-/// Standard errors from which a metric that looks worse delays an automatic promotion.
-const DOUBT_Z: f64 = 1.645;
-
-/// What a result needs to know besides a decision's inputs.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Context {
-    /// The experiment was stopped, or the phase has ended.
-    pub is_over: bool,
-    /// A further reason not to trust the data.
-    pub block: Option<v1::ResultNote>,
+/// The parts of a result in which the rules of experiments differ.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Method {
+    pub guardrails: Guardrails,
+    pub shortening: Shortening,
 }
 
 /// A result, with what automatic decisions need of it.
@@ -69,119 +62,7 @@ pub struct Judgement {
     board: Scorecard,
 }
 
-/// The numbers of a result, before any verdict.
-#[derive(Debug, Clone)]
-struct Scorecard {
-    variants: Vec<String>,
-    /// The primary metric's, from the source.
-    primary: MetricSums,
-    /// The primary metric first.
-    rows: Vec<Row>,
-    after_stop: Vec<Row>,
-    follow_up: Option<FollowUp>,
-    counted: Counted,
-    verdict_ms: Option<i64>,
-    test: Test,
-}
-
-pub(crate) fn settings(inputs: &v1::DecisionInputs) -> Option<&v1::ResultInputs> {
-    inputs.optimizer.as_ref()?.result.as_ref()
-}
-
-/// Whether the history judges the phase.
-#[must_use]
-pub fn is_from_history(inputs: &v1::DecisionInputs) -> bool {
-    settings(inputs).is_some_and(|own| own.from_history && own.history.iter().all(|sums| sums.gap.is_empty()))
-}
-
-/// Whether the sums are recent enough for an automatic ship or kill. The ledger's always are.
-#[must_use]
-pub fn is_fresh(inputs: &v1::DecisionInputs) -> bool {
-    let stored_ms = settings(inputs).map_or(0, |own| own.stored_ms);
-    !is_from_history(inputs) || inputs.log_time_ms.saturating_sub(stored_ms) <= FRESH_MS
-}
-
-/// Whether a person chose the planned size. A stored definition has the default in it otherwise.
-#[must_use]
-pub fn has_planned_size(inputs: &v1::DecisionInputs) -> bool {
-    planned(inputs.planned_units) != planned(0)
-}
-
-/// The number of users, over all variants, at which the intervals are tightest.
-#[must_use]
-pub fn tuned_users(inputs: &v1::DecisionInputs) -> u64 {
-    let Some(settings) = settings(inputs).filter(|_| !has_planned_size(inputs)) else {
-        return planned(inputs.planned_units);
-    };
-    if settings.tuned_users > 0 {
-        return settings.tuned_users;
-    }
-    // The next tick stores the same value.
-    let complete = FollowUp::of(inputs, inputs.log_time_ms).and_then(|own| own.full()).map(|full| {
-        let cohorts =
-            inputs.strata.iter().filter(|own| crate::follow_up::age(inputs, own) >= i64::from(full));
-        cohorts.flat_map(|own| &own.arms).fold(0_u64, |sum, cell| sum.saturating_add(cell.units))
-    });
-    match complete {
-        Some(users) if users >= 2 * crate::estimator::USERS_MIN => {
-            inputs.exposed_units.saturating_add(inputs.thinned_units).saturating_mul(2).max(TUNED_USERS_MIN)
-        }
-        _ => planned(0),
-    }
-}
-
-/// Each metric's sums from the phase's source, the primary metric first.
-pub(crate) fn sums(inputs: &v1::DecisionInputs) -> Result<Vec<MetricSums>, InputError> {
-    metric_of(inputs, v1::Role::Primary)?;
-    let mut metrics = settings(inputs).map(|own| own.metrics.clone()).unwrap_or_default();
-    if metrics.is_empty() {
-        metrics = inputs.metrics.iter().map(ledger::metric).collect();
-    }
-    metrics.sort_by_key(|metric| metric.role() != Role::Primary);
-    let history = settings(inputs).and_then(|own| own.history.as_ref());
-    let of = |metric: ResultMetric| {
-        let missing = |why: &str| MetricSums { unavailable: why.to_owned(), ..MetricSums::default() };
-        let found = if is_from_history(inputs) {
-            let mut stored = history.iter().flat_map(|own| &own.metrics);
-            let own = stored.find(|own| own.metric.as_ref().is_some_and(|own| own.metric == metric.metric));
-            own.cloned().unwrap_or_else(|| missing("it has not been computed yet"))
-        } else if let Some(input) = inputs.metrics.iter().find(|input| input.metric == metric.metric) {
-            return ledger::sums(inputs, input, metric);
-        } else {
-            missing("only the event history can compute it, and that does not cover this phase")
-        };
-        Ok(MetricSums { metric: Some(metric), ..found })
-    };
-    metrics.into_iter().map(of).collect()
-}
-
 impl Scorecard {
-    fn new(
-        variants: Vec<String>,
-        sums: &[MetricSums],
-        follow_up: Option<FollowUp>,
-        tuned_users: f64,
-    ) -> Self {
-        let test = Test { tuned_users, variants: variants.len(), unseen: 0.0 };
-        let primary = sums.first().cloned().unwrap_or_default();
-        let counted = follow_up.map_or(Counted::EVERYONE, |own| own.count(&primary, test));
-        let window = primary.metric.as_ref().map_or(0, |own| own.window_minutes);
-        let row = |(at, own): (usize, &MetricSums)| {
-            let metric = own.metric.clone().unwrap_or_default();
-            // Guardrails never wait.
-            let minutes = if metric.role() == Role::Guardrail { 0 } else { counted.minutes };
-            let minutes = minutes.max(users::least_minutes(own));
-            let mut row = Row::new(&variants, own, minutes, if at == 0 { counted.test(test) } else { test });
-            let is_young = users(&followed(own, metric.window_minutes)) < users(&followed(own, minutes));
-            row.result.early =
-                counted.is_early() || (is_young && window > 0 && metric.window_minutes > window);
-            row
-        };
-        let mut rows: Vec<Row> = sums.iter().enumerate().map(row).collect();
-        table::correct_over(rows.get_mut(1..).unwrap_or_default(), variants.len());
-        Self { variants, primary, rows, after_stop: Vec::new(), follow_up, counted, verdict_ms: None, test }
-    }
-
     /// The result without verdicts, warnings and source.
     fn message(&self) -> ExperimentResult {
         let minutes = self.counted.minutes.max(users::least_minutes(&self.primary));
@@ -196,54 +77,30 @@ impl Scorecard {
             ..ExperimentResult::default()
         }
     }
-
-    /// The other metrics that look worse under a variant, among the users who count or among everyone, with their lifts.
-    /// A bandit may have starved control of the users who would prove the harm, and young users may delay but not decide.
-    fn doubtful(&self, sums: &[MetricSums], arm: usize) -> Vec<(String, Option<f64>)> {
-        let doubt = |row: &Row| {
-            let found = &row.of(arm)?.estimate;
-            let is_doubtful = found.has_enough_users() && found.z() * row.direction() <= -DOUBT_Z;
-            (is_doubtful && !row.is_within_limit(arm))
-                .then(|| (row.metric.metric.clone(), found.lift(&found.effect)))
-        };
-        let everyone = |own: &MetricSums| Row::new(&self.variants, own, users::least_minutes(own), self.test);
-        self.rows
-            .iter()
-            .zip(sums)
-            .skip(1)
-            .filter_map(|(row, own)| doubt(row).or_else(|| doubt(&everyone(own))))
-            .collect()
-    }
-
-    fn is_early_for(&self, arm: usize) -> bool {
-        let groups = followed(&self.primary, self.counted.minutes);
-        let is_partial = users::users_of(&groups, arm) < users::users_of(&followed(&self.primary, 0), arm);
-        self.counted.is_early() || (is_partial && !users::represents(&self.primary, &groups, arm))
-    }
-}
-
-/// Judges a running experiment.
-///
-/// # Errors
-/// When the inputs are inconsistent.
-pub fn judge(inputs: &v1::DecisionInputs) -> Result<Judgement, InputError> {
-    judge_in(inputs, &Context::default())
 }
 
 /// Judges one phase of an experiment.
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgement, InputError> {
-    let (sums, from_history) = (sums(inputs)?, is_from_history(inputs));
-    let history = settings(inputs).and_then(|own| own.history.as_ref()).filter(|_| from_history);
+pub(crate) fn judge(
+    inputs: &v1::DecisionInputs,
+    context: &Context,
+    method: Method,
+) -> Result<Judgement, InputError> {
+    let (sums, from_history) = (sums::of_result(inputs)?, is_from_history(inputs));
+    let history = result_inputs(inputs).and_then(|own| own.history.as_ref()).filter(|_| from_history);
     let read_ms = if from_history { history.map_or(0, |own| own.time_ms) } else { inputs.log_time_ms };
     let variants = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
-    let mut board =
-        Scorecard::new(variants, &sums, FollowUp::of(inputs, read_ms), tuned_users(inputs) as f64);
+    let mut board = Scorecard::new(
+        variants,
+        &sums,
+        FollowUp::of(inputs, read_ms).map(|own| (own, method.shortening)),
+        tuned_users(inputs) as f64,
+    );
 
     // The ledger has finer times of enrollment than the history's sums.
-    let enrolled = ledger::sums(inputs, metric_of(inputs, v1::Role::Primary)?, ResultMetric::default())?;
+    let enrolled = sums::of_ledger(inputs, metric_of(inputs, v1::Role::Primary)?, ResultMetric::default())?;
     let running = FollowUp::of(inputs, inputs.log_time_ms).filter(|own| !own.has_ended);
     board.verdict_ms = running.filter(|_| board.counted.is_early()).and_then(|own| match own.full() {
         Some(full) => own.complete_ms(&enrolled, full),
@@ -256,7 +113,7 @@ pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgem
     let mut result = board.message();
     result.set_source(if from_history { Source::History } else { Source::Ledger });
     result.data_time = timestamp_if_set(read_ms);
-    result.warnings = findings::warnings(inputs, &sums, context);
+    result.warnings = findings::warnings(inputs, &sums, context, method.guardrails.estimator);
     result.open_guardrails = open.iter().map(|(metric, _)| metric.metric.clone()).collect();
     if let Some(history) = history {
         result.segments.clone_from(&history.segments);
@@ -266,7 +123,9 @@ pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgem
         result.after_stop = rows.iter().map(|row| row.result.clone()).collect();
         board.after_stop = rows;
     }
-    let oversight = verdicts::Oversight::of(inputs, context, &result.warnings)?;
+    let (harms, beliefs) =
+        (breaches::harms(inputs, method.guardrails)?, beliefs(inputs, method.guardrails.estimator)?);
+    let oversight = verdicts::Oversight::of(inputs, context, &result.warnings, harms, beliefs);
     let (assessment, harmed) = verdicts::decide(&board, oversight, &mut result);
     result.warnings.extend(findings::contradiction(inputs, &assessment));
     let guardrails_complete_ms =
@@ -275,36 +134,6 @@ pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgem
     result.notes.extend(text::doubt(&doubtful));
     let doubtful = doubtful.into_iter().map(|(name, _)| name).collect();
     Ok(Judgement { result, assessment, guardrails_complete_ms, doubtful, harmed, board })
-}
-
-/// The guardrails that the history's sums show to be beyond their limit, at the error rate `alpha` over all of them.
-pub(crate) fn breaches(inputs: &v1::DecisionInputs, alpha: f64) -> Vec<Harm> {
-    let history = settings(inputs).and_then(|own| own.history.as_ref()).filter(|_| is_from_history(inputs));
-    let is_guardrail =
-        |own: &&MetricSums| own.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
-    let guardrails: Vec<_> = history.iter().flat_map(|own| &own.metrics).filter(is_guardrail).collect();
-    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
-    let test = Test { tuned_users: tuned_users(inputs) as f64, variants: variants.len(), unseen: 0.0 };
-    let ln_threshold = libm::log((guardrails.len() * variants.len().saturating_sub(1)).max(1) as f64 / alpha);
-    let mut found = Vec::new();
-    for sums in guardrails {
-        let row = Row::new(&variants, sums, users::least_minutes(sums), test);
-        found.extend((1..variants.len()).filter_map(|arm| {
-            let (cell, limit) = (row.result.cells.get(arm)?, row.metric.limit);
-            let least_harm = if row.metric.lower_is_better { cell.lift_lower? } else { -cell.lift_upper? };
-            let ln_evidence = -row.of(arm)?.tested?.ln_p;
-            (least_harm > limit && ln_evidence >= ln_threshold).then(|| Harm {
-                arm,
-                metric: row.metric.metric.clone(),
-                harm: cell.lift().abs(),
-                limit,
-                ln_evidence,
-                ln_threshold,
-                text: harm_text(&row.result, arm),
-            })
-        }));
-    }
-    found
 }
 
 /// A guardrail whose window too few users have completed, with the minutes that they need.
@@ -485,9 +314,6 @@ impl Judgement {
         let mut groups = followed(primary, minutes);
         groups.retain(|group| group.confirming);
         let z = estimate(primary, &groups, [0, arm]).map_or(0.0, |found| found.z());
-        Some((
-            users::users_of(&groups, 0).min(users::users_of(&groups, arm)),
-            z * self.primary()?.direction(),
-        ))
+        Some((users_of(&groups, 0).min(users_of(&groups, arm)), z * self.primary()?.direction()))
     }
 }

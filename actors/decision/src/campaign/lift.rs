@@ -2,9 +2,9 @@
 
 use featureops_proto::v1::CampaignLift;
 
+use crate::assessment::USERS_MIN;
 use crate::estimator::Estimate;
-use crate::result::Row;
-use crate::verdict::USERS_MIN;
+use crate::result::table::Row;
 
 /// The estimate in standard errors.
 pub(super) fn lead(lift: &CampaignLift) -> f64 {

@@ -19,15 +19,19 @@ mod lift;
 pub mod results;
 mod review;
 mod selection;
+mod step;
 #[cfg(test)]
 mod tests;
+mod time;
 
+use featureops_proto::timestamp;
 use featureops_proto::v1::campaign::State;
 use featureops_proto::v1::campaign_round::Outcome;
-use featureops_proto::v1::{Campaign, CampaignResults, CampaignRound, DecisionInputs};
-use featureops_proto::{timestamp, unix_ms};
+use featureops_proto::v1::{Campaign, CampaignRound, DecisionInputs};
 
 pub use selection::Plan;
+pub use step::Step;
+use time::{age, end_ms};
 
 /// After this many rounds in a row without a promising variant, the campaign rests for one minimum duration.
 const ROUNDS_BEFORE_REST: usize = 10;
@@ -48,30 +52,11 @@ pub struct Situation {
     pub hold: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub enum Step {
-    /// Nothing to do; the text is the campaign's status.
-    Wait(String),
-    Pause(String),
-    Propose(Plan),
-    StartRound,
-    EndRound(CampaignResults),
-}
-
-/// The time since `since_ms` as a multiple of the minimum duration.
-fn age(campaign: &Campaign, since_ms: i64, now_ms: i64) -> f64 {
-    now_ms.saturating_sub(since_ms).max(0) as f64 / (1_000.0 * campaign.min_duration_seconds.max(1) as f64)
-}
-
-fn end_ms(round: &CampaignRound) -> i64 {
-    round.end_time.as_ref().map_or(0, unix_ms)
-}
-
 /// Whether the open round would end if its result were fresh.
 #[must_use]
 #[doc(hidden)]
 pub fn awaits_fresh_sums(situation: &Situation) -> bool {
-    let Some(inputs) = situation.inputs.as_ref().filter(|own| !crate::result::is_fresh(own)) else {
+    let Some(inputs) = situation.inputs.as_ref().filter(|own| !crate::inputs::is_fresh(own)) else {
         return false;
     };
     let mut fresh = inputs.clone();

@@ -9,9 +9,11 @@ use featureops_proto::v1::{
 
 use super::holdout;
 use super::lift::{self, lead};
-use crate::harm::variant;
-use crate::result::{Judgement, Row, judge};
-use crate::verdict::USERS_MIN;
+use crate::assessment::USERS_MIN;
+use crate::inputs::variant;
+use crate::result::Judgement;
+use crate::result::table::Row;
+use crate::rules::judge;
 
 /// Whether the arm is neither control nor the holdout.
 pub(super) fn is_new(inputs: &DecisionInputs, arm: usize) -> bool {

@@ -14,11 +14,13 @@ use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, DecisionInputs
 use featureops_proto::{timestamp, unix_ms};
 
 use super::lift::{self, lead};
-use super::{Step, age, results, selection};
-use crate::follow_up;
-use crate::harm::{fewest_users, variant};
-use crate::result::{Judgement, is_fresh, judge};
-use crate::verdict::{ArmVerdict, USERS_MIN};
+use super::step::Step;
+use super::time::age;
+use super::{results, selection};
+use crate::assessment::{ArmVerdict, USERS_MIN};
+use crate::inputs::{fewest_users, follow_up, is_fresh, variant};
+use crate::result::Judgement;
+use crate::rules::judge;
 
 /// Nothing is screened out before this share of the minimum duration, or of the follow-up if that is longer.
 const SHORTEST_ROUND: f64 = 2.0 / 7.0;
@@ -65,7 +67,7 @@ impl Sample {
 
 /// Seconds until a user counts for a verdict, at most.
 fn follow_up_seconds(inputs: &DecisionInputs) -> i64 {
-    follow_up::settings(inputs)
+    follow_up(inputs)
         .map_or(0, |own| (60 * i64::from(own.window_minutes)).min(own.limit_seconds.unwrap_or(i64::MAX)))
 }
 

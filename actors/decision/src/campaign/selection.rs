@@ -7,7 +7,7 @@ use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, CampaignVariant};
 
 use super::lift::lead;
-use super::{age, end_ms};
+use super::time::{age, end_ms};
 
 /// The lead in standard errors that earns an undecided variant a runoff.
 const PROMISING_LEAD: f64 = 1.0;

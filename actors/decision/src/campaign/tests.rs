@@ -1,6 +1,6 @@
 //! Campaign steps on constructed data.
 
-use featureops_proto::v1;
+use featureops_proto::v1::{self, CampaignResults};
 
 use super::*;
 use crate::chance::Chance;

@@ -5,12 +5,13 @@ use featureops_proto::v1::{self, MetricSums, ResultNote};
 
 use super::table::whole;
 use super::text::{amount, count};
-use super::users::followed;
-use super::{Context, is_from_history, settings};
+use crate::assessment::{Assessment, is_contradicted};
 use crate::estimator::Accumulator;
-use crate::hygiene::{Finding, of_blocks};
+use crate::finding::{Finding, of_blocks};
+use crate::inputs::{follow_up, is_from_history, result_inputs};
+use crate::means::Estimator;
 use crate::quality::{self, EVENTS_MIN};
-use crate::verdict::Assessment;
+use crate::sums::followed;
 
 /// A total is dominated if it is as uncertain as one from this many equal users.
 const DOMINANT_USERS: f64 = 10.0;
@@ -23,18 +24,14 @@ const MISSED_MIN: u64 = 10;
 /// A nightly load of whole days is up to a day and some hours behind.
 const STALE_LOAD_MS: i64 = 2 * 86_400_000;
 
-impl From<Finding> for ResultNote {
-    /// As a full sentence.
-    fn from(finding: Finding) -> Self {
-        let mut letters = finding.text.chars();
-        // Only a plain word is capitalized; some findings start with a metric's key.
-        let is_plain =
-            ["sample_ratio", "unmatched", "link_conflicts", "edited", "dominated", "silent_guardrail"];
-        let is_plain = is_plain.contains(&finding.id) || finding.id.starts_with("no_");
-        let first = letters.next().map(|own| if is_plain { own.to_ascii_uppercase() } else { own });
-        let text = first.into_iter().chain(letters).chain(['.']).collect();
-        Self { id: finding.id.to_owned(), text, blocks: finding.blocks }
-    }
+/// What a result needs to know besides a decision's inputs.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Context {
+    /// The experiment was stopped, or the phase has ended.
+    pub is_over: bool,
+    /// A further reason not to trust the data.
+    pub block: Option<v1::ResultNote>,
 }
 
 pub(super) fn note(finding: Finding) -> ResultNote {
@@ -46,16 +43,17 @@ pub(super) fn warnings(
     inputs: &v1::DecisionInputs,
     sums: &[MetricSums],
     context: &Context,
+    estimator: Estimator,
 ) -> Vec<ResultNote> {
     let mut found: Vec<ResultNote> =
-        of_blocks(inputs).into_iter().chain(quality::block(inputs)).map(note).collect();
+        of_blocks(inputs).into_iter().chain(quality::block(inputs, estimator)).map(note).collect();
     let mut say = |id: &str, blocks, text| found.push(ResultNote { id: id.to_owned(), text, blocks });
     if inputs.optimizer.as_ref().is_some_and(|own| own.arms_edited) {
         let text = "A variant's value was changed while the experiment ran, so its results mix two treatments; stop it \
                     and start a new one.";
         say("edited", true, text.to_owned());
     }
-    let history = settings(inputs).and_then(|own| own.history.as_ref());
+    let history = result_inputs(inputs).and_then(|own| own.history.as_ref());
     match history {
         Some(own) if !own.gap.is_empty() => {
             let text = format!(
@@ -72,10 +70,7 @@ pub(super) fn warnings(
     }
     for (own, metric) in sums.iter().filter_map(|own| Some((own, own.metric.as_ref()?))) {
         let (name, is_judged) = (&metric.metric, metric.role() != Role::Secondary);
-        let end_ms = crate::follow_up::settings(inputs)
-            .map(|own| own.end_ms)
-            .filter(|ms| *ms != 0)
-            .unwrap_or(i64::MAX);
+        let end_ms = follow_up(inputs).map(|own| own.end_ms).filter(|ms| *ms != 0).unwrap_or(i64::MAX);
         let lag_ms = history.map_or(0, |history| history.time_ms.min(end_ms).saturating_sub(own.loaded_ms));
         if own.loaded_ms != 0 && lag_ms > STALE_LOAD_MS {
             let text = format!(
@@ -111,7 +106,7 @@ pub(super) fn warnings(
 /// Events that the ledger dropped before their exposure arrived. It blocks if the variants differ in them.
 #[must_use]
 pub fn missed_events(inputs: &v1::DecisionInputs) -> Option<ResultNote> {
-    let mut missed = crate::follow_up::settings(inputs)?.counts.as_ref()?.missed.clone();
+    let mut missed = follow_up(inputs)?.counts.as_ref()?.missed.clone();
     missed.resize(inputs.arms.len(), 0);
     let events = |arm: usize| {
         let cells = inputs.strata.iter().filter_map(|cohort| cohort.arms.get(arm));
@@ -134,7 +129,7 @@ pub(super) fn contradiction(inputs: &v1::DecisionInputs, assessment: &Assessment
     let text = "The bandit's live counts favor control, while the event history shows a winner, so traffic is split \
                 evenly. Check that exposures arrive in order and within a minute of their events.";
     let is_bandit = inputs.policy() == v1::experiment::Policy::Thompson;
-    (is_bandit && crate::policy::bandit::is_contradicted(inputs, assessment)).then(|| ResultNote {
+    (is_bandit && is_contradicted(inputs, assessment)).then(|| ResultNote {
         id: "ledger_differs".to_owned(),
         text: text.to_owned(),
         blocks: false,

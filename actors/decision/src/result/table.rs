@@ -4,11 +4,12 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, MetricResult, MetricSums, ResultMetric, SumsGroup};
 
-use super::users::followed;
+use crate::analysis::comparison::Comparison;
 use crate::analysis::effect::{Effect, Scale, Undefined};
 use crate::analysis::multiplicity::{Correction, correct};
-use crate::analysis::running::Comparison;
-use crate::estimator::{ALPHA, Accumulator, Difference, Estimate, Test, Tested, estimate};
+use crate::estimator::interval::{ALPHA, Test, Tested};
+use crate::estimator::{Accumulator, Difference, Estimate, estimate};
+use crate::sums::followed;
 
 /// A treatment against control.
 #[derive(Debug, Clone)]

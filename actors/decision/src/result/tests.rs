@@ -4,9 +4,12 @@ use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, SumsGroup};
 use featureops_testkit::count;
 
+use super::users::TUNED_USERS_MIN;
 use super::*;
 use crate::chance::Chance;
 use crate::estimator::Accumulator;
+use crate::inputs::FRESH_MS;
+use crate::rules::judge;
 
 const DAY: u32 = 1_440;
 
@@ -250,7 +253,7 @@ fn a_bandit_takes_a_harmful_leader_back_to_an_even_share() {
             rates(metric("renew", Role::Secondary, Form::Proportion), followed, 5_000, [1_000, renewals]);
         let policy = v1::experiment::Policy::Thompson.into();
         let inputs = v1::DecisionInputs { policy, weights: vec![500, 9_500], ..inputs(vec![buy, renew]) };
-        crate::policy::bandit::bounded(&inputs, &judge(&inputs).unwrap().assessment, &[0.1, 0.9]).unwrap()
+        crate::policies::bandit::bounded(&inputs, &judge(&inputs).unwrap().assessment, &[0.1, 0.9]).unwrap()
     };
     assert_eq!(
         [weights(1_000, DAY), weights(500, DAY), weights(500, 5)],

@@ -6,13 +6,15 @@ use featureops_proto::timestamp;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, MetricResult, ResultNote};
 
-use super::users::{Basis, followed, least_minutes, users};
-use super::verdicts::Ruling;
-use super::{Row, Scorecard};
+use super::ruling::Ruling;
+use super::scorecard::Scorecard;
+use super::table::Row;
+use super::users::{Basis, least_minutes};
+use crate::assessment::USERS_MIN;
 use crate::estimator;
-use crate::follow_up::span;
-use crate::harm::Harm;
-use crate::verdict::USERS_MIN;
+use crate::harms::Harm;
+use crate::sums::{followed, users};
+use crate::timing::span;
 
 /// With about four significant digits.
 pub(super) fn amount(value: f64) -> String {

@@ -11,14 +11,18 @@
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsGroup};
 
-use crate::estimator::{self, Test, estimate};
-use crate::follow_up::timing::{self, Ages, UNSEEN_SHARE};
-use crate::verdict::USERS_MIN;
+use crate::assessment::USERS_MIN;
+use crate::confidence::planned;
+use crate::estimator::interval::Test;
+use crate::estimator::{self, estimate};
+use crate::inputs::{age, follow_up, result_inputs};
+use crate::sums::{arms, followed, users, users_of};
+use crate::timing::{self, Ages, UNSEEN_SHARE};
 
 const DEFAULT_WINDOW_MINUTES: u32 = 7 * 24 * 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Basis {
+pub(crate) enum Basis {
     /// The experiment started below feature level 5, or the question is exploratory.
     Everyone,
     /// Their window, or the explicit minimum duration, is complete.
@@ -35,7 +39,7 @@ pub(super) enum Basis {
 
 /// The users who were followed for at least `minutes`, and why they count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Counted {
+pub(crate) struct Counted {
     pub basis: Basis,
     pub minutes: u32,
 }
@@ -52,9 +56,12 @@ impl Counted {
     }
 }
 
+/// Given the users whose window is complete, chooses whether younger ones count too.
+pub(crate) type Shortening = fn(&MetricSums, Counted, Test) -> Counted;
+
 /// How long a phase follows its users.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct FollowUp {
+pub(crate) struct FollowUp {
     /// Of the primary metric. 0: as long as the experiment.
     pub window: u32,
     /// An explicit minimum duration of under seven days.
@@ -65,30 +72,14 @@ pub(super) struct FollowUp {
     now_ms: i64,
 }
 
-pub(super) fn followed(sums: &MetricSums, minutes: u32) -> Vec<&SumsGroup> {
-    sums.groups.iter().filter(|group| group.followed_minutes >= minutes).collect()
-}
-
-pub(super) fn users_of(groups: &[&SumsGroup], arm: usize) -> u64 {
-    groups.iter().filter_map(|group| group.cells.get(arm)).fold(0, |sum, cell| sum.saturating_add(cell.users))
-}
-
-pub(super) fn users(groups: &[&SumsGroup]) -> u64 {
-    groups.iter().flat_map(|group| &group.cells).fold(0, |sum, cell| sum.saturating_add(cell.users))
-}
-
-fn arms(sums: &MetricSums) -> usize {
-    sums.groups.first().map_or(0, |group| group.cells.len())
-}
-
 /// Whether these users can speak for the variant: they are many, or at least half of a small audience.
-pub(super) fn represents(sums: &MetricSums, groups: &[&SumsGroup], arm: usize) -> bool {
+pub(crate) fn represents(sums: &MetricSums, groups: &[&SumsGroup], arm: usize) -> bool {
     let own = users_of(groups, arm);
     own >= USERS_MIN || (own >= estimator::USERS_MIN && 2 * own >= users_of(&followed(sums, 0), arm))
 }
 
 /// Whether control and some treatment have enough users who were followed for so long.
-pub(super) fn is_enough(sums: &MetricSums, minutes: u32) -> bool {
+pub(crate) fn is_enough(sums: &MetricSums, minutes: u32) -> bool {
     let groups = followed(sums, minutes);
     represents(sums, &groups, 0) && (1..arms(sums)).any(|arm| represents(sums, &groups, arm))
 }
@@ -102,7 +93,7 @@ fn longest(sums: &MetricSums, holds: impl Fn(u32) -> bool) -> Option<u32> {
 }
 
 /// The least follow-up of a metric that only counts a later period, as retention does.
-pub(super) fn least_minutes(sums: &MetricSums) -> u32 {
+pub(crate) fn least_minutes(sums: &MetricSums) -> u32 {
     match &sums.metric {
         Some(own)
             if own.start_minutes > 0 && own.window_minutes > 0 && is_enough(sums, own.window_minutes) =>
@@ -116,7 +107,7 @@ pub(super) fn least_minutes(sums: &MetricSums) -> u32 {
 impl FollowUp {
     /// `None` for an experiment that started below feature level 5. `read_ms` is the time of the sums.
     pub fn of(inputs: &v1::DecisionInputs, read_ms: i64) -> Option<Self> {
-        let (optimizer, settings) = (inputs.optimizer.as_ref()?, crate::follow_up::settings(inputs)?);
+        let (optimizer, settings) = (inputs.optimizer.as_ref()?, follow_up(inputs)?);
         Some(Self {
             window: settings.window_minutes,
             limit: settings.limit_seconds.map(|seconds| u32::try_from(seconds / 60).unwrap_or(0)),
@@ -144,14 +135,14 @@ impl FollowUp {
         Some((self.now_ms / 60_000 + i64::from(minutes) - i64::from(so_far)) * 60_000)
     }
 
-    pub fn count(&self, primary: &MetricSums, test: Test) -> Counted {
+    pub fn count(&self, primary: &MetricSums, test: Test, shortening: Shortening) -> Counted {
         let Some(full) = self.full() else {
             let known_ms =
                 if primary.loaded_ms == 0 { self.now_ms } else { self.now_ms.min(primary.loaded_ms) };
             let basis = if known_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
             return Counted { basis, minutes: 0 };
         };
-        let counted = complete(primary, full, test);
+        let counted = complete(primary, full, test, shortening);
         let half = users(&followed(primary, 0)).div_ceil(2);
         let is_minority = users(&followed(primary, counted.minutes)) < half;
         if self.has_ended
@@ -179,14 +170,14 @@ fn ages(primary: &MetricSums, full: u32) -> Vec<Ages> {
     (0..arms(primary)).map(of).collect()
 }
 
-fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
+pub(crate) fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
     // Only the ages of a ratio's numerator are known.
     primary.metric.as_ref().filter(|own| own.form() != Form::Ratio)?;
     timing::nearly_all_within(&ages(primary, full)).filter(|minutes| *minutes < full)
 }
 
 /// The treatments whose interval excludes 0, each with its estimate relative to the larger mean.
-fn decided(primary: &MetricSums, counted: Counted, test: Test) -> Vec<(usize, f64)> {
+pub(crate) fn decided(primary: &MetricSums, counted: Counted, test: Test) -> Vec<(usize, f64)> {
     let groups = followed(primary, counted.minutes);
     let of = |arm: usize| {
         let found = estimate(primary, &groups, [0, arm])?;
@@ -197,21 +188,43 @@ fn decided(primary: &MetricSums, counted: Counted, test: Test) -> Vec<(usize, f6
     (1..arms(primary)).filter_map(of).collect()
 }
 
-fn complete(primary: &MetricSums, full: u32, test: Test) -> Counted {
+fn complete(primary: &MetricSums, full: u32, test: Test, shortening: Shortening) -> Counted {
     let done = users(&followed(primary, full));
     let is_everyone = full == 0 || (done > 0 && done == users(&followed(primary, 0)));
     if !(is_everyone || is_enough(primary, full)) {
         return Counted { basis: Basis::Early, minutes: 0 };
     }
     let complete = Counted { basis: Basis::Complete, minutes: full };
-    let Some(minutes) = shorter(primary, full).filter(|_| !is_everyone) else { return complete };
-    let shortened = Counted { basis: Basis::Shortened, minutes };
-    // An effect of about the margin's size shows only among complete users. They enrolled first and may differ from the rest,
-    // so they decide only where all users agree with them.
-    let among_all = decided(primary, Counted { basis: Basis::Complete, minutes }, test);
-    let agrees = |(arm, own): &(usize, f64)| {
-        among_all.iter().any(|(other, all)| other == arm && all * own > 0.0 && all.abs() < 2.0 * UNSEEN_SHARE)
+    if is_everyone { complete } else { shortening(primary, complete, test) }
+}
+
+/// The least tuning. It must match the state machine's.
+pub(crate) const TUNED_USERS_MIN: u64 = 200;
+
+/// Whether a person chose the planned size. A stored definition has the default in it otherwise.
+#[must_use]
+pub fn has_planned_size(inputs: &v1::DecisionInputs) -> bool {
+    planned(inputs.planned_units) != planned(0)
+}
+
+/// The number of users, over all variants, at which the intervals are tightest.
+#[must_use]
+pub fn tuned_users(inputs: &v1::DecisionInputs) -> u64 {
+    let Some(settings) = result_inputs(inputs).filter(|_| !has_planned_size(inputs)) else {
+        return planned(inputs.planned_units);
     };
-    let is_hidden = !among_all.is_empty() && decided(primary, shortened, test).is_empty();
-    if is_hidden && decided(primary, complete, test).iter().any(agrees) { complete } else { shortened }
+    if settings.tuned_users > 0 {
+        return settings.tuned_users;
+    }
+    // The next tick stores the same value.
+    let complete = FollowUp::of(inputs, inputs.log_time_ms).and_then(|own| own.full()).map(|full| {
+        let cohorts = inputs.strata.iter().filter(|own| age(inputs, own) >= i64::from(full));
+        cohorts.flat_map(|own| &own.arms).fold(0_u64, |sum, cell| sum.saturating_add(cell.units))
+    });
+    match complete {
+        Some(users) if users >= 2 * estimator::USERS_MIN => {
+            inputs.exposed_units.saturating_add(inputs.thinned_units).saturating_mul(2).max(TUNED_USERS_MIN)
+        }
+        _ => planned(0),
+    }
 }

@@ -9,41 +9,19 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{self, ExperimentResult, ResultNote, VariantResult};
 
-use super::{Context, Row, Scorecard, text};
+use super::findings::Context;
+use super::ruling::Ruling;
+use super::scorecard::Scorecard;
+use super::table::Row;
+use super::text;
+use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN};
+use crate::beliefs::Beliefs;
 use crate::best::{Posterior, probability_best};
 use crate::confidence::planned;
-use crate::contrast::Contrast;
-use crate::error::InputError;
-use crate::estimator::ALPHA;
-use crate::harm::{self, Harm};
-use crate::policy::bandit::{self, Beliefs};
-use crate::policy::{engine, search};
-use crate::verdict::{ArmVerdict, Assessment};
-use crate::winner::P_BEST_MIN;
-
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Ruling<'a> {
-    /// A guardrail stops it now.
-    Harmful(&'a Harm),
-    Tripped,
-    Retired,
-    Blocked(&'a ResultNote),
-    Early,
-    /// Too few users, or none differs from another.
-    Unmeasured,
-    Worse,
-    /// Worse overall, but a bandit has seen it lead since its users changed.
-    Recovering,
-    Inconclusive,
-    Mixed,
-    /// Better, and under suspicion by a guardrail.
-    Suspected(&'a Harm),
-    /// Better, and a search has more values to try.
-    Searching,
-    /// Better, but another treatment may be better still.
-    Contested,
-    Ship,
-}
+use crate::estimator::interval::ALPHA;
+use crate::harms::Harm;
+use crate::inputs::{configuration, contenders, is_finished, is_retired};
+use crate::means::Contrast;
 
 /// What the ledger and the experiment's settings add to the numbers.
 #[derive(Default)]
@@ -68,21 +46,22 @@ impl Oversight {
         inputs: &v1::DecisionInputs,
         context: &Context,
         warnings: &[ResultNote],
-    ) -> Result<Self, InputError> {
-        Ok(Self {
-            harms: harm::findings(inputs)?,
-            beliefs: bandit::beliefs(inputs)?,
+        harms: Vec<Harm>,
+        beliefs: Option<Beliefs>,
+    ) -> Self {
+        Self {
+            harms,
+            beliefs,
             block: warnings.iter().find(|own| own.blocks).cloned(),
             tripped: inputs.optimizer.as_ref().map(|own| own.tripped_variant.clone()).unwrap_or_default(),
-            retired: (1..inputs.arms.len()).filter(|arm| search::is_retired(inputs, *arm)).collect(),
-            contenders: search::contenders(inputs),
-            is_searching: engine::configuration(inputs)
-                .is_some_and(|(own, state)| !search::is_finished(own, state)),
-            is_contextual: engine::configuration(inputs).is_some_and(|(own, _)| own.is_contextual()),
+            retired: (1..inputs.arms.len()).filter(|arm| is_retired(inputs, *arm)).collect(),
+            contenders: contenders(inputs),
+            is_searching: configuration(inputs).is_some_and(|(own, state)| !is_finished(own, state)),
+            is_contextual: configuration(inputs).is_some_and(|(own, _)| own.is_contextual()),
             accepts_tie: context.is_over || inputs.exposed_units >= planned(inputs.planned_units),
             policy: inputs.policy(),
             is_over: context.is_over,
-        })
+        }
     }
 
     fn harm(&self, arm: usize) -> Option<&Harm> {
@@ -134,31 +113,6 @@ impl Oversight {
             among(|own| *own == Ruling::Ship).into_iter().max_by(|a, b| gain(a).total_cmp(&gain(b)))?;
         let rivals = among(|own| matches!(own, Ruling::Ship | Ruling::Inconclusive));
         (self.accepts_tie || chance_of_best(primary, best, &rivals) >= P_BEST_MIN).then_some(best)
-    }
-}
-
-impl Ruling<'_> {
-    fn reading(self, has_estimate: bool) -> Reading {
-        match self {
-            Self::Harmful(_) | Self::Tripped | Self::Retired | Self::Worse | Self::Recovering => {
-                Reading::Worse
-            }
-            Self::Blocked(_) => Reading::Blocked,
-            Self::Early => Reading::Early,
-            Self::Unmeasured if !has_estimate => Reading::Early,
-            Self::Unmeasured | Self::Inconclusive => Reading::Inconclusive,
-            Self::Mixed => Reading::Mixed,
-            Self::Suspected(_) | Self::Searching | Self::Contested | Self::Ship => Reading::Better,
-        }
-    }
-
-    fn verdict(self) -> Verdict {
-        match self {
-            Self::Harmful(_) | Self::Tripped | Self::Retired | Self::Worse => Verdict::Kill,
-            Self::Blocked(_) => Verdict::Blocked,
-            Self::Ship => Verdict::Ship,
-            _ => Verdict::KeepRunning,
-        }
     }
 }
 

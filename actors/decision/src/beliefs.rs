@@ -1,0 +1,196 @@
+//! What a bandit believes about the primary metric, from the ledger.
+//!
+//! - If recent cohorts clearly prefer another arm than earlier ones, the earlier ones count less; see `drift.rs`.
+//! - No arm's variance is below the pooled one. An arm that has missed the rare large values looks both bad and certain.
+
+use std::ops::Range;
+
+use featureops_proto::v1;
+
+use crate::best::{Posterior, largest, probability_best};
+use crate::cells::Table;
+use crate::confidence::{one_sided_evidence, planned_for_pair, ratio};
+use crate::error::InputError;
+use crate::inputs::{contenders, follow_up};
+use crate::means::{Cohorts, Estimator};
+use crate::moments::{Scope, metric_of};
+use crate::posteriors::posteriors;
+use crate::{drift, timing};
+
+const EXPLORATION_UNPROVEN: f64 = 0.25;
+const EXPLORATION_PROVEN: f64 = 0.1;
+const LEADER_ALPHA: f64 = 0.05;
+/// Shares of the newest users that are tested against the rest for drift.
+const WINDOWS: [f64; 6] = [0.75, 0.5, 0.35, 0.25, 0.125, 0.0625];
+const DRIFT_Z: f64 = 2.5;
+/// With delayed outcomes this test is the only one for drift, and young cohorts give it less to go on.
+const DRIFT_Z_DELAYED: f64 = 2.0;
+const DRIFT_USERS_MIN: f64 = 30.0;
+/// From `rules_version` 3: conversions that the arms need together before traffic moves.
+const EVENTS_MIN: f64 = 20.0;
+
+/// What the policy believes about the primary metric.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Beliefs {
+    /// Each arm's probability of being best.
+    pub p_best: Vec<f64>,
+    /// The arm with the highest one.
+    pub leader: usize,
+    pub(crate) posteriors: Vec<Posterior>,
+    pub(crate) exploration: f64,
+    /// Only comparisons within cohorts can be trusted, and they need `exploration`: the metric may have a heavy tail,
+    /// a promotion is automatic, or outcomes are delayed.
+    pub(crate) cautious: bool,
+    /// Cohorts dropped because the best arm changed.
+    pub(crate) dropped: usize,
+    pub(crate) estimator: Estimator,
+}
+
+/// An arm's mean, signed so that more is better.
+struct Estimate {
+    mean: f64,
+    variance: f64,
+    users: f64,
+}
+
+fn estimates(cohorts: &Cohorts, range: Range<usize>, sign: f64) -> Result<Vec<Estimate>, InputError> {
+    let Some(adjusted) = (cohorts.means)(range)? else { return Ok(Vec::new()) };
+    let arms = adjusted.arms.iter().map(|arm| Estimate {
+        mean: sign * arm.mean,
+        variance: arm.variance.max(adjusted.unit_variance / arm.units),
+        users: arm.units,
+    });
+    Ok(arms.collect())
+}
+
+/// By how many standard errors the gap between the earlier and the later leader has changed.
+fn reversal(earlier: &[Estimate], later: &[Estimate]) -> Option<f64> {
+    let [old, new] = [earlier, later].map(|arms| largest(arms.iter().map(|arm| arm.mean)));
+    let all @ [a, b, c, d] = [earlier.get(old)?, earlier.get(new)?, later.get(new)?, later.get(old)?];
+    // Outcomes that have not arrived yet shrink both means, and with them the gap to expect.
+    let scale = ((c.mean + d.mean) / (a.mean + b.mean)).clamp(0.0, 1.0);
+    let error = libm::sqrt(scale * scale * (a.variance + b.variance) + c.variance + d.variance);
+    (old != new && all.iter().all(|arm| arm.users >= DRIFT_USERS_MIN))
+        .then(|| (scale * (a.mean - b.mean) + c.mean - d.mean) / error)
+}
+
+/// The clearest change of the best arm with a z above `least`: that z, and the first cohort after it. Cohort 0 if there is none.
+fn change_point(cohorts: &Cohorts, sign: f64, least: f64) -> Result<(f64, usize), InputError> {
+    let mut total = 0.0;
+    let cumulative: Vec<f64> = cohorts
+        .table
+        .strata
+        .iter()
+        .map(|cells| {
+            total += cells.iter().map(|cell| cell.units).sum::<f64>();
+            total
+        })
+        .collect();
+    let of = |range| estimates(cohorts, range, sign);
+    let mut best = (least, 0);
+    for window in WINDOWS {
+        let at = cumulative.partition_point(|users| *users <= (1.0 - window) * total);
+        if let Some(z) = reversal(&of(0..at)?, &of(at..cumulative.len())?).filter(|z| *z > best.0) {
+            best = (z, at);
+        }
+    }
+    Ok(best)
+}
+
+fn probability_best_among(arms: &[usize], all: &[Posterior], lower_is_better: bool) -> Option<Vec<f64>> {
+    let own: Vec<Posterior> = arms.iter().filter_map(|arm| all.get(*arm).copied()).collect();
+    let found = if own.len() == 1 { vec![1.0] } else { probability_best(&own, lower_is_better)? };
+    let of = |arm: usize| arms.iter().zip(&found).find(|(own, _)| **own == arm).map_or(0.0, |(_, p)| *p);
+    Some((0..all.len()).map(of).collect())
+}
+
+/// The beliefs; `None` without data.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub(crate) fn beliefs(
+    inputs: &v1::DecisionInputs,
+    estimator: Estimator,
+) -> Result<Option<Beliefs>, InputError> {
+    let metric = metric_of(inputs, v1::Role::Primary)?;
+    let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
+    let unbiased = timing::unbiased_cohorts(inputs);
+    let all = (estimator.cohorts)(unbiased.as_deref().unwrap_or(inputs), metric, Scope::Learner)?;
+    // Before the first event the prior alone would favor the arm with fewer users.
+    if all.table.strata.iter().flatten().all(|cell| cell.mean == 0.0) {
+        return Ok(None);
+    }
+    let delayed = unbiased.is_some() || inputs.optimizer.as_ref().is_some_and(|own| own.delayed_outcomes);
+    if follow_up(inputs).is_none() {
+        let (_, dropped) = change_point(&all, sign, if delayed { DRIFT_Z_DELAYED } else { DRIFT_Z })?;
+        return beliefs_since(inputs, &all, dropped, delayed, estimator);
+    }
+    if primary_events(inputs, &all.table) < EVENTS_MIN {
+        return Ok(None);
+    }
+    let steady = beliefs_since(inputs, &all, 0, delayed, estimator)?;
+    let (z, dropped) = change_point(&all, sign, drift::LEAST_Z)?;
+    let recent = if dropped > 0 { beliefs_since(inputs, &all, dropped, delayed, estimator)? } else { None };
+    let (steady, recent) = match (steady, recent) {
+        (Some(steady), Some(recent)) => (steady, recent),
+        (steady, _) => return Ok(steady),
+    };
+    let cohorts = all.table.strata.get(dropped..).unwrap_or_default();
+    let views = drift::Views { all: &steady.p_best, recent: &recent.p_best, cohorts };
+    let changed = views.weight_after_reversal(z, inputs);
+    let p_best = views.mixed(changed);
+    let leader = largest(p_best.iter().copied());
+    Ok(Some(Beliefs { p_best, leader, ..if changed > 0.5 { recent } else { steady } }))
+}
+
+fn primary_events(inputs: &v1::DecisionInputs, table: &Table) -> f64 {
+    let counted =
+        inputs.strata.iter().flat_map(|cohort| &cohort.arms).map(|cell| cell.primary_events as f64).sum();
+    if table.proportion {
+        return libm::round(table.strata.iter().flatten().map(|cell| cell.units * cell.mean).sum());
+    }
+    counted
+}
+
+/// The beliefs without the first `dropped` cohorts.
+fn beliefs_since(
+    inputs: &v1::DecisionInputs,
+    all: &Cohorts,
+    dropped: usize,
+    delayed: bool,
+    estimator: Estimator,
+) -> Result<Option<Beliefs>, InputError> {
+    let metric = metric_of(inputs, v1::Role::Primary)?;
+    let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
+    let Some(mut posteriors) = posteriors(all, dropped, inputs.learner.as_ref())? else {
+        return Ok(None);
+    };
+    let arms = estimates(all, dropped..all.table.strata.len(), sign)?;
+    for (posterior, arm) in posteriors.iter_mut().zip(&arms) {
+        if let Posterior::Normal { sd, .. } = posterior
+            && arm.variance.is_finite()
+        {
+            *sd = sd.max(libm::sqrt(arm.variance));
+        }
+    }
+    let p_best = match contenders(inputs) {
+        Some(contenders) => probability_best_among(&contenders, &posteriors, metric.lower_is_better),
+        None => probability_best(&posteriors, metric.lower_is_better),
+    }
+    .ok_or(InputError::Degenerate)?;
+    let leader = largest(p_best.iter().copied());
+    let planned = planned_for_pair(inputs.planned_units, arms.len());
+    let beats = |best: &Estimate, other: &Estimate| {
+        let z = (best.mean - other.mean) / libm::sqrt(best.variance + other.variance);
+        let users = 4.0 * best.users * other.users / (best.users + other.users);
+        one_sided_evidence(ratio(users, planned, 2.0 * LEADER_ALPHA), z) >= -libm::log(LEADER_ALPHA)
+    };
+    let proven = arms
+        .get(leader)
+        .is_some_and(|best| arms.iter().enumerate().all(|(at, other)| at == leader || beats(best, other)));
+    let ships = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.auto_promote);
+    let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
+    let exploration = if proven || !needs_evidence { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
+    let cautious = needs_evidence || delayed;
+    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, cautious, dropped, estimator }))
+}

@@ -1,0 +1,47 @@
+//! A problem with an experiment's data.
+
+use featureops_proto::v1::{self, ResultNote};
+
+use crate::blocks::{Block, blocks};
+
+/// What is wrong.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// Its name, always the same.
+    pub id: &'static str,
+    /// A sentence for people, without its full stop.
+    pub text: String,
+    /// Nothing is to be decided from the data as they are.
+    pub blocks: bool,
+    /// The arm that it concerns, where that is one.
+    pub arm: Option<String>,
+}
+
+/// The signs that exposures do not mean what they say.
+pub(crate) fn of_blocks(inputs: &v1::DecisionInputs) -> Vec<Finding> {
+    let finding = |block: Block| {
+        let (id, fix) = match block {
+            Block::SampleRatio { .. } => ("sample_ratio", "check that every variant's exposures are sent"),
+            Block::Unrecorded { .. } | Block::UnequalMarks { .. } => {
+                ("unrecorded", "see 'featureops doctor'")
+            }
+            Block::Crossed { .. } => ("units_in_two_arms", "start a new experiment"),
+        };
+        Finding { id, text: format!("{}; {fix}", block.text()), blocks: true, arm: None }
+    };
+    blocks(inputs).into_iter().map(finding).collect()
+}
+
+impl From<Finding> for ResultNote {
+    /// As a full sentence.
+    fn from(finding: Finding) -> Self {
+        let mut letters = finding.text.chars();
+        // Only a plain word is capitalized; some findings start with a metric's key.
+        let is_plain =
+            ["sample_ratio", "unmatched", "link_conflicts", "edited", "dominated", "silent_guardrail"];
+        let is_plain = is_plain.contains(&finding.id) || finding.id.starts_with("no_");
+        let first = letters.next().map(|own| if is_plain { own.to_ascii_uppercase() } else { own });
+        let text = first.into_iter().chain(letters).chain(['.']).collect();
+        Self { id: finding.id.to_owned(), text, blocks: finding.blocks }
+    }
+}

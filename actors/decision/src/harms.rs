@@ -1,0 +1,275 @@
+//! Three sequential tests for harm in the ledger, which share one error budget.
+//!
+//! | test | metrics | minimum sample |
+//! |---|---|---|
+//! | normal mixture on the difference of means | all | 1,000 users an arm; 50 with a hundred times the evidence |
+//! | likelihood ratio on users with an event | proportions | none |
+//! | the same on recent events of all enrolled users | lower-is-better proportions and counts | none |
+//!
+//! If an arm is harmless, an affected user is in it with probability p, the arm's share of that user's cohort. If it multiplies
+//! the risk by t, the probability is t p / (1 + (t - 1) p). The likelihood ratio, averaged over a grid of t, has an expectation
+//! of at most 1 at any sample size. Pooling users with different p at their mean only lowers it (Jensen's inequality).
+
+use std::collections::BTreeMap;
+
+use featureops_proto::v1;
+
+use crate::error::InputError;
+use crate::guardrails::{Judgement, LIMIT_BASIS_POINTS, UNITS_MIN, judge};
+use crate::inputs::{fewest_users, holdout_arm, is_retired, variant};
+use crate::means::Estimator;
+use crate::moments::{Scope, both};
+use crate::weights::WHOLE;
+
+/// The error of each of the three tests, over all looks, arms and guardrails.
+pub(crate) const ALPHA: f64 = 0.01;
+const RISK_RATIOS: [f64; 6] = [1.25, 1.6, 2.5, 5.0, 15.0, 100.0];
+const EARLY_UNITS: u64 = 50;
+const EARLY_FACTOR: f64 = 100.0;
+/// An arm is under suspicion from this likelihood ratio on, or from this many standard errors.
+const SUSPICIOUS_RATIO: f64 = 5.0;
+const SUSPICIOUS_Z: f64 = 2.0;
+
+/// A version of the guardrail policy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Guardrails {
+    /// Name and version in the records.
+    pub policy: &'static str,
+    pub estimator: Estimator,
+}
+
+/// Evidence that an arm harms a guardrail by more than its limit. It is at least enough for suspicion.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Harm {
+    /// Index of the arm.
+    pub arm: usize,
+    /// The guardrail's metric.
+    pub metric: String,
+    /// Estimated harm relative to control.
+    pub harm: f64,
+    /// The guardrail's limit.
+    pub limit: f64,
+    /// Log of the e-value against "no harm".
+    pub ln_evidence: f64,
+    /// What a trip needs; infinite below the minimum sample.
+    pub ln_threshold: f64,
+    /// What was observed, as a sentence.
+    pub text: String,
+}
+
+impl Harm {
+    /// Whether it comes from the result, in which some metric is significantly worse, and not from a guardrail's test.
+    pub(crate) fn is_from_result(&self) -> bool {
+        self.ln_evidence == f64::NEG_INFINITY
+    }
+
+    /// Whether the arm must be stopped.
+    #[must_use]
+    pub fn trips(&self) -> bool {
+        self.ln_evidence >= self.ln_threshold
+    }
+}
+
+/// Affected users, of whom `hits` are on the side tested. Without harm each is there with probability `share`.
+#[derive(Debug, Clone, Copy)]
+struct Group {
+    users: f64,
+    hits: f64,
+    share: f64,
+}
+
+fn ln_likelihood_ratio(groups: &[Group]) -> f64 {
+    let logs = RISK_RATIOS.map(|ratio| {
+        let ln_ratio = libm::log(ratio);
+        groups.iter().map(|g| g.hits * ln_ratio - g.users * libm::log1p((ratio - 1.0) * g.share)).sum::<f64>()
+    });
+    let largest = logs.into_iter().fold(f64::NEG_INFINITY, f64::max);
+    largest + libm::log(logs.iter().map(|log| libm::exp(log - largest)).sum::<f64>() / logs.len() as f64)
+}
+
+/// The Mantel-Haenszel risk ratio of the side tested.
+fn risk_ratio(groups: &[Group]) -> f64 {
+    let own: f64 = groups.iter().map(|g| g.hits * (1.0 - g.share)).sum();
+    own / groups.iter().map(|g| (g.users - g.hits) * g.share).sum::<f64>()
+}
+
+/// One guardrail under test.
+struct Guardrail<'a> {
+    inputs: &'a v1::DecisionInputs,
+    metric: &'a v1::MetricInput,
+    ln_threshold: f64,
+}
+
+impl Guardrail<'_> {
+    /// `ln_penalty` raises the evidence that a trip needs.
+    fn finding(
+        &self,
+        arm: usize,
+        harm: f64,
+        ln_evidence: f64,
+        ln_penalty: f64,
+        text: String,
+    ) -> Option<Harm> {
+        let limit = match self.metric.limit_basis_points {
+            0 => LIMIT_BASIS_POINTS,
+            stated => stated,
+        };
+        let limit = f64::from(limit) / f64::from(WHOLE);
+        let enough = fewest_users(self.inputs, arm) >= self.metric.minimum_units;
+        let ln_threshold = if enough { self.ln_threshold + ln_penalty } else { f64::INFINITY };
+        (harm > limit).then(|| Harm {
+            arm,
+            metric: self.metric.metric.clone(),
+            harm,
+            limit,
+            ln_evidence,
+            ln_threshold,
+            text,
+        })
+    }
+
+    fn of_means(&self, judged: &Judgement) -> Option<Harm> {
+        let contrast = &judged.contrast;
+        let users = fewest_users(self.inputs, judged.arm);
+        let error = libm::sqrt(contrast.variance.max(contrast.null_variance));
+        let usual = match self.metric.minimum_units {
+            0 => UNITS_MIN,
+            stated => stated,
+        };
+        if users < EARLY_UNITS.min(usual) || contrast.difference.abs() < SUSPICIOUS_Z * error {
+            return None;
+        }
+        let ln_penalty = if users < usual { libm::log(EARLY_FACTOR) } else { 0.0 };
+        let text = format!(
+            "{} is {:.4} on {} and {:.4} on control.",
+            judged.metric, contrast.mean, judged.variant, contrast.control
+        );
+        self.finding(judged.arm, judged.harm, judged.ln_evidence, ln_penalty, text)
+    }
+
+    /// `groups` count the users of `side`: the arm when events are bad, control when they are good.
+    fn of_counts(
+        &self,
+        arm: usize,
+        groups: &[Group],
+        ln_penalty: f64,
+        (when, side): (&str, &str),
+    ) -> Option<Harm> {
+        let ln_evidence = ln_likelihood_ratio(groups);
+        if ln_evidence < libm::log(SUSPICIOUS_RATIO) {
+            return None;
+        }
+        let ratio = risk_ratio(groups);
+        let harm = if self.metric.lower_is_better { ratio - 1.0 } else { 1.0 - 1.0 / ratio };
+        let sum = |of: fn(&Group) -> f64| groups.iter().map(of).sum::<f64>();
+        let text = format!(
+            "{:.0} of {:.0} users with {when}{} events saw {side}; {:.1} would be expected without harm.",
+            sum(|g| g.hits),
+            sum(|g| g.users),
+            self.metric.metric,
+            sum(|g| g.users * g.share)
+        );
+        self.finding(arm, harm, ln_evidence, ln_penalty, text)
+    }
+
+    fn of_proportions(&self) -> Result<Vec<Harm>, InputError> {
+        let table = both(self.inputs, self.metric, Scope::Generation)?.plain;
+        let test = |arm: usize| {
+            let (side, other) = if self.metric.lower_is_better { (arm, 0) } else { (0, arm) };
+            let groups = table.strata.iter().filter_map(|cells| {
+                let (side, other) = (cells.get(side)?, cells.get(other)?);
+                let hits = side.units * side.mean;
+                (side.units > 0.0 && other.units > 0.0).then(|| Group {
+                    users: hits + other.units * other.mean,
+                    hits,
+                    share: side.units / (side.units + other.units),
+                })
+            });
+            self.of_counts(arm, &groups.collect::<Vec<_>>(), 0.0, ("", variant(self.inputs, side)))
+        };
+        Ok((1..table.arms).filter_map(test).collect())
+    }
+
+    fn of_recent_events(&self) -> Vec<Harm> {
+        let mut tests: BTreeMap<(u32, usize), Vec<Group>> = BTreeMap::new();
+        let counts = self.inputs.optimizer.iter().flat_map(|optimizer| &optimizer.recent_harm);
+        for count in counts.filter(|count| count.slot == self.metric.slot && count.users > 0) {
+            let users = f64::from(count.users);
+            let group = Group {
+                users,
+                hits: f64::from(count.in_arm),
+                share: count.expected_millionths as f64 / 1e6 / users,
+            };
+            tests.entry((count.period, count.arm as usize)).or_default().push(group);
+        }
+        let test = |(&(period, arm), groups): (&(u32, usize), &Vec<Group>)| {
+            // Period k spends 1 / (k (k + 1)) of the error, half by first arm and half by variant served.
+            let k = f64::from(period) + 1.0;
+            let ln_penalty = libm::log(2.0 * k * (k + 1.0));
+            if arm != 0 {
+                return self.of_counts(arm, groups, ln_penalty, ("recent ", variant(self.inputs, arm)));
+            }
+            // A trip stops all treatments. The record names the one that looks worst among its own users.
+            let evidence =
+                |arm: &usize| tests.get(&(period, *arm)).map_or(0.0, |own| ln_likelihood_ratio(own));
+            let worst = (1..self.inputs.arms.len()).max_by(|a, b| evidence(a).total_cmp(&evidence(b)))?;
+            self.of_counts(worst, groups, ln_penalty, ("recent ", "a treatment"))
+        };
+        tests.iter().filter_map(test).collect()
+    }
+}
+
+/// Everything in the ledger that puts an arm under suspicion, closest to a trip first.
+pub(crate) fn in_ledger(
+    inputs: &v1::DecisionInputs,
+    guardrails: Guardrails,
+) -> Result<Vec<Harm>, InputError> {
+    let metrics = || inputs.metrics.iter().filter(|metric| metric.role() == v1::Role::Guardrail);
+    let comparisons = (metrics().count() * inputs.arms.len().saturating_sub(1)).max(1);
+    let judgements = judge(inputs, guardrails.estimator)?;
+    let mut found = Vec::new();
+    for metric in metrics() {
+        let guardrail = Guardrail { inputs, metric, ln_threshold: libm::log(comparisons as f64 / ALPHA) };
+        let own = judgements.iter().filter(|judged| judged.metric == metric.metric);
+        found.extend(own.filter_map(|judged| guardrail.of_means(judged)));
+        if metric.kind() == v1::metric::Kind::Proportion {
+            found.extend(guardrail.of_proportions()?);
+        }
+        if metric.kind() != v1::metric::Kind::Ratio {
+            found.extend(guardrail.of_recent_events());
+        }
+    }
+    found.retain(|harm| !is_retired(inputs, harm.arm));
+    found.sort_by(|a, b| (a.ln_threshold - a.ln_evidence).total_cmp(&(b.ln_threshold - b.ln_evidence)));
+    found.retain(|harm| Some(harm.arm) != holdout_arm(inputs));
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sums the probability of every path of up to 300 affected users, with a look after each.
+    #[test]
+    fn a_harmless_arm_crosses_the_threshold_less_often_than_alpha() {
+        for share in [0.01, 0.2, 0.5, 0.95] {
+            let (mut open, mut crossed) = (vec![1.0], 0.0);
+            for users in 1..=300 {
+                let mut next = vec![0.0; users + 1];
+                for (hits, mass) in open.iter().enumerate() {
+                    next[hits] += mass * (1.0 - share);
+                    next[hits + 1] += mass * share;
+                }
+                for (hits, mass) in next.iter_mut().enumerate() {
+                    if ln_likelihood_ratio(&[Group { users: users as f64, hits: hits as f64, share }])
+                        >= -libm::log(ALPHA)
+                    {
+                        crossed += std::mem::take(mass);
+                    }
+                }
+                open = next;
+            }
+            assert!((ALPHA / 10.0..=ALPHA).contains(&crossed), "share {share}: {crossed}");
+        }
+    }
+}

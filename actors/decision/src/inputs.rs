@@ -1,0 +1,129 @@
+//! What a decision's inputs say about the experiment, before any statistics.
+
+use featureops_proto::v1;
+use featureops_proto::v1::metric::Kind;
+
+use crate::moments::metric_of;
+
+pub(crate) fn variant(inputs: &v1::DecisionInputs, arm: usize) -> &str {
+    inputs.arms.get(arm).map_or("", |arm| &arm.variant)
+}
+
+/// Users of the smaller of control and this arm.
+pub(crate) fn fewest_users(inputs: &v1::DecisionInputs, arm: usize) -> u64 {
+    let users = |arm: usize| {
+        inputs
+            .strata
+            .iter()
+            .filter_map(|s| s.arms.get(arm))
+            .fold(0_u64, |sum, cell| sum.saturating_add(cell.units))
+    };
+    users(0).min(users(arm))
+}
+
+/// The settings and committed state of an experiment that uses a [`Policy`].
+#[must_use]
+pub fn configuration(inputs: &v1::DecisionInputs) -> Option<(&v1::BanditSettings, &v1::PolicyState)> {
+    let optimizer = inputs.optimizer.as_ref()?;
+    optimizer.bandit.as_ref().zip(optimizer.policy_state.as_ref())
+}
+
+/// Users of an arm since the last start or resume.
+#[must_use]
+pub fn users(inputs: &v1::DecisionInputs, arm: usize) -> u64 {
+    let cells = inputs.strata.iter().filter_map(|cohort| cohort.arms.get(arm));
+    cells.fold(0, |sum, cell| sum.saturating_add(cell.units))
+}
+
+/// 1 if more of the primary metric is better, otherwise -1.
+#[must_use]
+pub fn direction(inputs: &v1::DecisionInputs) -> f64 {
+    if metric_of(inputs, v1::Role::Primary).is_ok_and(|metric| metric.lower_is_better) { -1.0 } else { 1.0 }
+}
+
+/// `None` for experiments started below feature level 5.
+pub(crate) fn follow_up(inputs: &v1::DecisionInputs) -> Option<&v1::FollowUpInputs> {
+    inputs.optimizer.as_ref()?.follow_up.as_ref()
+}
+
+/// The time up to which users have been followed.
+pub(crate) fn now_ms(inputs: &v1::DecisionInputs) -> i64 {
+    follow_up(inputs).map(|own| own.end_ms).filter(|end_ms| *end_ms != 0).unwrap_or(inputs.log_time_ms)
+}
+
+/// Minutes for which the cohort's last user has been followed.
+pub(crate) fn age(inputs: &v1::DecisionInputs, cohort: &v1::Stratum) -> i64 {
+    (now_ms(inputs) / 60_000 - i64::from(cohort.start_minute) - i64::from(cohort.minutes)).max(0)
+}
+
+/// An automatic ship or kill needs sums that were stored at most this long ago.
+pub(crate) const FRESH_MS: i64 = 15_000;
+
+pub(crate) fn result_inputs(inputs: &v1::DecisionInputs) -> Option<&v1::ResultInputs> {
+    inputs.optimizer.as_ref()?.result.as_ref()
+}
+
+/// Whether the history judges the phase.
+#[must_use]
+pub fn is_from_history(inputs: &v1::DecisionInputs) -> bool {
+    result_inputs(inputs)
+        .is_some_and(|own| own.from_history && own.history.iter().all(|sums| sums.gap.is_empty()))
+}
+
+/// Whether the sums are recent enough for an automatic ship or kill. The ledger's always are.
+#[must_use]
+pub fn is_fresh(inputs: &v1::DecisionInputs) -> bool {
+    let stored_ms = result_inputs(inputs).map_or(0, |own| own.stored_ms);
+    !is_from_history(inputs) || inputs.log_time_ms.saturating_sub(stored_ms) <= FRESH_MS
+}
+
+/// Whether the last trial has started.
+#[must_use]
+pub fn is_finished(settings: &v1::BanditSettings, state: &v1::PolicyState) -> bool {
+    state.trials.len() >= settings.trials as usize
+}
+
+pub(crate) fn trial(state: &v1::PolicyState, arm: usize) -> Option<&v1::PolicyTrial> {
+    state.trials.get(arm.checked_sub(1)?)
+}
+
+/// Whether the arm is a trial that was withdrawn for harming a guardrail.
+#[must_use]
+pub fn is_retired(inputs: &v1::DecisionInputs, arm: usize) -> bool {
+    configuration(inputs).and_then(|(_, state)| trial(state, arm)).is_some_and(|trial| trial.retired)
+}
+
+pub(crate) fn competes(settings: &v1::BanditSettings, state: &v1::PolicyState, arm: usize) -> bool {
+    let remains = !is_finished(settings, state) || state.finalists.contains(&(arm as u32));
+    arm == 0 || (remains && trial(state, arm).is_some_and(|trial| !trial.retired))
+}
+
+/// The arms of a search that can still win; `None` for other experiments.
+pub(crate) fn contenders(inputs: &v1::DecisionInputs) -> Option<Vec<usize>> {
+    let (settings, state) = configuration(inputs).filter(|(settings, _)| settings.is_search())?;
+    Some((0..inputs.arms.len()).filter(|arm| competes(settings, state, *arm)).collect())
+}
+
+/// The index of a campaign's holdout arm, if there is one.
+#[must_use]
+pub fn holdout_arm(inputs: &v1::DecisionInputs) -> Option<usize> {
+    inputs.optimizer.as_ref().filter(|optimizer| optimizer.holdout)?;
+    inputs.arms.len().checked_sub(1)
+}
+
+pub(crate) fn counts(inputs: &v1::DecisionInputs) -> Option<&v1::EventCounts> {
+    follow_up(inputs)?.counts.as_ref()
+}
+
+/// The metric's values have never been negative, so no lift can be below -100%.
+#[must_use]
+pub fn is_non_negative(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> bool {
+    let is_clear = |slot: u32| {
+        counts(inputs).is_some_and(|own| own.negative_slots.checked_shr(slot).unwrap_or(0) & 1 == 0)
+    };
+    match metric.kind() {
+        Kind::Proportion | Kind::Count => true,
+        Kind::Ratio => is_clear(metric.slot) && is_clear(metric.denominator_slot),
+        Kind::Mean | Kind::Unspecified => is_clear(metric.slot),
+    }
+}

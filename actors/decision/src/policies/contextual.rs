@@ -1,0 +1,63 @@
+//! The traffic split of a contextual bandit.
+//!
+//! Users whom a model gives different variants are not comparable. So all of them count in one arm, the last, and the
+//! other arms are a random holdback. Every comparison of arms, including the guardrails, stays randomized.
+
+use super::evidence::{Evidence, Hold, Policy, Proposal};
+use crate::assessment::USERS_MIN;
+use crate::error::InputError;
+use crate::inputs::{users, variant};
+use crate::weights::WHOLE;
+
+const HOLDBACK: f64 = 0.1;
+
+/// LinUCB and the tree differ only in the model that the trainer fits. The field is the policy's name.
+pub(super) struct Contextual(pub &'static str);
+
+impl Policy for Contextual {
+    fn name(&self) -> &'static str {
+        self.0
+    }
+
+    fn needs_fit(&self, evidence: &Evidence<'_>) -> bool {
+        check_ready(evidence).is_ok() && evidence.refit_is_due()
+    }
+
+    fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
+        check_ready(evidence)?;
+        if !evidence.fitted {
+            return Ok(evidence.unchanged("restore the control floor".to_owned()));
+        }
+        let inputs = evidence.inputs;
+        let (personalized, variants) = inputs.arms.split_last().ok_or(InputError::Arms(0))?;
+        let each = evidence.exploration(HOLDBACK) / variants.len() as f64;
+        let cap = f64::from(inputs.new_arm_cap_basis_points) / f64::from(WHOLE);
+        // The holdback takes at most half of the cap. Control gets what the cap denies the model.
+        let new = variants.iter().skip(1).filter(|arm| !arm.established).count().max(1) as f64;
+        let each_new = each.min(0.5 * cap / new);
+        let mut shares: Vec<f64> =
+            variants.iter().skip(1).map(|arm| if arm.established { each } else { each_new }).collect();
+        let rest = 1.0 - shares.iter().sum::<f64>();
+        let own = (rest - each).min(if personalized.established { 1.0 } else { cap - new * each_new });
+        shares.insert(0, rest - own);
+        shares.push(own.max(0.0));
+        Ok(Proposal { shares, reason: format!("update the model after {} users", inputs.exposed_units) })
+    }
+}
+
+fn check_ready(evidence: &Evidence<'_>) -> Result<(), Hold> {
+    let inputs = evidence.inputs;
+    evidence.beliefs()?;
+    if let Some(arm) = (0..inputs.arms.len()).find(|arm| users(inputs, *arm) < USERS_MIN) {
+        let (name, count) = (variant(inputs, arm), users(inputs, arm));
+        return Err(Hold(format!("a model needs {USERS_MIN} users in every arm; {name} has {count}")));
+    }
+    // A new model could give the suspected variant more traffic.
+    evidence.assessment.harms.first().map_or(Ok(()), |harm| {
+        Err(Hold(format!(
+            "the model is not updated while {} may harm {}",
+            variant(inputs, harm.arm),
+            harm.metric
+        )))
+    })
+}

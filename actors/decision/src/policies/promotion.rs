@@ -1,0 +1,413 @@
+//! `winner/2`: from a winner to the flag's default.
+//!
+//! ```text
+//!   verdict "ship" ── below A5 ──> proposal
+//!        └── A5 ──> confirmation at fixed weights ── new users agree, minimum duration reached ──> promotion
+//!                        └── the evidence fades, or a guardrail is suspicious ──> back to learning
+//! ```
+//!
+//! The anytime-valid evidence bounds false promotions. The confirmation guards against an effect that has worn off.
+//! It may start on an early reading, but a promotion always needs the verdict, each guardrail's window and fresh sums.
+//! Once enrollment is closed there are no new users to confirm on, so the promotion waits for only those and the minimum duration.
+
+use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::{timestamp, v1};
+
+use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN, USERS_MIN};
+use crate::error::InputError;
+use crate::inputs::{configuration, is_fresh, is_from_history, variant};
+use crate::number::number;
+use crate::records::{common, sentence};
+use crate::result::Judgement;
+use crate::weights::{WHOLE, bounds_of, keep_holdout, moved};
+
+/// Name and version in the records.
+pub const POLICY: &str = "winner/2";
+/// Standard errors by which the winner must lead among users enrolled during the confirmation.
+const CONFIRMING_Z: f64 = 1.645;
+/// A product may have few new users. After this many phases, ten times the usual evidence suffices unless they disagree.
+const EXTENDED_PHASES: i64 = 3;
+
+/// The next step towards a promotion.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Step {
+    /// There is no winner.
+    None,
+    /// There is one; the text says what it waits for.
+    Wait(String),
+    /// Start or end a confirmation phase, or promote.
+    Decide(Box<v1::Decision>),
+}
+
+/// What the steps rest on: the result, or for a replay the first engine's estimates.
+pub(crate) trait Basis {
+    fn assessment(&self) -> &Assessment;
+
+    /// The evidence for an arm, and its probability of being best, among the users that a bandit may look at. The evidence
+    /// is 0 while a verdict is more than `within_ms` away.
+    fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError>;
+
+    /// Among users who enrolled during the confirmation: the size of the smaller arm, and the lead in standard errors.
+    /// With `is_complete`, among those who have had time to convert, if the arms convert at different speeds.
+    fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Result<Option<(u64, f64)>, InputError>;
+
+    /// Whether the arm harms a metric other than the primary one.
+    fn is_harmful(&self, arm: usize) -> bool;
+
+    /// What a confirmed winner still waits for.
+    fn obstacle(&self) -> Option<String>;
+
+    /// The sentence that a decision records about the arm.
+    fn summary(&self, own: &ArmVerdict) -> String;
+
+    /// The record of a promotion, without its reason and confirmation.
+    fn promotion(&self, winner: &ArmVerdict) -> Result<v1::Decision, InputError>;
+}
+
+struct Judged<'a> {
+    inputs: &'a v1::DecisionInputs,
+    found: &'a Judgement,
+    is_fresh: bool,
+}
+
+impl Basis for Judged<'_> {
+    fn assessment(&self) -> &Assessment {
+        &self.found.assessment
+    }
+
+    fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError> {
+        Ok(self.found.early_lead(arm, (self.inputs.log_time_ms, within_ms)))
+    }
+
+    fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Result<Option<(u64, f64)>, InputError> {
+        Ok(self.found.lead_among_new_users(arm, is_complete))
+    }
+
+    fn is_harmful(&self, arm: usize) -> bool {
+        self.found.harmed.get(arm).is_some_and(|rows| !rows.is_empty())
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let lost = self.found.lost_metrics();
+        if !lost.is_empty() {
+            return Some(format!("a person must ship it, because the result lacks {}", lost.join(", ")));
+        }
+        if !self.found.doubtful.is_empty() {
+            return Some(format!("more users must show whether it harms {}", self.found.doubtful.join(", ")));
+        }
+        let open = &self.found.result.open_guardrails;
+        if open.is_empty() {
+            return (!self.is_fresh).then(|| "the result is being refreshed".to_owned());
+        }
+        let until = self.found.guardrails_complete_ms.map(|ms| format!(", at {}", timestamp(ms)));
+        Some(format!("users must complete the window of {}{}", open.join(", "), until.unwrap_or_default()))
+    }
+
+    // Decisions record this wording, so changing it needs a new engine version.
+    fn summary(&self, own: &ArmVerdict) -> String {
+        let name = variant(self.inputs, own.arm);
+        let Some(row) = self.found.primary() else { return String::new() };
+        match row.result.cells.get(own.arm).and_then(|cell| Some((cell, cell.lift?))) {
+            Some((cell, lift)) => format!(
+                "Under '{name}', {} changes by {:+.1}% (95% interval {:+.1}% to {:+.1}%).",
+                row.metric.metric,
+                100.0 * lift,
+                100.0 * cell.lift_lower.unwrap_or(f64::NEG_INFINITY),
+                100.0 * cell.lift_upper.unwrap_or(f64::INFINITY),
+            ),
+            None => format!("Under '{name}', {} has no relative lift.", row.metric.metric),
+        }
+    }
+
+    fn promotion(&self, winner: &ArmVerdict) -> Result<v1::Decision, InputError> {
+        let (inputs, result, name) = (self.inputs, &self.found.result, variant(self.inputs, winner.arm));
+        let cell = result.metrics.first().and_then(|row| row.cells.get(winner.arm));
+        let (cell, contrast) = cell.zip(winner.contrast).ok_or(InputError::Degenerate)?;
+        let values = [
+            ("p_best", self.found.chance_of_best(winner.arm)),
+            ("ln_evidence", winner.ln_evidence),
+            ("control_mean", contrast.control),
+            ("arm_mean", contrast.mean),
+            ("units", cell.users as f64),
+            ("difference", cell.difference()),
+            ("standard_error", cell.standard_error()),
+            ("lower", cell.difference_lower()),
+            ("upper", cell.difference_upper()),
+        ];
+        let mut statistics = Vec::from(values.map(|(own, value)| number(format!("{own}.{name}"), value)));
+        statistics.push(number("units", result.users as f64));
+        let numbers = ["arm_mean", "control_mean", "ln_evidence"].map(|own| format!("{own}.{name}"));
+        let source = if is_from_history(inputs) { "event history" } else { "ledger" };
+        let mut narrative = vec![
+            sentence(self.summary(winner), &numbers.each_ref().map(String::as_str)),
+            sentence(format!("It rests on {} users in the {source}.", result.users), &["units"]),
+        ];
+        if !result.open_guardrails.is_empty() {
+            let open = result.open_guardrails.join(", ");
+            narrative.push(sentence(
+                format!("Too few users have completed the window of {open} to rule out harm."),
+                &[],
+            ));
+        }
+        if !self.found.doubtful.is_empty() {
+            let text =
+                format!("It may harm {}, though that is not significant.", self.found.doubtful.join(", "));
+            narrative.push(sentence(text, &[]));
+        }
+        let threshold = self.found.assessment.ln_threshold;
+        Ok(v1::Decision {
+            action: v1::decision::Action::Promote as i32,
+            weights_before: inputs.weights.clone(),
+            statistics,
+            thresholds: vec![
+                number("p_best_min", P_BEST_MIN),
+                number("alpha", libm::exp(-threshold)),
+                number("ln_evidence_min", threshold),
+                number("tuned_users", result.tuned_users as f64),
+            ],
+            alternatives: vec![v1::Alternative {
+                weights: inputs.weights.clone(),
+                reason:
+                    "keep running: the evidence would grow, and the other variants would keep their traffic"
+                        .to_owned(),
+            }],
+            expected_effect: cell.lift.map(|lift| number("expected_effect", lift)),
+            traffic_moved_basis_points: WHOLE
+                .saturating_sub(inputs.weights.get(winner.arm).copied().unwrap_or(0)),
+            narrative,
+            variant: name.to_owned(),
+            ..common(inputs)
+        })
+    }
+}
+
+/// Decides on the frozen inputs and their result alone.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+#[doc(hidden)]
+pub fn next_for(inputs: &v1::DecisionInputs, found: &Judgement) -> Result<Step, InputError> {
+    step(inputs, &Judged { inputs, found, is_fresh: is_fresh(inputs) })
+}
+
+/// Whether an automatic promotion waits only for a new scan of the history.
+pub(crate) fn awaits_fresh_sums(
+    inputs: &v1::DecisionInputs,
+    judge: impl FnOnce() -> Result<Judgement, InputError>,
+) -> bool {
+    let is_confirming = inputs.optimizer.as_ref().is_some_and(is_last_step);
+    is_confirming
+        && !is_fresh(inputs)
+        && judge()
+            .and_then(|found| step(inputs, &Judged { inputs, found: &found, is_fresh: true }))
+            .is_ok_and(
+                |step| matches!(step, Step::Decide(own) if own.action() == v1::decision::Action::Promote),
+            )
+}
+
+/// A contextual bandit has no single winner, and a search has none before its last trial.
+fn may_promote(inputs: &v1::DecisionInputs) -> bool {
+    configuration(inputs).is_none_or(|(settings, state)| {
+        !settings.is_contextual() && state.trials.len() >= settings.trials as usize
+    })
+}
+
+/// Whether a promotion that is decided now needs no approval.
+pub(crate) fn is_last_step(optimizer: &v1::OptimizerInputs) -> bool {
+    optimizer.confirmation.is_some() || optimizer.enrollment_closed && optimizer.auto_promote
+}
+
+pub(crate) fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Step, InputError> {
+    let Some(optimizer) = &inputs.optimizer else { return Ok(Step::None) };
+    if !may_promote(inputs) {
+        return Ok(Step::None);
+    }
+    if let Some(phase) = &optimizer.confirmation {
+        return confirm(inputs, optimizer, phase, basis);
+    }
+    let winner = match basis.assessment().winner() {
+        None if optimizer.auto_promote && !optimizer.enrollment_closed => early_winner(optimizer, basis)?,
+        winner => winner,
+    };
+    let Some(winner) = winner.filter(|_| inputs.policy() != v1::experiment::Policy::Ramp) else {
+        return Ok(Step::None);
+    };
+    if !optimizer.auto_promote {
+        return promote(inputs, basis, winner, None);
+    }
+    if optimizer.enrollment_closed {
+        return promote_closed(inputs, optimizer, basis, winner);
+    }
+    let name = variant(inputs, winner.arm);
+    let start_ms = optimizer.earliest_promotion_ms.saturating_sub(optimizer.confirmation_ms);
+    if inputs.log_time_ms < start_ms {
+        return Ok(Step::Wait(format!("{name} leads; its confirmation starts at {}", timestamp(start_ms))));
+    }
+    let weights = if inputs.policy() == v1::experiment::Policy::Fixed {
+        inputs.weights.clone()
+    } else {
+        let shares: Vec<f64> =
+            (0..inputs.arms.len()).map(|arm| f64::from(arm == 0 || arm == winner.arm)).collect();
+        let mut weights = bounds_of(inputs)?.weights(&shares)?;
+        keep_holdout(inputs, &mut weights);
+        weights
+    };
+    let decision = phase_change(inputs, basis, winner, weights, format!("confirm {name} at fixed weights"));
+    Ok(Step::Decide(Box::new(v1::Decision { variant: name.to_owned(), ..decision })))
+}
+
+/// Why the current data no longer support a proposal to promote the variant. Evidence that only wavers is no reason.
+#[must_use]
+pub fn objection<'a>(inputs: &v1::DecisionInputs, assessment: &'a Assessment, name: &str) -> Option<&'a str> {
+    let own = assessment.arms.iter().find(|own| variant(inputs, own.arm) == name)?;
+    let faded = own.ln_evidence < assessment.ln_threshold / 2.0;
+    let is_beaten = assessment.winner().is_some_and(|winner| winner.arm != own.arm);
+    (faded || is_beaten || own.verdict == Verdict::Blocked || assessment.is_held(own.arm))
+        .then_some(&*own.reason)
+}
+
+/// The arm that would ship if all users were complete, once its verdict is about a confirmation phase away.
+fn early_winner<'a>(
+    optimizer: &v1::OptimizerInputs,
+    basis: &'a dyn Basis,
+) -> Result<Option<&'a ArmVerdict>, InputError> {
+    if optimizer.bandit.as_ref().is_some_and(v1::BanditSettings::is_search) {
+        return Ok(None);
+    }
+    let assessment = basis.assessment();
+    for own in assessment.arms.iter().filter(|own| own.verdict == Verdict::KeepRunning) {
+        if assessment.is_held(own.arm) || basis.is_harmful(own.arm) {
+            continue;
+        }
+        let (evidence, p_best) = basis.early_lead(own.arm, optimizer.confirmation_ms)?;
+        if p_best >= P_BEST_MIN && evidence >= assessment.ln_threshold {
+            return Ok(Some(own));
+        }
+    }
+    Ok(None)
+}
+
+fn confirm(
+    inputs: &v1::DecisionInputs,
+    optimizer: &v1::OptimizerInputs,
+    phase: &v1::Confirmation,
+    basis: &dyn Basis,
+) -> Result<Step, InputError> {
+    let (name, assessment) = (&phase.variant, basis.assessment());
+    let candidate = assessment.arms.iter().find(|own| variant(inputs, own.arm) == name);
+    let candidate = candidate.ok_or(InputError::Shape("the arm under confirmation"))?;
+    let age_ms = inputs.log_time_ms.saturating_sub(phase.start_ms);
+    let extended = age_ms >= optimizer.confirmation_ms.saturating_mul(EXTENDED_PHASES);
+    let ships = candidate.verdict == Verdict::Ship;
+    // Evidence near the threshold wavers; that alone does not end the phase.
+    let (early, p_best) = basis.early_lead(candidate.arm, i64::MAX)?;
+    let is_pending =
+        candidate.verdict == Verdict::KeepRunning && early >= assessment.ln_threshold && p_best >= P_BEST_MIN;
+    let faded = candidate.ln_evidence.max(early) < assessment.ln_threshold / 2.0
+        || (extended && !ships && !is_pending);
+    if faded
+        || assessment.is_held(candidate.arm)
+        || basis.is_harmful(candidate.arm)
+        || !optimizer.auto_promote
+    {
+        let reason = format!("end the confirmation of {name} without a promotion");
+        return Ok(Step::Decide(Box::new(phase_change(
+            inputs,
+            basis,
+            candidate,
+            inputs.weights.clone(),
+            reason,
+        ))));
+    }
+    let end_ms =
+        optimizer.earliest_promotion_ms.max(phase.start_ms.saturating_add(optimizer.confirmation_ms));
+    if inputs.log_time_ms < end_ms {
+        return Ok(Step::Wait(format!(
+            "confirming {name} at fixed weights until at least {}",
+            timestamp(end_ms)
+        )));
+    }
+    let (mut users, mut z) = basis.lead_among_new_users(candidate.arm, false)?.unwrap_or_default();
+    // A winner that converts later never leads among the newest users. It can once they have had time to convert.
+    if z < CONFIRMING_Z
+        && let Some(complete) =
+            basis.lead_among_new_users(candidate.arm, true)?.filter(|(own, _)| *own >= USERS_MIN)
+    {
+        (users, z) = complete;
+    }
+    let strong = candidate.ln_evidence >= assessment.ln_threshold + std::f64::consts::LN_10;
+    let (agree, disagree) =
+        if users >= USERS_MIN { (z >= CONFIRMING_Z, z < 0.0) } else { (false, z <= -CONFIRMING_Z) };
+    if ships && (agree || (extended && strong && !disagree)) {
+        return match basis.obstacle() {
+            Some(obstacle) => Ok(Step::Wait(format!("confirming {name} at fixed weights; {obstacle}"))),
+            None => promote(inputs, basis, candidate, Some((users, z))),
+        };
+    }
+    let missing = if ships || !is_pending {
+        "more evidence is needed"
+    } else {
+        "more users must complete their window"
+    };
+    Ok(Step::Wait(format!("confirming {name} at fixed weights; {missing}")))
+}
+
+fn promote_closed(
+    inputs: &v1::DecisionInputs,
+    optimizer: &v1::OptimizerInputs,
+    basis: &dyn Basis,
+    winner: &ArmVerdict,
+) -> Result<Step, InputError> {
+    let (name, earliest_ms) = (variant(inputs, winner.arm), optimizer.earliest_promotion_ms);
+    let too_soon =
+        (inputs.log_time_ms < earliest_ms).then(|| format!("it can ship at {}", timestamp(earliest_ms)));
+    if let Some(obstacle) = too_soon.or_else(|| basis.obstacle()) {
+        return Ok(Step::Wait(format!("{name} leads; {obstacle}")));
+    }
+    let (policy, reason) =
+        (POLICY.to_owned(), format!("{name} won among the users who enrolled before the close"));
+    Ok(Step::Decide(Box::new(v1::Decision { policy, reason, ..basis.promotion(winner)? })))
+}
+
+fn phase_change(
+    inputs: &v1::DecisionInputs,
+    basis: &dyn Basis,
+    candidate: &ArmVerdict,
+    weights: Vec<u32>,
+    reason: String,
+) -> v1::Decision {
+    let evidence = format!("ln_evidence.{}", variant(inputs, candidate.arm));
+    v1::Decision {
+        action: v1::decision::Action::Reallocate as i32,
+        policy: POLICY.to_owned(),
+        traffic_moved_basis_points: moved(&inputs.weights, &weights),
+        weights_before: inputs.weights.clone(),
+        weights_after: weights,
+        narrative: vec![sentence(basis.summary(candidate), &[&evidence, "ln_evidence_min"])],
+        statistics: vec![number(evidence, candidate.ln_evidence)],
+        thresholds: vec![number("ln_evidence_min", basis.assessment().ln_threshold)],
+        reason,
+        ..common(inputs)
+    }
+}
+
+fn promote(
+    inputs: &v1::DecisionInputs,
+    basis: &dyn Basis,
+    winner: &ArmVerdict,
+    confirmed: Option<(u64, f64)>,
+) -> Result<Step, InputError> {
+    let name = variant(inputs, winner.arm);
+    let mut decision = basis.promotion(winner)?;
+    POLICY.clone_into(&mut decision.policy);
+    decision.reason = format!("{name} won; promoting it needs approval");
+    if let Some((users, z)) = confirmed {
+        decision.statistics.extend([number("confirmation_users", users as f64), number("confirmation_z", z)]);
+        let text = format!(
+            "The result held at fixed weights (at least {users} new users per arm, z = {z:.1} among them)."
+        );
+        decision.narrative.push(sentence(text, &["confirmation_users", "confirmation_z"]));
+        decision.reason = format!("{name} won and was confirmed");
+    }
+    Ok(Step::Decide(Box::new(decision)))
+}

@@ -1,0 +1,87 @@
+//! The guardrail policy: from evidence of harm to a rollback, which needs approval unless trusted events show the harm.
+
+use featureops_proto::v1;
+
+use crate::harms::{ALPHA, Guardrails, Harm, in_ledger};
+use crate::inputs::{is_from_history, variant};
+use crate::number::{number, ten_digits};
+use crate::records::{common, sentence};
+use crate::weights::WHOLE;
+
+/// The inputs without what untrusted senders added to guardrails. `None` if they added nothing.
+fn trusted(inputs: &v1::DecisionInputs) -> Option<v1::DecisionInputs> {
+    inputs.strata.iter().flat_map(|cohort| &cohort.arms).find(|cell| !cell.untrusted.is_empty())?;
+    // Products with covariates cannot be taken apart by sender.
+    let mut own = v1::DecisionInputs { covariates: Vec::new(), ..inputs.clone() };
+    let read = |value: Option<v1::Int128>| value.map_or(0, |value| value.get());
+    for cell in own.strata.iter_mut().flat_map(|cohort| &mut cohort.arms) {
+        let units = i128::from(cell.units).max(1);
+        for (slot, added) in cell.slots.iter_mut().zip(&cell.untrusted) {
+            // Erasure and thinning take users out of the moments, but not out of `untrusted`.
+            let least = read(slot.sum).min(0);
+            let sum = read(slot.sum).saturating_sub(read(added.sum)).max(least);
+            let squares = read(slot.squares).saturating_sub(read(added.squares));
+            let fewest_squares = sum.saturating_mul(sum).saturating_add(units - 1) / units;
+            (slot.sum, slot.squares) =
+                (Some(v1::Int128::new(sum)), Some(v1::Int128::new(squares.max(fewest_squares))));
+        }
+    }
+    Some(own)
+}
+
+/// The record of a trip, if the findings call for one. It needs approval unless trusted events alone show the harm.
+pub(crate) fn decide(
+    inputs: &v1::DecisionInputs,
+    findings: &[Harm],
+    guardrails: Guardrails,
+) -> Option<v1::Decision> {
+    let mut proposal = record(inputs, findings, guardrails)?;
+    let trusted = trusted(inputs);
+    if trusted.is_none() && !is_from_history(inputs) {
+        return Some(proposal);
+    }
+    let own = in_ledger(trusted.as_ref().unwrap_or(inputs), guardrails).unwrap_or_default();
+    record(inputs, &own, guardrails).or_else(|| {
+        let text = if in_ledger(inputs, guardrails).unwrap_or_default().iter().any(Harm::trips) {
+            "It shows only with events from a browser's token, or from one that is limited to other flags, so a \
+             person must approve the rollback. The guardrail option trust-browsers makes it automatic."
+        } else {
+            "Only the event history shows it, so a person must approve the rollback. Guardrails act alone when \
+             exposures arrive within a minute of their events."
+        };
+        proposal.narrative.push(sentence(text.to_owned(), &["limit"]));
+        Some(v1::Decision { needs_approval: true, ..proposal })
+    })
+}
+
+fn record(inputs: &v1::DecisionInputs, findings: &[Harm], guardrails: Guardrails) -> Option<v1::Decision> {
+    let found = findings.iter().find(|found| found.trips())?;
+    let variant = variant(inputs, found.arm);
+    let (harm, evidence) = (format!("harm.{variant}"), format!("ln_evidence.{variant}"));
+    let conclusion = format!(
+        "The harm exceeds the limit of {}% (sequential p < {ALPHA}).",
+        ten_digits(found.limit * 100.0)
+    );
+    Some(v1::Decision {
+        action: v1::decision::Action::Trip as i32,
+        policy: guardrails.policy.to_owned(),
+        narrative: vec![
+            sentence(found.text.clone(), &[&harm]),
+            sentence(conclusion, &["limit", &evidence, "ln_evidence_min"]),
+        ],
+        statistics: vec![number(harm, found.harm), number(evidence, found.ln_evidence)],
+        thresholds: vec![
+            number("limit", found.limit),
+            number("alpha", libm::exp(-found.ln_threshold)),
+            number("ln_evidence_min", found.ln_threshold),
+        ],
+        alternatives: vec![v1::Alternative {
+            weights: inputs.weights.clone(),
+            reason: "keep serving: the harm would continue".to_owned(),
+        }],
+        traffic_moved_basis_points: WHOLE.saturating_sub(inputs.weights.first().copied().unwrap_or(0)),
+        variant: variant.to_owned(),
+        reason: format!("guardrail {}", found.metric),
+        ..common(inputs)
+    })
+}
