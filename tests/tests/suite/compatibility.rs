@@ -40,6 +40,7 @@ struct Release {
 const FIRST: Release = Release { commit: "b501f66", check: |_, _| () };
 const SECOND: Release = Release { commit: "1b123f3", check: assert_users_keep_their_variant };
 const THIRD: Release = Release { commit: "ae71a2dc", check: assert_assignments_and_history };
+const FOURTH: Release = Release { commit: "c9d1ddde", check: assert_assignments_and_history };
 
 impl Release {
     fn path(&self, name: &str) -> PathBuf {
@@ -268,4 +269,16 @@ fn a_backup_of_ae71a2dc_restores() {
     let site = THIRD.restored_site();
     THIRD.extract("data/history", &site);
     THIRD.assert_opens_and_upgrades(&site);
+}
+
+#[test]
+fn a_data_folder_of_c9d1ddde_opens() {
+    FOURTH.assert_opens_and_upgrades(&FOURTH.site_with("data"));
+}
+
+#[test]
+fn a_backup_of_c9d1ddde_restores() {
+    let site = FOURTH.restored_site();
+    FOURTH.extract("data/history", &site);
+    FOURTH.assert_opens_and_upgrades(&site);
 }
