@@ -36,33 +36,44 @@ impl Erased {
         own.map(|(_, position)| *position).max()
     }
 
+    /// Adds the devices that a file of links names for the users in `asked`. They must all be known before any file is rewritten.
+    ///
+    /// # Errors
+    /// The file is damaged.
+    pub fn follow_links(&mut self, asked: &Self, links: Bytes) -> Result<()> {
+        self.add_linked(Some(asked), &File::open(links)?).map(drop)
+    }
+
     /// Adds the devices and earlier ids that a file of links names, and returns whether there were new ones.
     /// A chain can span files, so repeat all files until none adds an id, before any file is rewritten.
     ///
     /// # Errors
     /// The file is damaged.
-    pub fn follow_links(&mut self, links: Bytes) -> Result<bool> {
+    #[doc(hidden)]
+    pub fn follow_chains(&mut self, links: Bytes) -> Result<bool> {
         // An empty file stands for a lost one.
         if links.is_empty() {
             return Ok(false);
         }
         let (file, mut has_added) = (File::open(links)?, false);
-        loop {
-            let mut is_growing = false;
-            file.each(&|key| (key.tag == SIGN_IN).then_some(Read::Numbers), &mut |key, columns| {
-                for row in columns.rows() {
-                    if let Some(until) =
-                        self.until(row.user, &key.environment).filter(|until| row.position < *until)
-                    {
-                        is_growing |= self.add(row.other, &key.environment, until);
-                    }
-                }
-            })?;
-            if !is_growing {
-                return Ok(has_added);
-            }
+        while self.add_linked(None, &file)? {
             has_added = true;
         }
+        Ok(has_added)
+    }
+
+    /// Adds the ids that are linked to those in `asked`, or else to its own. Returns whether there were new ones.
+    fn add_linked(&mut self, asked: Option<&Self>, file: &File) -> Result<bool> {
+        let mut is_growing = false;
+        file.each(&|key| (key.tag == SIGN_IN).then_some(Read::Numbers), &mut |key, columns| {
+            for row in columns.rows() {
+                let until = asked.unwrap_or(self).until(row.user, &key.environment);
+                if let Some(until) = until.filter(|until| row.position < *until) {
+                    is_growing |= self.add(row.other, &key.environment, until);
+                }
+            }
+        })?;
+        Ok(is_growing)
     }
 
     fn add(&mut self, id: i64, environment: &str, until: i64) -> bool {

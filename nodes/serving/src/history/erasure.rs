@@ -91,8 +91,8 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
         for target in all.iter().filter(|target| target.table == Table::Links) {
             let followed = read(target).await.and_then(|links| {
                 // A damaged file is reported or deleted below.
-                is_growing |= has_aside && aside.follow_links(links.clone()).unwrap_or(false);
-                is_growing |= target.part.is_some() && listed.follow_links(links)?;
+                is_growing |= has_aside && aside.follow_chains(links.clone()).unwrap_or(false);
+                is_growing |= target.part.is_some() && listed.follow_chains(links)?;
                 Ok(())
             });
             unclean = unclean.or(followed.err().map(|cause| (target, cause)));
