@@ -59,6 +59,21 @@ class Repeated(MovingTest):
         self.load(*changed, options="--overwrite")
         self.assertEqual(self.holders("both"), set())
 
+    def test_a_file_of_five_thousand_long_values_is_imported_and_merged(self):
+        def load(**changed):
+            values = {f"text-{number}": f"{number:04}" * 100 for number in range(5_000)} | changed
+            flags = {
+                key: {"state": "ENABLED", "variants": {"only": value}, "defaultVariant": "only"}
+                for key, value in values.items()
+            }
+            self.ok(f"--request-timeout 2m flag import {self.file({'flags': flags})}")
+
+        load()
+        self.ok("flag set text-1 --description ours")
+        load(**{"text-1": "theirs"})
+        merged = self.json("flag get text-1")
+        self.assertEqual((merged["description"], merged["variants"]), ("ours", {"only": "theirs"}))
+
     def test_archives_follow_the_file(self):
         self.load(feature("old"), feature("kept"))
         self.assertRegex(self.load(feature("old", archived=True), feature("kept")).stdout, "archived +old")

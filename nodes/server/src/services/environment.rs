@@ -252,7 +252,7 @@ impl Environments {
         // The document was read with the environment and its flags as they were.
         let against =
             CompiledAgainst { environment_version: Some(version), definitions: Some(definitions), ..against };
-        let command = entry::Command::ImportFlags(log::ImportFlags {
+        let mut import = log::ImportFlags {
             parent: request.parent.clone(),
             environment: Some(environment),
             flags: read.flags,
@@ -263,7 +263,11 @@ impl Environments {
             imported_segments,
             bases,
             archive,
-        });
+        };
+        if prost::Message::encoded_len(&import) > featureops_state::MAX_IMPORT_BYTES {
+            import_merge::compact(&mut import.bases);
+        }
+        let command = entry::Command::ImportFlags(import);
         let write =
             Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
         let warnings = (read.warnings, read.more);

@@ -45,11 +45,26 @@ pub(super) fn digests(flag: &Flag) -> BTreeMap<String, u64> {
     parts.into_iter().map(digest).collect()
 }
 
+/// Leaves out the digests that [`expanded`] can restore, so that a large import still fits in one entry of the log.
+pub(super) fn compact(bases: &mut BTreeMap<String, ImportBase>) {
+    let empty = digests(&Flag::default());
+    for ImportBase { file, here, .. } in bases.values_mut() {
+        here.retain(|part, digest| file.get(part) != Some(digest));
+        file.retain(|part, digest| part == TARGETING || empty.get(part) != Some(digest));
+    }
+}
+
+/// A part that `file` lacks was empty in the file, and one that `here` lacks agreed with the file.
+fn expanded(base: ImportBase) -> ImportBase {
+    let file: BTreeMap<String, u64> = digests(&Flag::default()).into_iter().chain(base.file).collect();
+    ImportBase { here: file.clone().into_iter().chain(base.here).collect(), file, ..base }
+}
+
 /// A flag that a release without digests imported is compared with that version, as long as its history has it.
 fn base_of(state: &State, environment: &str, key: &str) -> Option<ImportBase> {
     let stored = state.import_base(environment, key);
     if stored.as_ref().is_some_and(|base| !base.file.is_empty()) {
-        return stored;
+        return stored.map(expanded);
     }
     let history = state.flag_history(environment, key)?;
     let imported = history.newest_first().find(|version| version.change == "import")?.definition?;
