@@ -1,4 +1,4 @@
-"""Seeded experiments at a fixed split, and their results by a plain per-user computation in pandas."""
+"""Seeded experiments, and their results by a plain per-user computation in pandas."""
 
 import random
 from dataclasses import dataclass, field
@@ -11,6 +11,7 @@ from node import Node, event, exposure
 Json = dict[str, Any]
 HOUR = 3_600
 WINDOW = 12 * HOUR
+RETURN = 4 * HOUR
 CAP = 120
 # Events stay this far from the ends of a window, which the product knows to the minute.
 MARGIN = 180
@@ -23,6 +24,16 @@ METRICS = {
     "capped": f"--event order --value total --cap {CAP}",
     "books": "--event order --value total --where 'category = \"books\"'",
     "basket": "--kind ratio --numerator revenue --denominator orders",
+    "returned": f"--event order --kind retention --window-start {RETURN}s",
+    "again": "--step books --step order",
+    "typical": "--event order --value total --kind quantile --quantile 0.5",
+}
+NEED_HISTORY = ("again", "typical")
+PRIMARY = ("bought", "orders", "revenue", "capped", "books", "basket")
+# The options of `experiment create` that let a policy act on revenue.
+AUTOMATIONS = {
+    "guardrail": "--policy fixed --guardrail revenue",
+    "bandit": "--policy thompson",
 }
 
 
@@ -37,6 +48,10 @@ class Experiment:
     variants: list[str]
     metrics: list[str]
     windows: str
+    source: str = "HISTORY"
+    # Whether accounts are randomized. Each row of `users` is then an account.
+    has_accounts: bool = False
+    options: str = "--policy fixed"
     # What happened: one row for each person, and one for each of their orders.
     users: list[Json] = field(default_factory=list)
     orders: list[Json] = field(default_factory=list)
@@ -49,8 +64,16 @@ class Experiment:
         node.run(f"flag set {key} --type string {values} --default a --safe a")
         options = [f"--arm {name} --established {name}" for name in self.variants]
         options += [f"--secondary-metric {name}" for name in others]
-        node.run(f"experiment create {key} --flag {key} --policy fixed --primary-metric {primary} {' '.join(options)}")
+        options += [self.options, "--randomize-by accountId" if self.has_accounts else ""]
+        node.run(f"experiment create {key} --flag {key} --primary-metric {primary} {' '.join(options)}")
         node.run(f"experiment start {key}")
+
+    def exposure(self, number: int, variant: str, at: int, member: int = 0) -> Json:
+        account = {"accountId": f"{self.key}-account-{number}"} if self.has_accounts else {}
+        return exposure(self.device(number, member), variant, at, self.key, **account)
+
+    def device(self, number: int, member: int = 0) -> str:
+        return f"{self.key}-device-{number}-{member}"
 
     def send(self, node: Node) -> None:
         for method, batch in self.batches:
@@ -58,12 +81,14 @@ class Experiment:
 
 
 def generate(seed: int, now: int) -> Experiment:
-    """Any six consecutive seeds have every primary metric, and any three have every kind of window."""
-    rng, keys = random.Random(seed), list(METRICS)
+    """Any four consecutive seeds have both sources, accounts and every kind of window."""
+    rng, source = random.Random(seed), "LEDGER" if seed % 4 == 3 else "HISTORY"
+    keys = [key for key in METRICS if source == "HISTORY" or key not in NEED_HISTORY]
     variants = ["a", "b", "c"][: 2 + seed % 2]
-    primary = keys[seed % len(keys)]
+    primary = PRIMARY[seed % len(PRIMARY)]
     windows = list(AGES)[(seed + seed // 6) % 3]
-    made = Experiment(f"seed-{seed}", variants, [primary, *(key for key in keys if key != primary)], windows)
+    metrics = [primary, *(key for key in keys if key != primary)]
+    made = Experiment(f"seed-{seed}", variants, metrics, windows, source, has_accounts=(seed + seed // 4) % 4 == 2)
     # Each treatment changes how often and how much people buy, differently for regulars and newcomers.
     effects = {
         (variant, is_regular): (1.0, 1.0) if variant == "a" else (rng.uniform(0.6, 1.5), rng.uniform(0.7, 1.4))
@@ -77,34 +102,64 @@ def generate(seed: int, now: int) -> Experiment:
         variant, is_regular = variants[number % len(variants)], rng.random() < 0.25
         youngest, oldest = AGES[windows][0] if is_regular else rng.choice(AGES[windows])
         hours = max(oldest - rng.expovariate(1), youngest) if is_regular else rng.uniform(youngest, oldest)
-        exposed, device = now - int(hours * HOUR), f"{made.key}-device-{number}"
+        exposed, device = now - int(hours * HOUR), made.device(number)
+        members = rng.randint(1, 3) if made.has_accounts else 1
         made.users.append({"user": number, "variant": variant, "exposed": exposed})
-        exposures.append(exposure(device, variant, exposed, made.key))
-        if rng.random() < 0.2:
-            exposures.append(exposure(device, variant, rng.randint(exposed, now), made.key))
+        exposures += [made.exposure(number, variant, exposed, member) for member in range(members)]
+        if rng.random() < 0.2 and source == "HISTORY":
+            exposures.append(made.exposure(number, variant, rng.randint(exposed, now)))
 
         rate, size = (0.6, 80) if is_regular else (0.2, 20)
         habit, (often, much) = size * rng.lognormvariate(0, 0.6), effects[variant, is_regular]
         delays = [-rng.randint(MARGIN, 8 * HOUR) for _ in range(2) if has_past and rng.random() < rate]
         delays += [rng.randint(MARGIN, WINDOW - MARGIN) for _ in range(2) if rng.random() < rate * often]
         delays += [WINDOW + rng.randint(MARGIN, HOUR)] if rng.random() < 0.1 else []
-        signs_in, is_linked = rng.random() < 0.3, False
-        for delay in sorted(delay for delay in delays if exposed + delay < now):
+        delays = [delay for delay in delays if abs(delay - RETURN) > MARGIN]
+        signs_in, is_linked = rng.random() < 0.3 and source == "HISTORY" and not made.has_accounts, False
+        for delay in sorted({delay for delay in delays if exposed + delay < now}):
             total = round(habit * rng.uniform(0.7, 1.3) * (much if delay > 0 else 1), 2)
             total *= -rng.choice((1, 8)) if rng.random() < refund_rate else 1
             order = {"total": total, "category": rng.choice(("books", "toys"))}
             made.orders.append({"user": number, "delay": delay, **order})
             # Only the first order after the sign-in names the device.
-            unit, link = device, {}
+            unit, link = made.device(number, rng.randrange(members)), {}
             if signs_in and delay > 0:
                 unit, link, is_linked = f"{made.key}-user-{number}", {} if is_linked else {"anonymousId": device}, True
             events.append(event("order", unit, exposed + delay, **order, **link))
-    made.batches = deliver(rng, made.key, exposures, events)
+    made.batches = deliver(rng, made.key, exposures, events, in_order=source == "LEDGER")
     return made
 
 
-def deliver(rng: random.Random, producer: str, exposures: list[Json], events: list[Json]) -> list[tuple[str, Json]]:
-    """Batches in any order, so that half of the events come before their exposure. Some batches are retried."""
+def generate_automated(seed: int, now: int) -> Experiment:
+    """Regulars enroll first, spend ten times as much, and react against the newcomers. They decide the lift's sign.
+
+    Any four consecutive seeds from a multiple of four have each policy with each sign, and both sources.
+    """
+    rng, (kind, options) = random.Random(seed), list(AUTOMATIONS.items())[seed % 2]
+    sign, source = (1, -1)[seed // 2 % 2], "LEDGER" if (seed + seed // 4) % 4 == 3 else "HISTORY"
+    primary = "bought" if kind == "guardrail" else "revenue"
+    has_accounts = (seed + seed // 16) % 4 == 1
+    made = Experiment(f"{kind}-{seed}", ["a", "b"], [primary], "complete", source, has_accounts, options)
+    effects = {True: 1 + sign * rng.uniform(0.5, 0.6), False: 1 - sign * rng.uniform(0.2, 0.35)}
+    exposures: list[Json] = []
+    events: list[Json] = []
+    for number in range(6_000):
+        variant, is_regular = made.variants[number % 2], number < 1_200
+        exposed = now - int(HOUR * (rng.uniform(56, 60) if is_regular else rng.uniform(14, 55)))
+        total = (100 if is_regular else 10) * rng.uniform(0.5, 1.5) * (effects[is_regular] if variant == "b" else 1)
+        order = {"total": round(total, 2), "category": "books"}
+        made.users.append({"user": number, "variant": variant, "exposed": exposed})
+        made.orders.append({"user": number, "delay": MARGIN, **order})
+        exposures.append(made.exposure(number, variant, exposed))
+        events.append(event("order", made.device(number), exposed + MARGIN, **order))
+    made.batches = deliver(rng, made.key, exposures, events, in_order=True)
+    return made
+
+
+def deliver(
+    rng: random.Random, producer: str, exposures: list[Json], events: list[Json], in_order: bool
+) -> list[tuple[str, Json]]:
+    """Some batches are retried. Half of the events come before their exposure, unless they are sent in order."""
     batches: list[tuple[str, Json]] = []
     for kind, rows in (("exposures", exposures), ("outcomes", events)):
         rng.shuffle(rows)
@@ -113,18 +168,22 @@ def deliver(rng: random.Random, producer: str, exposures: list[Json], events: li
             batches.append((f"Report{kind.title()}", batch | {kind: rows[start : start + 250]}))
     batches += rng.sample(batches, len(batches) // 3)
     rng.shuffle(batches)
-    return batches
+    return sorted(batches, key=lambda batch: in_order and batch[0] == "ReportOutcomes")
 
 
 def per_user(made: Experiment) -> pd.DataFrame:
     """Each user's value of each metric, in order of enrollment."""
     users, orders = pd.DataFrame(made.users).set_index("user"), pd.DataFrame(made.orders)
     orders = orders[orders["delay"].between(0, WINDOW)]
+    delays, books = orders.groupby("user")["delay"], orders[orders["category"] == "books"].groupby("user")
     users = users.assign(
         orders=orders.groupby("user").size(),
         revenue=orders.groupby("user")["total"].sum(),
-        books=orders[orders["category"] == "books"].groupby("user")["total"].sum(),
+        books=books["total"].sum(),
+        again=((delays.max() - books["delay"].min()) > 0).astype(int),
+        returned=(delays.max() >= RETURN).astype(int),
     ).fillna(0)
+    users = users.assign(totals=orders.groupby("user")["total"].agg(list))
     return users.assign(bought=users["orders"] > 0, capped=users["revenue"].clip(-CAP, CAP)).sort_values("exposed")
 
 
@@ -134,3 +193,9 @@ def cells(users: pd.DataFrame, metric: str) -> pd.DataFrame:
     total = groups["revenue" if metric == "basket" else metric].sum()
     mean = total / (groups["orders"].sum() if metric == "basket" else groups.size())
     return pd.DataFrame({"users": groups.size(), "total": total, "mean": mean, "lift": mean / mean["a"] - 1})
+
+
+def median_range(users: pd.DataFrame, variant: str) -> tuple[float, float]:
+    """The two order totals in the middle. Every definition of a median lies between them."""
+    totals = users[users["variant"] == variant]["totals"].dropna().explode()
+    return totals.quantile(0.5, "lower"), totals.quantile(0.5, "higher")

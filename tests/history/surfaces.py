@@ -61,7 +61,7 @@ def assert_same(seen: Json, result: Json, where: str) -> None:
             assert other.get("reading", NO_READING) == own.get("reading", NO_READING), (where, other, own)
 
 
-def assert_released_fields(status: Json, analysis: Json, query: Json) -> None:
+def assert_released_fields(status: Json, analysis: Json, queries: list[Json]) -> None:
     result = analysis["result"]
     treatments = len(result["variants"])
     assert len(status["contrasts"]) == len(analysis["results"]) == treatments * len(result["metrics"])
@@ -72,9 +72,10 @@ def assert_released_fields(status: Json, analysis: Json, query: Json) -> None:
         expected = cell(result, own["metric"], own["variant"])
         assert_close(interval(own["relative"], ("estimate", "lower", "upper")), interval(expected), own)
         assert_close([own["relative"].get("pValue")], [expected.get("pValue")], own)
-    assert len(query["rows"]) > treatments
-    for own in query["rows"]:
-        assert_close(interval(own), interval(cell(result, own["metric"], own["variant"])), own)
+    for query in queries:
+        assert len(query["rows"]) > treatments
+        for own in query["rows"]:
+            assert_close(interval(own), interval(cell(result, own["metric"], own["variant"])), own)
     verdicts = [(own["variant"], own["verdict"]) for own in result["variants"]]
     for answer in (status, analysis):
         decisions = answer["decisions"]
@@ -117,13 +118,15 @@ def mcp(node: Node, tool: str, **arguments: str) -> Json:
 
 def assert_all_agree(node: Node, key: str) -> Json:
     """Returns the result that they agree on."""
-    analysis, status, query = (node.read(f"experiment {verb} {key}") for verb in ("analyze", "status", "query"))
+    analysis, status = (node.read(f"experiment {verb} {key}") for verb in ("analyze", "status"))
     result = analysis["result"]
+    # Only the history answers queries.
+    queries = [node.read(f"experiment query {key}")] if result["source"] == "HISTORY" else []
     agent = mcp(node, "analyze_experiment", experiment=key)
-    for where, answer in (("status", status), ("query", query), ("MCP", agent)):
+    for where, answer in (("status", status), ("MCP", agent), *(("query", own) for own in queries)):
         assert_same(answer["result"], result, where)
-    assert_released_fields(status, analysis, query)
-    for verb in ("status", "analyze", "query"):
+    assert_released_fields(status, analysis, queries)
+    for verb in ("status", "analyze", *("query" for _ in queries)):
         assert_prints(node.run(f"experiment {verb} {key}"), result, verb)
     assert_prints(page(node, f"experiments/{key}"), result, "console")
     assert_prints(node.run(f"ask 'is {key} significant yet?'"), result, "ask", metrics=1)

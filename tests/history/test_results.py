@@ -13,7 +13,7 @@ from generated import HOUR, Experiment, Json
 from node import Node, event, exposure
 from surfaces import assert_all_agree, assert_prints, assert_same, cell, eventually, page, receive_webhooks
 
-SEEDS = range(*map(int, os.environ.get("RESULT_SEEDS", "0..3").split("..")))
+SEEDS = range(*map(int, os.environ.get("RESULT_SEEDS", "0..4").split("..")))
 # A user's key, variant and time of enrollment.
 User = tuple[str, str, float]
 
@@ -66,16 +66,29 @@ class OneNode(unittest.TestCase):
 
 
 class Agreement(OneNode):
+    @classmethod
+    def setUpClass(cls) -> None:
+        super().setUpClass()
+        cls.nodes = {"HISTORY": cls.node, "LEDGER": Node(cls.stack)}
+        for node in cls.nodes.values():
+            generated.define_metrics(node)
+        cls.nodes["LEDGER"].run("history set --off")
+
     def assert_plain(self, made: Experiment, result: Json, now: float) -> None:
         users, followed = generated.per_user(made), int(result.get("followedSeconds", 0))
         ages, count = now - users["exposed"], int(result["users"])
         # Users who enrolled in the same hour count together.
         self.assertLessEqual((ages >= followed + HOUR + 120).sum(), count)
         self.assertLessEqual(count, (ages >= followed).sum())
-        self.assertEqual((result["source"], int(result["enrolledUsers"])), ("HISTORY", len(users)))
+        self.assertEqual((result["source"], int(result["enrolledUsers"])), (made.source, len(users)))
         self.assertEqual(result["reading"] == "EARLY", made.windows == "incomplete", result["headline"])
         self.assertEqual([row["metric"]["metric"] for row in result["metrics"]], made.metrics)
-        for metric in made.metrics:
+        for variant in made.variants if "typical" in made.metrics else ():
+            low, high = generated.median_range(users if made.windows == "incomplete" else users.head(count), variant)
+            own = cell(result, "typical", variant)
+            self.assertTrue(low - 1e-6 <= own.get("mean", -1) <= high + 1e-6, (low, high, result["metrics"][-1]))
+        # Retention leaves out users who have not reached its period; `Cases` has a test of that.
+        for metric in set(made.metrics) - {"typical", "returned" if made.windows == "incomplete" else ""}:
             for variant, expected in generated.cells(users.head(count), metric).iterrows():
                 own = cell(result, metric, variant)
                 self.assertEqual(int(own["users"]), expected["users"], (metric, own))
@@ -88,7 +101,7 @@ class Agreement(OneNode):
                         self.assertEqual(own["pValue"] < 0.05, excludes_zero, (metric, own))
 
     def check(self, made: Experiment) -> None:
-        node = self.node
+        node = self.node = self.nodes[made.source]
         made.start(node)
         made.send(node)
         self.assert_plain(made, self.result(made.key), time.time())
@@ -105,10 +118,40 @@ class Agreement(OneNode):
         return self.node.read(f"experiment summary get {key}")["analysis"]["result"]
 
     def test_every_surface_has_the_result_of_a_plain_computation(self) -> None:
-        generated.define_metrics(self.node)
         for seed in SEEDS:
             with self.subTest(f"RESULT_SEEDS={seed}..{seed + 1} .ci/checks/history test_results.Agreement"):
                 self.check(generated.generate(seed, int(time.time())))
+
+    def check_decisions(self, made: Experiment) -> None:
+        node = self.node = self.nodes[made.source]
+        made.start(node)
+        made.send(node)
+        lift = generated.cells(generated.per_user(made), "revenue")["lift"]["b"]
+
+        def assert_agree() -> None:
+            status = node.read(f"experiment status {made.key}")
+            revenue = cell(status["result"], "revenue")
+            self.assertEqual(revenue.get("reading"), "BETTER" if lift > 0 else "WORSE")
+            self.assertAlmostEqual(revenue.get("unadjustedLift", revenue["lift"]), lift, 9)
+            decisions = node.read(f"decision list --flag {made.key}").get("decisions", [])
+            trips = [own["status"] for own in decisions if own["action"] == "TRIP"]
+            moves = [own["weightsAfter"] for own in decisions if own["action"] == "REALLOCATE"]
+            if "--guardrail" in made.options:
+                self.assertEqual(trips, [] if lift > 0 else ["APPLIED"])
+            else:
+                self.assertTrue(moves)
+                self.assertEqual(moves[0][1] > moves[0][0], lift > 0, moves)
+
+        eventually(assert_agree, 40)
+        # The owner has then seen all events, and would have acted on them.
+        time.sleep(3)
+        assert_agree()
+        node.run(f"experiment stop {made.key}")
+
+    def test_automatic_decisions_agree_with_the_result(self) -> None:
+        for seed in SEEDS:
+            with self.subTest(f"RESULT_SEEDS={seed}..{seed + 1} .ci/checks/history test_results.Agreement"):
+                self.check_decisions(generated.generate_automated(seed, int(time.time())))
 
     def test_a_webhook_carries_the_result(self) -> None:
         received = receive_webhooks(self.node, self.stack)
