@@ -90,6 +90,8 @@ enum Command {
     Programme(Programme),
     /// Compare a year of one campaign with back-to-back A/B tests on the same traffic
     Campaigns(command::campaigns::Options),
+    /// Compare the autopilot with an even split and with gbstats: days to a decision, conversions lost and error rates
+    Scorecard(command::scorecard::Options),
     /// Run one seed and draw its faults, leaders and violations over time
     Report {
         /// The seed
@@ -260,6 +262,7 @@ fn main() -> ExitCode {
         Command::Replay { seed, renew, jobs } => command::replay::known(seed, renew.as_deref(), jobs),
         Command::Shrink { seed, kind } => command::shrink::least(seed, kind),
         Command::Campaigns(options) => Ok(command::campaigns::compare(&options)),
+        Command::Scorecard(options) => command::scorecard::print(&options).map_err(std::io::Error::other),
         Command::Programme(asked) => command::programme::year(&asked),
         Command::Report { seed, kind, faults, out } => {
             command::report::drawn(seed, kind, faults.as_ref(), &out)

@@ -76,7 +76,7 @@ pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
         }
         Some(Plant::SkippedStep) => {
             let settled = seen.settled.iter_mut().flat_map(|(_, settled)| &mut settled.decisions);
-            let mut steps = settled.filter(|decision| decision.policy == "ramp/1");
+            let mut steps = settled.filter(|decision| decision.policy.starts_with("ramp/"));
             let Some(weights) = steps.find_map(|decision| decision.weights_after.get_mut(1)) else {
                 return false;
             };

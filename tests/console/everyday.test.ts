@@ -159,11 +159,28 @@ test("Optimize starts a bandit that ships, on an event without a metric and a fl
   await tab.go("new/experiments?flag=flag-003");
   await tab.field("Signed Up").check();
   await tab.field("Optimize").check();
+  await tab.field("More is better").check();
   await tab.press("Start experiment");
   await tab.see("The experiment is running");
   const { experiment, autonomy } = await node.call("ExperimentService/GetExperimentStatus", { name: `${PRODUCTION}/experiments/flag-003-test` });
   const found = [experiment.policy, experiment.primaryMetric, experiment.arms[0].variant, autonomy.growth];
   assert.deepEqual(found, ["THOMPSON", "signed-up", "off", "A5_AUTOPILOT"]);
+});
+
+test("Optimize asks which way a new event is better, and the result says so", async () => {
+  await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes: [{ metric: "close_account", unit: "user-1" }] });
+  await tab.go("new/experiments?flag=flag-013");
+  for (const choice of ["close_account", "Optimize"]) await tab.field(choice).check();
+  await tab.press("Start experiment");
+  await tab.see("Choose whether more or fewer users should have the event close_account.");
+  tab.problems.length = 0;
+  await tab.field("Fewer is better").check();
+  await tab.press("Start experiment");
+  await tab.see("The experiment is running");
+  await tab.see(/lower is better/);
+  const { experiment } = await node.call("ExperimentService/GetExperimentStatus", { name: `${PRODUCTION}/experiments/flag-013-test` });
+  const metric = await node.call("MetricService/GetMetric", { name: `${PRODUCTION}/metrics/${experiment.primaryMetric}` });
+  assert.deepEqual([metric.direction, experiment.bandit.algorithm], ["LOWER_IS_BETTER", "BALANCED"]);
 });
 
 test("selected flags are tagged and archived together, with a warning about one in use", async () => {

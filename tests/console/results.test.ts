@@ -65,6 +65,24 @@ test("the Ship dialog, the approver's page and the inbox name every harm", async
   await tab.check();
 });
 
+test("a mixed result is in the inbox", async () => {
+  await tab.go("inbox");
+  await tab.see("many-test has a mixed result");
+  assert.doesNotMatch(await tab.page.innerText("main"), /gift-wrap-test/);
+});
+
+test("a running experiment gets another metric, and its enrollment is closed", async () => {
+  await tab.go("experiments/gift-wrap-test");
+  await tab.confirm("Add metric", { Metric: "event-3" });
+  await tab.see("Metric added");
+  assert((await resultOf(node, "gift-wrap")).metrics.some((row: any) => row.metric.metric === "event-3"));
+  await tab.confirm("Close enrollment");
+  await tab.see("Enrollment closed");
+  await tab.check();
+  assert((await node.call("ExperimentService/GetExperiment", { name: `${PRODUCTION}/experiments/gift-wrap-test` })).enrollmentCloseTime);
+  assert.equal(await tab.page.getByRole("button", { name: "Close enrollment" }).count(), 0);
+});
+
 test("a metric keeps its cap at a percentile", async () => {
   await tab.go("new/metrics");
   await tab.fill({ Key: "spend", Type: "Value per user", Goal: "Higher is better", "Cap at a percentile": "99.9" });

@@ -11,7 +11,7 @@ use crate::best::{Posterior, largest, probability_best};
 use crate::cells::Table;
 use crate::confidence::{one_sided_evidence, planned_for_pair, ratio};
 use crate::error::InputError;
-use crate::inputs::{contenders, follow_up};
+use crate::inputs::{contenders, follow_up, has_current_rules, is_balanced};
 use crate::means::{Cohorts, Estimator};
 use crate::moments::{Scope, metric_of};
 use crate::posteriors::posteriors;
@@ -26,6 +26,8 @@ const DRIFT_Z: f64 = 2.5;
 /// With delayed outcomes this test is the only one for drift, and young cohorts give it less to go on.
 const DRIFT_Z_DELAYED: f64 = 2.0;
 const DRIFT_USERS_MIN: f64 = 30.0;
+/// If the metric's level changes by more than this factor, the users have changed, which is no drift.
+const AUDIENCE_FACTOR: f64 = 2.0;
 /// From `rules_version` 3: conversions that the arms need together before traffic moves.
 const EVENTS_MIN: f64 = 20.0;
 
@@ -43,6 +45,8 @@ pub struct Beliefs {
     pub(crate) cautious: bool,
     /// Cohorts dropped because the best arm changed.
     pub(crate) dropped: usize,
+    /// The weight of recent cohorts against all of them, from 0 to 1.
+    pub(crate) drift: f64,
     pub(crate) estimator: Estimator,
 }
 
@@ -97,6 +101,16 @@ fn change_point(cohorts: &Cohorts, sign: f64, least: f64) -> Result<(f64, usize)
     Ok(best)
 }
 
+/// Whether the users from this cohort on are of another kind than the earlier ones, as when regulars enrolled first.
+fn is_other_audience(table: &Table, from: usize) -> bool {
+    let (earlier, later) = table.strata.split_at(from.min(table.strata.len()));
+    let [earlier, later] = [earlier, later].map(|cohorts| {
+        let cells = || cohorts.iter().flatten();
+        cells().map(|cell| cell.units * cell.mean).sum::<f64>() / cells().map(|cell| cell.units).sum::<f64>()
+    });
+    earlier.abs().max(later.abs()) > AUDIENCE_FACTOR * earlier.abs().min(later.abs())
+}
+
 fn probability_best_among(arms: &[usize], all: &[Posterior], lower_is_better: bool) -> Option<Vec<f64>> {
     let own: Vec<Posterior> = arms.iter().filter_map(|arm| all.get(*arm).copied()).collect();
     let found = if own.len() == 1 { vec![1.0] } else { probability_best(&own, lower_is_better)? };
@@ -129,8 +143,13 @@ pub(crate) fn beliefs(
         return Ok(None);
     }
     let steady = beliefs_since(inputs, &all, 0, delayed, estimator)?;
+    // This policy is there to reach the verdict on all users, so it never follows recent ones alone.
+    if is_balanced(inputs) {
+        return Ok(steady);
+    }
     let (z, dropped) = change_point(&all, sign, drift::LEAST_Z)?;
-    let recent = if dropped > 0 { beliefs_since(inputs, &all, dropped, delayed, estimator)? } else { None };
+    let has_drifted = dropped > 0 && !(has_current_rules(inputs) && is_other_audience(&all.table, dropped));
+    let recent = if has_drifted { beliefs_since(inputs, &all, dropped, delayed, estimator)? } else { None };
     let (steady, recent) = match (steady, recent) {
         (Some(steady), Some(recent)) => (steady, recent),
         (steady, _) => return Ok(steady),
@@ -140,7 +159,7 @@ pub(crate) fn beliefs(
     let changed = views.weight_after_reversal(z, inputs);
     let p_best = views.mixed(changed);
     let leader = largest(p_best.iter().copied());
-    Ok(Some(Beliefs { p_best, leader, ..if changed > 0.5 { recent } else { steady } }))
+    Ok(Some(Beliefs { p_best, leader, drift: changed, ..if changed > 0.5 { recent } else { steady } }))
 }
 
 fn primary_events(inputs: &v1::DecisionInputs, table: &Table) -> f64 {
@@ -192,5 +211,5 @@ fn beliefs_since(
     let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
     let exploration = if proven || !needs_evidence { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
     let cautious = needs_evidence || delayed;
-    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, cautious, dropped, estimator }))
+    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, cautious, dropped, drift: 0.0, estimator }))
 }

@@ -12,6 +12,8 @@ use crate::weights::WHOLE;
 
 /// Changes of the best arm with a smaller z are ignored.
 pub(crate) const LEAST_Z: f64 = 1.5;
+/// From this weight of recent cohorts on, a decision says that it follows them.
+pub(crate) const NOTABLE_DRIFT: f64 = 0.05;
 /// The z at which a change is as likely as none, and the same once the challenger has displaced the leader.
 const EVEN_Z: f64 = 2.8;
 const ADOPTED_EVEN_Z: f64 = 1.0;

@@ -11,6 +11,7 @@
 //!   split that is the variance of the randomization test, whose sum is sub-Gaussian for any outcomes and any sample size.
 
 pub(crate) mod interval;
+pub(crate) mod ledger;
 mod moments;
 
 use std::collections::BTreeMap;
@@ -58,6 +59,8 @@ pub(crate) struct Difference {
     pub estimate: f64,
     /// What tests use. It is 0 if no user differs from another.
     pub variance: f64,
+    /// The variance if the variants did not differ.
+    pub null_variance: f64,
     /// Each variant's own part.
     pub parts: [f64; 2],
     /// With the base variant's mean.
@@ -162,6 +165,17 @@ pub(crate) fn estimate(sums: &MetricSums, groups: &[&SumsGroup], pair: [usize; 2
         omits_cohorts: groups.iter().any(|own| !is_open(own) && own.cells.iter().any(|cell| cell.users > 0)),
     };
     (found.effect.estimate.is_finite() && found.effect.variance.is_finite()).then_some(found)
+}
+
+/// Variances of control's mean and of each treatment's, such that their sums are those of the differences (Firth and de Menezes
+/// 2004). They let a method treat the variants as independent.
+pub(crate) fn quasi_variances(effects: &[Difference]) -> (f64, Vec<f64>) {
+    let of_control = |effect: &Difference| match effect.parts {
+        [base, other] if base > 0.0 && other > 0.0 => effect.variance * base / (base + other),
+        _ => effect.variance / 2.0,
+    };
+    let control = effects.iter().map(of_control).reduce(f64::min).unwrap_or(f64::INFINITY);
+    (control, effects.iter().map(|effect| effect.variance - control).collect())
 }
 
 impl Design {
@@ -276,7 +290,7 @@ impl Design {
         } else {
             own.max(0.5 * (own + null))
         };
-        Difference { estimate, variance, parts, covariance }
+        Difference { estimate, variance, null_variance: null, parts, covariance }
     }
 
     /// Whether a variant has few users, or far fewer than the other and few events.

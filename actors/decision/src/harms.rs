@@ -15,12 +15,15 @@ use std::collections::BTreeMap;
 use featureops_proto::v1;
 
 use crate::error::InputError;
+use crate::estimator::ledger::ESTIMATOR;
 use crate::guardrails::{Judgement, LIMIT_BASIS_POINTS, UNITS_MIN, judge};
 use crate::inputs::{fewest_users, holdout_arm, is_retired, variant};
 use crate::means::Estimator;
 use crate::moments::{Scope, both};
 use crate::weights::WHOLE;
 
+/// Name and version in the records.
+pub(crate) const POLICY: &str = "guardrail/3";
 /// The error of each of the three tests, over all looks, arms and guardrails.
 pub(crate) const ALPHA: f64 = 0.01;
 const RISK_RATIOS: [f64; 6] = [1.25, 1.6, 2.5, 5.0, 15.0, 100.0];
@@ -36,7 +39,13 @@ pub(crate) struct Guardrails {
     /// Name and version in the records.
     pub policy: &'static str,
     pub estimator: Estimator,
+    /// The test on users with an event weights cohorts by their events. Its findings then also need the estimate to agree.
+    pub checks_counts: bool,
 }
+
+/// The current version.
+pub(crate) const GUARDRAILS: Guardrails =
+    Guardrails { policy: POLICY, estimator: ESTIMATOR, checks_counts: true };
 
 /// Evidence that an arm harms a guardrail by more than its limit. It is at least enough for suspicion.
 #[derive(Debug, Clone, PartialEq)]
@@ -231,9 +240,13 @@ pub(crate) fn in_ledger(
     for metric in metrics() {
         let guardrail = Guardrail { inputs, metric, ln_threshold: libm::log(comparisons as f64 / ALPHA) };
         let own = judgements.iter().filter(|judged| judged.metric == metric.metric);
-        found.extend(own.filter_map(|judged| guardrail.of_means(judged)));
+        found.extend(own.clone().filter_map(|judged| guardrail.of_means(judged)));
         if metric.kind() == v1::metric::Kind::Proportion {
-            found.extend(guardrail.of_proportions()?);
+            let is_refuted = |harm: &Harm| {
+                guardrails.checks_counts
+                    && own.clone().any(|own| own.arm == harm.arm && own.harm <= own.limit)
+            };
+            found.extend(guardrail.of_proportions()?.into_iter().filter(|harm| !is_refuted(harm)));
         }
         if metric.kind() != v1::metric::Kind::Ratio {
             found.extend(guardrail.of_recent_events());

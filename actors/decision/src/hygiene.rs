@@ -41,6 +41,8 @@ const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 /// Events that count nowhere beyond this share are told of.
 const LATE_SHARE_MAX: f64 = 0.05;
+/// At a fixed split, more users than this in two variants are a fault of the integration.
+const FIXED_CROSSED_SHARE_MAX: f64 = 0.05;
 /// Events below which no share of them is.
 const EVENTS_MIN: u64 = 100;
 /// Units without a single outcome.
@@ -78,13 +80,30 @@ pub struct Evidence<'a> {
     pub proposed_ms: Option<i64>,
 }
 
+/// Whether so many users saw two variants that a fixed split cannot explain it.
+#[must_use]
+#[doc(hidden)]
+pub fn is_crossing_a_fault(inputs: &v1::DecisionInputs) -> bool {
+    let share = inputs.crossed_units as f64 / inputs.exposed_units.max(1) as f64;
+    inputs.optimizer.is_some()
+        && inputs.policy() == v1::experiment::Policy::Fixed
+        && share > FIXED_CROSSED_SHARE_MAX
+}
+
 /// Everything that is wrong, what blocks first.
 #[must_use]
 pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found = of_blocks(evidence.inputs);
     let mut say = |id, blocks, text: String| found.push(Finding { id, text, blocks, arm: None });
     let switched = evidence.inputs.crossed_units as f64 / evidence.inputs.exposed_units.max(1) as f64;
-    if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
+    if is_crossing_a_fault(evidence.inputs) {
+        let text = format!(
+            "{:.0}% of users saw more than one variant, although the split is fixed. They count for their first variant, \
+             which understates the effect; check that every service evaluates the flag with the same user key",
+            switched * 100.0
+        );
+        say("diluted", false, text);
+    } else if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
         let text = format!(
             "{:.1}% of users saw more than one variant (ramp steps, step-downs, --no-sticky or in-process clients). \
              They count for their first variant, so results stay valid but understate the effect",
@@ -202,13 +221,14 @@ fn zombie(evidence: &Evidence<'_>) -> Vec<String> {
     let now = inputs.log_time_ms;
     let mut found = Vec::new();
     let planned = planned(inputs.planned_units);
+    let has_end = inputs.optimizer.as_ref().is_some_and(|own| own.planned_close_ms != 0 && !own.closed_early);
     let running = now.saturating_sub(evidence.started_ms);
     if has_planned_size(inputs) && inputs.exposed_units >= planned.saturating_mul(2) {
         found.push(format!(
             "{} units, twice the planned {planned}; make a decision and stop the experiment",
             inputs.exposed_units
         ));
-    } else if evidence.started_ms > 0 && running > RUN_MS_MAX {
+    } else if evidence.started_ms > 0 && running > RUN_MS_MAX && !has_end {
         found.push(format!("running for {} days; make a decision and stop the experiment", running / DAY_MS));
     }
     if let Some(since) = evidence.proposed_ms

@@ -127,3 +127,31 @@ pub fn is_non_negative(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) ->
         Kind::Mean | Kind::Unspecified => is_clear(metric.slot),
     }
 }
+
+/// The `rules_version` from which an experiment has the current estimator and policies.
+pub const RULES_VERSION: u32 = 4;
+
+pub(crate) fn has_current_rules(inputs: &v1::DecisionInputs) -> bool {
+    inputs.optimizer.as_ref().is_some_and(|own| own.rules_version >= RULES_VERSION)
+}
+
+/// Whether the experiment has the allocation that decides soonest, as under `--autopilot` and in campaigns.
+#[must_use]
+pub fn is_balanced(inputs: &v1::DecisionInputs) -> bool {
+    configuration(inputs)
+        .is_some_and(|(settings, _)| settings.algorithm() == v1::bandit_settings::Algorithm::Balanced)
+}
+
+/// Whether the arm gets no new users, because it is unlikely to be best.
+pub(crate) fn is_dropped(inputs: &v1::DecisionInputs, arm: usize) -> bool {
+    configuration(inputs).is_some_and(|(_, state)| state.dropped_arms.contains(&(arm as u32)))
+}
+
+/// The arms other than control and a campaign's holdout.
+pub(crate) fn treatments(inputs: &v1::DecisionInputs) -> std::ops::Range<usize> {
+    1..holdout_arm(inputs).unwrap_or(inputs.arms.len())
+}
+
+pub(crate) fn last_look(inputs: &v1::DecisionInputs) -> Option<&v1::LastLook> {
+    inputs.optimizer.as_ref()?.last_look.as_ref()
+}

@@ -44,7 +44,9 @@ pub mod replay;
 mod result;
 mod retired;
 mod rules;
+mod ruling;
 pub mod sample_ratio;
+mod skew;
 pub mod special;
 mod sums;
 mod timing;
@@ -61,7 +63,7 @@ pub mod internal {
         pub use crate::estimator::{Accumulator, quantile_cell};
     }
     pub mod result {
-        pub use crate::inputs::{is_fresh, is_from_history};
+        pub use crate::inputs::{is_balanced, is_fresh, is_from_history};
         pub use crate::policies::promotion::next_for as next_promotion_step;
         pub use crate::result::findings::{Context, missed_events};
         pub use crate::result::text::{harm_text, percent};
@@ -69,6 +71,12 @@ pub mod internal {
         pub use crate::result::{Judgement, exploratory, table};
         pub use crate::rules::{awaits_fresh_sums, judge, judge_in};
     }
+    pub mod ruling {
+        pub use crate::ruling::{Facts, Outcome, rule};
+    }
     pub use crate::analysis::fieller::Fieller;
+    pub use crate::hygiene::is_crossing_a_fault;
+    pub use crate::inputs::RULES_VERSION;
     pub use crate::retired::verdict::assess_as_first_engine;
+    pub use crate::skew::skewed_segment;
 }

@@ -25,12 +25,11 @@ use std::sync::Arc;
 use featureops_proto::v1::{self, AutonomyLevel, decision::Action as Kind, decision::Status};
 use featureops_proto::{ErrorCode, log, timestamp};
 
-use crate::assessment::Assessment;
 use crate::blocks::blocks;
 use crate::chance::Chance;
-use crate::inputs::{configuration, variant};
+use crate::inputs::{configuration, is_balanced, is_fresh, variant};
 use crate::policies::evidence::{Evidence, Trainer};
-use crate::policies::{promotion, ramp};
+use crate::policies::{balanced, ending, promotion, ramp};
 use crate::result::Judgement;
 use crate::result::findings::missed_events;
 use crate::retired::thompson::{self, Verdict};
@@ -319,11 +318,15 @@ impl Owner {
     }
 
     /// The reallocation that the experiment's bandit wants.
-    fn reallocate(&self, view: &FrozenView, assessment: &Assessment) -> Result<v1::Decision, Wait> {
+    fn reallocate(&self, view: &FrozenView, judged: &Judgement) -> Result<v1::Decision, Wait> {
         // A bandit reads the ledger, which must not lack more events of one variant than of another.
         if missed_events(&view.inputs).is_some_and(|own| own.blocks) {
             return Err(Wait::Because("a data-quality check fails: late_exposures".to_owned()));
         }
+        if is_balanced(&view.inputs) {
+            return balanced::decide(&view.inputs, judged)?.ok_or(Wait::Quiet);
+        }
+        let assessment = &judged.assessment;
         let Some(evidence) = Evidence::of(&view.inputs, assessment) else {
             return rules::reallocation(&view.inputs, assessment)?.ok_or(Wait::Quiet);
         };
@@ -423,7 +426,7 @@ impl Owner {
         }
     }
 
-    /// The next step towards a promotion, or else the bandit's reallocation.
+    /// The next step towards a promotion, or else the bandit's reallocation, or else the end.
     fn optimize(
         &self,
         view: &FrozenView,
@@ -443,13 +446,26 @@ impl Owner {
                 return Ok((*decision, if status == Status::Shadow { status } else { Status::Proposed }));
             }
         }
-        let decision = match reallocation {
-            Some(decision) => decision,
-            None if is_closed(view) => return Err(Wait::Quiet),
-            None => self.reallocate(view, &judged.assessment)?,
+        let reallocation = match reallocation {
+            Some(decision) => Ok(decision),
+            None if is_closed(view) => Err(Wait::Quiet),
+            None => self.reallocate(view, judged),
         };
-        let status = self.reallocation_status(view, &decision, status)?;
-        Ok((decision, status))
+        match reallocation {
+            Ok(decision) => {
+                self.reallocation_status(view, &decision, status).map(|status| (decision, status))
+            }
+            Err(Wait::Quiet) => self.end(view, judged, status).ok_or(Wait::Quiet),
+            Err(wait) => Err(wait),
+        }
+    }
+
+    /// The end of an experiment without a winner. Like a promotion, it needs approval below A5.
+    fn end(&self, view: &FrozenView, judged: &Judgement, status: Status) -> Option<(v1::Decision, Status)> {
+        let decision = ending::decide(&view.inputs, judged).filter(|_| is_fresh(&view.inputs))?;
+        let is_automatic = view.inputs.optimizer.as_ref().is_some_and(|own| own.auto_promote);
+        let status = if is_automatic || status == Status::Shadow { status } else { Status::Proposed };
+        (!self.is_promotion_known(view, &decision)).then_some((decision, status))
     }
 
     /// Whether a person has rejected this variant's promotion in this generation.
@@ -503,10 +519,10 @@ impl Owner {
         })
     }
 
-    /// A promotion that waits, or that a person has refused in this generation.
+    /// A promotion or a stop that waits, or that a person has refused in this generation.
     fn is_promotion_known(&self, view: &FrozenView, decision: &v1::Decision) -> bool {
         let refused = view.recent.iter().any(|recent| {
-            recent.action == Kind::Promote
+            recent.action == decision.action()
                 && matches!(recent.status, Status::Rejected | Status::Proposed)
                 && recent.generation == decision.generation
                 && recent.variant == decision.variant

@@ -5,14 +5,24 @@
 
 use featureops_proto::v1;
 
-use crate::best::Posterior;
+use crate::beliefs::Beliefs;
+use crate::best::{Posterior, largest};
 use crate::confidence::{interval, planned_for_pair};
+use crate::drift::NOTABLE_DRIFT;
 use crate::error::InputError;
+use crate::estimator::ledger::ESTIMATOR;
+use crate::inputs::{has_current_rules, variant};
 use crate::means::Adjusted;
+use crate::moments::metric_of;
 use crate::number::number;
+use crate::weights::WHOLE;
 
 /// The version of the decisions' mathematics. Any change of a recorded number's bits is a new version.
-pub const ENGINE: &str = "featureops-decision/2";
+pub const ENGINE: &str = "featureops-decision/3";
+/// The version of experiments that started below feature level 7.
+pub(crate) const SECOND_ENGINE: &str = "featureops-decision/2";
+/// The error of the intervals that a reallocation records, over all arms.
+const INTERVAL_ALPHA: f64 = 0.05;
 
 /// What a bandit wants to serve.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,7 +45,7 @@ pub(crate) type Recorder = fn(&v1::DecisionInputs, &Allocation) -> Result<v1::De
 pub(crate) fn common(inputs: &v1::DecisionInputs) -> v1::Decision {
     v1::Decision {
         generation: inputs.generation,
-        engine: ENGINE.to_owned(),
+        engine: if has_current_rules(inputs) { ENGINE } else { SECOND_ENGINE }.to_owned(),
         inputs: Some(inputs.clone()),
         ..v1::Decision::default()
     }
@@ -71,5 +81,88 @@ pub(crate) fn contrasts(
             numbers.push(number(format!("effective_units.{variant}"), contrast.effective_units));
             numbers.push(number(format!("information.{variant}"), 1.0 / contrast.variance));
         }
+    }
+}
+
+/// `12.5%` for 1,250 basis points.
+pub(crate) fn percentage(basis_points: u32) -> String {
+    format!("{}%", f64::from(basis_points) / 100.0)
+}
+
+/// The units and contrasts of the primary metric in the ledger.
+pub(crate) fn primary_contrasts(
+    inputs: &v1::DecisionInputs,
+    numbers: &mut Vec<v1::Number>,
+) -> Result<(), InputError> {
+    let means = ESTIMATOR.means(inputs, metric_of(inputs, v1::Role::Primary)?)?;
+    contrasts(inputs, means.as_ref(), INTERVAL_ALPHA, numbers);
+    Ok(())
+}
+
+/// The record of a reallocation, without its policy.
+pub(crate) fn reallocation(
+    inputs: &v1::DecisionInputs,
+    allocation: &Allocation,
+) -> Result<v1::Decision, InputError> {
+    let (mut statistics, mut narrative) = (Vec::new(), Vec::new());
+    for ((arm, p_best), posterior) in inputs.arms.iter().zip(&allocation.p_best).zip(&allocation.posteriors) {
+        let values = [("p_best", *p_best), ("mean", posterior.mean()), ("sd", posterior.sd())];
+        statistics.extend(values.map(|(name, value)| number(format!("{name}.{}", arm.variant), value)));
+    }
+    primary_contrasts(inputs, &mut statistics)?;
+    statistics.push(number("traffic_moved_basis_points", f64::from(allocation.moved)));
+    let (primary, leader) =
+        (metric_of(inputs, v1::Role::Primary)?, largest(allocation.p_best.iter().copied()));
+    if let Some(chance) = allocation.p_best.get(leader) {
+        let (name, best) =
+            (variant(inputs, leader), if primary.lower_is_better { "lowest" } else { "highest" });
+        let chance = if *chance > 0.99 { "over 99%".to_owned() } else { format!("{:.0}%", 100.0 * chance) };
+        let text = format!("The probability that '{name}' has the {best} {} is {chance}.", primary.metric);
+        narrative.push(sentence(text, &[&format!("p_best.{name}")]));
+    }
+    let text =
+        format!("{} of new users get another variant than they would have.", percentage(allocation.moved));
+    narrative.push(sentence(text, &["traffic_moved_basis_points"]));
+    let value = |weights: &[u32]| {
+        let parts =
+            weights.iter().zip(&allocation.posteriors).map(|(weight, own)| f64::from(*weight) * own.mean());
+        parts.sum::<f64>() / f64::from(WHOLE)
+    };
+    let (before, after) = (value(&inputs.weights), value(&allocation.weights));
+    let alternative = |weights: &[u32], reason: &str| v1::Alternative {
+        weights: weights.to_vec(),
+        reason: reason.to_owned(),
+    };
+    Ok(v1::Decision {
+        action: v1::decision::Action::Reallocate as i32,
+        weights_before: inputs.weights.clone(),
+        weights_after: allocation.weights.clone(),
+        statistics,
+        thresholds: vec![number("interval_alpha", share(INTERVAL_ALPHA, inputs))],
+        alternatives: vec![
+            alternative(
+                &allocation.unbounded,
+                "each variant's probability of being best, before exploration and bounds",
+            ),
+            alternative(&inputs.weights, "keep the current weights"),
+        ],
+        expected_effect: (before != 0.0).then(|| number("expected_effect", (after - before) / before.abs())),
+        traffic_moved_basis_points: allocation.moved,
+        narrative,
+        reason: "probability of being best changed".to_owned(),
+        ..common(inputs)
+    })
+}
+
+/// States that a bandit follows recent users, and may therefore depart from the result, which counts all of them.
+pub(crate) fn state_drift(inputs: &v1::DecisionInputs, beliefs: &Beliefs, decision: &mut v1::Decision) {
+    if beliefs.drift >= NOTABLE_DRIFT && has_current_rules(inputs) {
+        let text = format!(
+            "Recent users favor another variant than earlier ones did (drift), so they alone decide {:.0}% of this \
+             probability. The result counts all users, and can differ.",
+            100.0 * beliefs.drift
+        );
+        decision.statistics.push(number("drift_weight", beliefs.drift));
+        decision.narrative.push(sentence(text, &["drift_weight"]));
     }
 }

@@ -11,11 +11,11 @@ use crate::assessment::Assessment;
 use crate::error::InputError;
 use crate::inputs::configuration;
 use crate::policies::evidence::Evidence;
-use crate::policies::{bandit, engine, promotion, ramp};
-use crate::records::ENGINE;
+use crate::policies::{balanced, bandit, ending, engine, promotion, ramp};
+use crate::records::{ENGINE, SECOND_ENGINE};
 use crate::retired::thompson::{self, Verdict};
 use crate::retired::{self, guardrail, record, verdict, winner};
-use crate::rules;
+use crate::{harms, rules};
 
 /// The version whose results weighted cohorts by their inverse variance.
 const FIRST_ENGINE: &str = "featureops-decision/1";
@@ -75,7 +75,7 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
     if inputs.strata.is_empty() {
         return Err(Unavailable::NoInputs);
     }
-    if ![ENGINE, FIRST_ENGINE].contains(&recorded.engine.as_str()) {
+    if ![ENGINE, SECOND_ENGINE, FIRST_ENGINE].contains(&recorded.engine.as_str()) {
         return Err(Unavailable::Engine(recorded.engine.clone()));
     }
     let recomputed = match recorded.policy.as_str() {
@@ -83,13 +83,15 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
             Verdict::Move(allocation) => record::reallocation(inputs, &allocation)?,
             Verdict::Stay(..) => return Err(Unavailable::NoAction),
         },
-        retired::ramp::POLICY => match rules::ramp_verdict(inputs)? {
+        ramp::POLICY | retired::ramp::POLICY => match rules::ramp_verdict(inputs)? {
             ramp::Verdict::Go(climb) => rules::ramp_record(inputs, &climb)?,
             ramp::Verdict::Wait(_) => return Err(Unavailable::NoAction),
         },
         guardrail::POLICY => record::trip(inputs, &guardrail::trip(inputs)?.ok_or(Unavailable::NoAction)?),
         winner::POLICY => record::promotion(inputs, &winner::winner(inputs)?.ok_or(Unavailable::NoAction)?)?,
-        guardrail::SECOND_POLICY => {
+        balanced::POLICY => balanced::decide(inputs, &rules::judge(inputs)?)?.ok_or(Unavailable::NoAction)?,
+        ending::POLICY => ending::decide(inputs, &rules::judge(inputs)?).ok_or(Unavailable::NoAction)?,
+        harms::POLICY | guardrail::SECOND_POLICY => {
             rules::trip(inputs, &rules::harms(inputs)?).ok_or(Unavailable::NoAction)?
         }
         bandit::POLICY => {

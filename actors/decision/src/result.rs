@@ -10,6 +10,7 @@
 
 pub(crate) mod breaches;
 pub(crate) mod findings;
+pub(crate) mod margin;
 mod ruling;
 mod scorecard;
 pub(crate) mod table;
@@ -29,10 +30,10 @@ use crate::assessment::Assessment;
 use crate::beliefs::beliefs;
 use crate::confidence::planned;
 use crate::error::InputError;
-use crate::estimator::interval::Test;
+use crate::estimator::interval::{Look, Margin, Test};
 use crate::estimator::{Estimate, estimate};
 use crate::harms::Guardrails;
-use crate::inputs::{is_from_history, result_inputs};
+use crate::inputs::{is_from_history, last_look, result_inputs};
 use crate::moments::metric_of;
 use crate::sums::{self, followed, users, users_of};
 use findings::{Context, dominated};
@@ -57,9 +58,14 @@ pub struct Judgement {
     pub guardrails_complete_ms: Option<i64>,
     /// Metrics that look worse under the winner, though not significantly. An automatic promotion waits for them.
     pub doubtful: Vec<String>,
+    /// The primary metric and guardrails whose events arrive by loads, if the last load is overdue.
+    pub stopped_loads: Vec<String>,
+    /// Open guardrails whose window has passed, and whose events have not been loaded up to its end.
+    pub awaited_loads: Vec<String>,
     /// By variant: the other metrics that are significantly worse, also on an early reading.
     pub(crate) harmed: Vec<Vec<usize>>,
     board: Scorecard,
+    sums: Vec<MetricSums>,
 }
 
 impl Scorecard {
@@ -92,11 +98,14 @@ pub(crate) fn judge(
     let history = result_inputs(inputs).and_then(|own| own.history.as_ref()).filter(|_| from_history);
     let read_ms = if from_history { history.map_or(0, |own| own.time_ms) } else { inputs.log_time_ms };
     let variants = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    let test =
+        Test::new(context.tuned_users.unwrap_or_else(|| tuned_users(inputs) as f64), inputs.arms.len());
+    let test = Test { alpha: context.alpha.unwrap_or(test.alpha), ..test };
     let mut board = Scorecard::new(
         variants,
         &sums,
         FollowUp::of(inputs, read_ms).map(|own| (own, method.shortening)),
-        tuned_users(inputs) as f64,
+        test,
     );
 
     // The ledger has finer times of enrollment than the history's sums.
@@ -113,6 +122,7 @@ pub(crate) fn judge(
     let mut result = board.message();
     result.set_source(if from_history { Source::History } else { Source::Ledger });
     result.data_time = timestamp_if_set(read_ms);
+    result.last_look_time = last_look(inputs).map(|own| timestamp(own.time_ms));
     result.warnings = findings::warnings(inputs, &sums, context, method.guardrails.estimator);
     result.open_guardrails = open.iter().map(|(metric, _)| metric.metric.clone()).collect();
     if let Some(history) = history {
@@ -133,7 +143,27 @@ pub(crate) fn judge(
     let doubtful = assessment.winner().map(|own| board.doubtful(&sums, own.arm)).unwrap_or_default();
     result.notes.extend(text::doubt(&doubtful));
     let doubtful = doubtful.into_iter().map(|(name, _)| name).collect();
-    Ok(Judgement { result, assessment, guardrails_complete_ms, doubtful, harmed, board })
+    let stopped = sums
+        .iter()
+        .filter(|own| findings::has_stopped_load(inputs, own))
+        .filter_map(|own| own.metric.as_ref());
+    let stopped_loads =
+        stopped.filter(|own| own.role() != Role::Secondary).map(|own| own.metric.clone()).collect();
+    let is_due = guardrails_complete_ms.is_some_and(|ms| ms <= inputs.log_time_ms);
+    let is_loaded = |own: &&MetricSums| is_due && own.loaded_ms != 0;
+    let awaited = sums.iter().filter(is_loaded).filter_map(|own| open_guardrail(own, running?));
+    let awaited_loads = awaited.map(|(metric, _)| metric.metric.clone()).collect();
+    Ok(Judgement {
+        result,
+        assessment,
+        guardrails_complete_ms,
+        doubtful,
+        stopped_loads,
+        awaited_loads,
+        harmed,
+        board,
+        sums,
+    })
 }
 
 /// A guardrail whose window too few users have completed, with the minutes that they need.
@@ -146,13 +176,13 @@ fn open_guardrail(sums: &MetricSums, follow_up: FollowUp) -> Option<(&ResultMetr
 /// Compares all of a metric's groups. `tuned_users` is over all variants.
 #[must_use]
 pub fn table(variants: &[String], sums: &MetricSums, tuned_users: f64) -> MetricResult {
-    Row::new(variants, sums, 0, Test { tuned_users, variants: variants.len(), unseen: 0.0 }).result
+    Row::new(variants, sums, 0, Test::new(tuned_users, variants.len())).result
 }
 
 /// The result of a comparison that decides nothing, such as a holdout's. The first metric is the primary one.
 #[must_use]
 pub fn exploratory(variants: &[String], metrics: &[MetricSums], tuned_users: f64) -> ExperimentResult {
-    let board = Scorecard::new(variants.to_vec(), metrics, None, tuned_users);
+    let board = Scorecard::new(variants.to_vec(), metrics, None, Test::new(tuned_users, variants.len()));
     let mut result = board.message();
     result.set_source(Source::History);
     result.warnings = metrics.iter().filter_map(|own| dominated(variants, own)).map(findings::note).collect();
@@ -226,14 +256,18 @@ impl Judgement {
         60_000 * i64::from(early.map_or(self.board.counted.minutes, |own| own.full().unwrap_or(0)))
     }
 
-    /// The smallest lift that so many counted users would detect with 80% power, in the best-measured treatment.
+    /// The smallest lift that so many counted users would detect with 80% power, in the best-measured treatment. With a
+    /// duration, it is that of the last look.
     #[must_use]
     pub fn detectable(&self, users: f64) -> Option<f64> {
         let (row, growth) = (self.board.rows.first()?, users / self.result.users as f64);
         // Until the tuning is set, it will be about twice the users who count.
         let is_untuned = self.board.counted.is_early() && self.result.tuned_users == planned(0);
-        let test =
+        let mut test =
             Test { tuned_users: if is_untuned { 2.0 * users } else { row.test.tuned_users }, ..row.test };
+        if self.board.follow_up.is_some_and(|own| own.close_ms.is_some()) {
+            (test.look, test.margin) = (Look::Last, Margin::NONE);
+        }
         row.compared
             .iter()
             .flatten()
@@ -255,6 +289,31 @@ impl Judgement {
         self.assessment.is_held(1) || (self.board.follow_up.is_some() && is_worse(self.everyone()))
     }
 
+    /// When the last look of an experiment with a duration is due, until it is recorded.
+    #[must_use]
+    pub fn last_look_ms(&self) -> Option<i64> {
+        let own = self.board.follow_up.filter(|own| own.look == Look::Interim && !own.has_ended)?;
+        Some(own.close_ms? + 60_000 * i64::from(own.full().unwrap_or(0)))
+    }
+
+    /// Whether half of the enrolled users have completed the primary metric's window.
+    pub(crate) fn is_half_complete(&self) -> bool {
+        let full = self.board.follow_up.and_then(|own| own.full());
+        !self.board.counted.is_early() && users::is_half(&self.board.primary, full.unwrap_or(0))
+    }
+
+    /// The primary metric's events of control and a treatment, among the users who count.
+    pub(crate) fn events(&self, arm: usize) -> u64 {
+        let groups = followed(&self.board.primary, self.board.counted.minutes);
+        let cells = groups.iter().flat_map(|group| [group.cells.first(), group.cells.get(arm)]).flatten();
+        cells.fold(0, |sum, cell| sum.saturating_add(cell.events))
+    }
+
+    /// Whether another metric looks worse under the variant, even if not significantly.
+    pub(crate) fn is_doubtful(&self, arm: usize) -> bool {
+        !self.board.doubtful(&self.sums, arm).is_empty()
+    }
+
     pub(crate) fn reading_of(&self, arm: usize) -> Reading {
         let own = arm.checked_sub(1).and_then(|at| self.result.variants.get(at));
         own.map_or(Reading::Unspecified, v1::VariantResult::reading)
@@ -267,12 +326,12 @@ impl Judgement {
 
     /// The primary metric among everyone so far.
     pub(crate) fn everyone(&self) -> Row {
-        Row::new(&self.board.variants, &self.board.primary, 0, self.board.test)
+        Row::new(&self.board.variants, &self.board.primary, 0, self.board.primary_test)
     }
 
     /// The same among the users who have had time to convert, if the variants convert at different speeds.
     pub(crate) fn unbiased(&self) -> Option<Row> {
-        let Scorecard { variants, primary, follow_up, test, .. } = &self.board;
+        let Scorecard { variants, primary, follow_up, primary_test: test, .. } = &self.board;
         Some(Row::new(variants, primary, follow_up.as_ref()?.unbiased(primary)?, *test))
     }
 

@@ -6,11 +6,12 @@ use crate::assessment::Assessment;
 use crate::beliefs::Beliefs;
 use crate::error::InputError;
 use crate::guardrails::Judgement as GuardrailJudgement;
-use crate::harms::Harm;
+use crate::harms::{GUARDRAILS, Harm};
+use crate::inputs::has_current_rules;
 use crate::means::Estimator;
 use crate::policies::evidence::{Evidence, Hold};
-use crate::policies::{bandit, promotion, ramp, search, trip};
-use crate::records::Recorder;
+use crate::policies::{bandit, contextual, promotion, ramp, search, trip};
+use crate::records::{self, Recorder};
 use crate::result::findings::Context;
 use crate::result::{self, Judgement, Method};
 use crate::retired;
@@ -23,6 +24,14 @@ pub(crate) struct Rules {
     lifts: fn(&v1::DecisionInputs) -> Result<Vec<v1::PolicyLift>, InputError>,
 }
 
+const CURRENT: Rules = Rules {
+    estimator: GUARDRAILS.estimator,
+    method: Method { guardrails: GUARDRAILS, shortening: result::margin::shorten },
+    reallocation: records::reallocation,
+    ramp_step: ramp::record,
+    lifts: contextual::lifts,
+};
+
 /// Of experiments that started below feature level 7.
 const RETIRED: Rules = Rules {
     estimator: retired::inverse_variance::ESTIMATOR,
@@ -33,8 +42,8 @@ const RETIRED: Rules = Rules {
 };
 
 impl Rules {
-    pub fn of(_inputs: &v1::DecisionInputs) -> &'static Self {
-        &RETIRED
+    pub fn of(inputs: &v1::DecisionInputs) -> &'static Self {
+        if has_current_rules(inputs) { &CURRENT } else { &RETIRED }
     }
 }
 

@@ -7,14 +7,17 @@ use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsCell, SumsGroup};
 use crate::covariates::checked;
 use crate::error::InputError;
 use crate::guardrails::LIMIT_BASIS_POINTS;
-use crate::inputs::{age, follow_up, is_from_history, is_non_negative, result_inputs};
+use crate::inputs::{
+    age, follow_up, has_current_rules, is_from_history, is_non_negative, last_look, result_inputs,
+};
 use crate::moments::{ARMS_MAX, centred, metric_of, pair_of, power_of_ten, slot, spread};
 use crate::weights::WHOLE;
 
 /// Without a record of the weights, a variant that got none of so many users is taken to have had no weight.
 const CLOSED_USERS: u64 = 100;
 
-/// Each metric's sums from the phase's source, the primary metric first.
+/// Each metric's sums from the phase's source, the primary metric first. After a last look, that metric has the sums
+/// that were recorded then.
 pub(crate) fn of_result(inputs: &v1::DecisionInputs) -> Result<Vec<MetricSums>, InputError> {
     metric_of(inputs, v1::Role::Primary)?;
     let mut metrics = result_inputs(inputs).map(|own| own.metrics.clone()).unwrap_or_default();
@@ -36,7 +39,21 @@ pub(crate) fn of_result(inputs: &v1::DecisionInputs) -> Result<Vec<MetricSums>, 
         };
         Ok(MetricSums { metric: Some(metric), ..found })
     };
-    metrics.into_iter().map(of).collect()
+    let mut all: Vec<MetricSums> = metrics.into_iter().map(of).collect::<Result<_, _>>()?;
+    if let Some((last, primary)) = last_look(inputs).zip(all.first_mut()) {
+        *primary = match &last.sums {
+            Some(sums) => sums.clone(),
+            None => {
+                let then = v1::DecisionInputs { strata: last.strata.clone(), ..inputs.clone() };
+                of_ledger(
+                    &then,
+                    metric_of(inputs, v1::Role::Primary)?,
+                    primary.metric.clone().unwrap_or_default(),
+                )?
+            }
+        };
+    }
+    Ok(all)
 }
 
 pub(crate) fn followed(sums: &MetricSums, minutes: u32) -> Vec<&SumsGroup> {
@@ -191,7 +208,9 @@ fn cell(
     }
     if input.role() == v1::Role::Primary {
         cell.events = arm.primary_events;
-        cell.by_age = arm.primary_by_age.iter().map(|weight| *weight as f64).collect();
+        // Older rules use only the bins' shares, whose bits must stay.
+        let one = columns.first().filter(|_| has_current_rules(inputs)).map_or(1.0, |(_, scale)| *scale);
+        cell.by_age = arm.primary_by_age.iter().map(|weight| *weight as f64 / one).collect();
     }
     Ok(cell)
 }

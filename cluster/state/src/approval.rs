@@ -146,6 +146,7 @@ impl State {
         };
         match decision.action() {
             Action::Trip => true,
+            Action::Stop => false,
             Action::Reallocate | Action::Unspecified => {
                 decision.guard.as_ref().is_some_and(|guard| !guard.advance)
             }

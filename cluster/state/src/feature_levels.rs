@@ -14,18 +14,18 @@
 
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{RaiseLevel, Refusal};
-use featureops_proto::v1::{Metric, Token, token::Role};
+use featureops_proto::v1::{Metric, Token, decision::Action, token::Role};
 use featureops_proto::{ErrorCode, log};
 
 use crate::members::MAX_MEMBERS;
-use crate::optimizer::PHASES_LEVEL;
+use crate::optimizer::{AUTOPILOT_LEVEL, PHASES_LEVEL};
 use crate::store::STORE_LEVEL;
 use crate::{State, changes};
 
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
@@ -39,7 +39,7 @@ const OPERATOR_LEVEL: u32 = 4;
 const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 6] = [
+pub const FEATURE_LEVELS: [(u32, &str); 7] = [
     (FIRST_FEATURE_LEVEL, "flags, experiments and the cluster"),
     (
         2,
@@ -72,12 +72,27 @@ pub const FEATURE_LEVELS: [(u32, &str); 6] = [
          roles per environment; promotions copy segments; every way to raise exposure needs approval; \
          rollouts; guardrails by route and on Prometheus queries; guarded ramps wait for evidence; traces are joined across nodes",
     ),
+    (
+        7,
+        "guardrails, ramps and bandits of new experiments use the result's estimator; the margin for late conversions follows \
+         the data; the autopilot and campaigns keep control level with the leader and drop hopeless variants; experiments can \
+         have a duration, and end without a winner",
+    ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 fn needed(kind: &C) -> u32 {
     match kind {
         _ if changes::needs_strict_level(kind) => changes::STRICT_LEVEL,
+        C::CreateExperiment(log::CreateExperiment { experiment: Some(experiment) })
+        | C::UpdateExperiment(log::UpdateExperiment { experiment: Some(experiment), .. })
+            if experiment.duration_seconds != 0 || crate::policies::is_balanced(experiment) =>
+        {
+            AUTOPILOT_LEVEL
+        }
+        C::SubmitDecision(submit) if submit.decision.iter().any(|own| own.action() == Action::Stop) => {
+            AUTOPILOT_LEVEL
+        }
         C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => crate::results::LEVEL,
         C::StartRollout(_) | C::ChangeRollout(_) => crate::rollouts::LEVEL,
         C::SetMetric(set) if set.metric.iter().any(|metric| metric.cap_quantile != 0.0) => {

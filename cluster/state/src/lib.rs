@@ -29,6 +29,7 @@ pub mod connectors;
 mod covariates;
 mod decisions;
 mod dimensions;
+mod duration;
 mod effect;
 mod enrollments;
 mod environments;
@@ -102,6 +103,8 @@ pub use ledger::{Group, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, SERIES_HOURS, Serie
 pub use ledger_view::{LedgerUsage, PeriodView, SampleView, SeriesView};
 pub use members::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 pub use nesting::SKIPPED_ENTRY_FIELD;
+#[doc(hidden)]
+pub use optimizer::AUTOPILOT_LEVEL;
 pub use optimizer::{control_floor, min_duration_seconds};
 pub use policies::{ContextLog, LoggedUser};
 pub use producers::{is_node_producer, node_producer};

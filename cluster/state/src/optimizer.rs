@@ -13,6 +13,7 @@ use prost::Message as _;
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::apply::refuse;
+use crate::duration::{is_closed_early, planned_close_ms};
 use crate::oversight::ActionClass;
 use crate::state::{Frozen, key};
 
@@ -22,6 +23,9 @@ const RULES_VERSION: u32 = 2;
 /// The feature level that adds salts, phases and verdicts on complete windows.
 pub const PHASES_LEVEL: u32 = 5;
 const PHASES_RULES_VERSION: u32 = 3;
+/// The feature level that adds the balanced allocation, durations, and one estimator for all decisions.
+pub const AUTOPILOT_LEVEL: u32 = 7;
+const AUTOPILOT_RULES_VERSION: u32 = 4;
 /// The default minimum duration. Only an explicit one below it shortens follow-up.
 const WEEK_SECONDS: i64 = 7 * DAY_SECONDS;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;
@@ -146,6 +150,7 @@ impl State {
     #[must_use]
     pub fn rules_version(&self) -> u32 {
         match self.feature_level() {
+            AUTOPILOT_LEVEL.. => AUTOPILOT_RULES_VERSION,
             PHASES_LEVEL.. => PHASES_RULES_VERSION,
             LEVEL.. => RULES_VERSION,
             _ => 0,
@@ -229,6 +234,9 @@ impl State {
         let Some(optimizer) = &mut record.optimizer else { return };
         optimizer.last_reallocation_ms = now_ms;
         optimizer.confirmation = None;
+        if matches!(cause, Cause::Person | Cause::Generation) {
+            optimizer.policy_state.iter_mut().for_each(|state| state.dropped_arms.clear());
+        }
         match cause {
             Cause::Policy => {}
             Cause::Confirmation(variant) => {
@@ -237,7 +245,7 @@ impl State {
             Cause::Person => {
                 (optimizer.override_runs, optimizer.override_minute) = (record.runs.clone(), minute)
             }
-            Cause::Generation => optimizer.tripped_variant.clear(),
+            Cause::Generation => (optimizer.tripped_variant, optimizer.last_look) = (String::new(), None),
         }
         let (Some(record), Some(ledger)) = (self.experiments.get(&number), self.ledgers.get_mut(&number))
         else {
@@ -254,7 +262,7 @@ impl State {
     }
 
     /// A promotion gives a variant all traffic, so an environment's budget for new variants leaves it to a person.
-    fn auto_promotes(&self, record: &ExperimentRecord) -> bool {
+    pub(crate) fn auto_promotes(&self, record: &ExperimentRecord) -> bool {
         let Some(definition) = &record.definition else { return false };
         let flag = key(&record.environment, &definition.flag);
         let budget =
@@ -297,7 +305,13 @@ impl State {
     ) -> Option<OptimizerInputs> {
         let optimizer = record.optimizer.as_ref()?;
         let (earliest_promotion_ms, confirmation_ms) = schedule(record);
+        let rules_version = record.definition.as_ref()?.rules_version;
         Some(OptimizerInputs {
+            rules_version: if rules_version >= AUTOPILOT_RULES_VERSION { rules_version } else { 0 },
+            in_campaign: optimizer.in_campaign,
+            planned_close_ms: planned_close_ms(record).unwrap_or(0),
+            closed_early: is_closed_early(record),
+            last_look: optimizer.last_look.clone(),
             bandit: record.definition.as_ref()?.bandit.clone(),
             policy_state: optimizer.policy_state.as_ref().map(crate::policies::without_model),
             auto_promote: self.auto_promotes(record),

@@ -108,6 +108,7 @@ impl Resource for HistorySums {
         if let Some(ledger) = number_of(id).and_then(|number| state.ledgers.get_mut(&number)) {
             ledger.dirty = true;
         }
+        number_of(id).into_iter().for_each(|number| state.take_last_look(number));
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::compare::{Line, lines};
 use super::hygiene::{hygiene, json_of};
 use super::tester::Tester;
-use super::verdict::{Verdict, decide};
+use super::verdict::{Verdict, decide, reading};
 use super::{Method, Options};
 use crate::InputError;
 use crate::input::{Layout, Read};
@@ -127,6 +127,12 @@ impl<'a> Report<'a> {
                 "p_value": own.test.p_value, "adjusted_p_value": own.adjusted_p,
             })
         };
+        let decision = |verdict: &Verdict| {
+            let mut fields = verdict.json();
+            let reading = json!(reading(self, &verdict.arm));
+            fields.as_object_mut().map(|own| own.insert("reading".to_owned(), reading));
+            fields
+        };
         json!({
             "method": method_word(self.method), "alpha": self.alpha, "mde": self.mde, "horizon": self.horizon, "rows": self.rows,
             "arms": self.arms.iter().map(|(arm, units)| json!({ "arm": arm, "units": units })).collect::<Vec<_>>(),
@@ -139,7 +145,7 @@ impl<'a> Report<'a> {
                 "differences": self.differences.iter().map(difference).collect::<Vec<_>>(),
             },
             "hygiene": self.hygiene.iter().map(json_of).collect::<Vec<_>>(),
-            "decisions": self.verdicts.iter().map(Verdict::json).collect::<Vec<_>>(),
+            "decisions": self.verdicts.iter().map(decision).collect::<Vec<_>>(),
         })
     }
 }

@@ -1,10 +1,11 @@
-//! What to do with each arm, in sentences that carry their numbers. The first metric is the primary one; the criteria are
-//! `featureops_decision`'s (`analysis/ruling.rs`).
+//! What to do with each arm, in sentences that carry their numbers. The first metric is the primary one; the ruling is
+//! that of live experiments.
 
 mod automatic;
 
 pub use automatic::Automatic;
-use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed, rule};
+use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed, explain};
+use featureops_decision::internal::ruling::{Facts, Outcome, rule};
 use featureops_decision::verdict::ArmVerdict;
 use serde_json::{Value, json};
 
@@ -102,7 +103,7 @@ pub(crate) fn decide_with(
     // The first metric is the primary one.
     let primaries = all.iter().filter_map(|(_, lines)| Some((*lines.first()?, lines)));
     let shipped: Vec<&Line<'_>> = primaries
-        .filter(|(primary, lines)| ruling(report, primary, &guards(lines), None) == Ruling::Better)
+        .filter(|(primary, lines)| outcome(report, primary, lines) == Outcome::Better)
         .map(|(primary, _)| primary)
         .collect();
     let own = |index: usize| automatic.and_then(|automatic| Some((automatic, automatic.of_arm(index)?)));
@@ -159,9 +160,7 @@ fn verdict(
     let mut sentences = Vec::new();
     let decision = lines.first().map_or("blocked", |primary| {
         let rival = rival(primary, shipped, tester);
-        decision(report, primary, &guards(lines), rival.as_ref(), &mut |text, ids| {
-            sentences.push(sentence(text, ids))
-        })
+        decision(report, primary, lines, rival.as_ref(), &mut |text, ids| sentences.push(sentence(text, ids)))
     });
     let tested = Headline { decision, sentences, notes: Vec::new(), is_tested: true };
     let Headline { decision, mut sentences, notes, is_tested } = match automatic {
@@ -175,14 +174,6 @@ fn verdict(
         return Verdict { arm: arm.to_owned(), decision, sentences };
     };
     let mut say = |text: String, statistics: &[&str]| sentences.push(sentence(text, statistics));
-    let worse = |line: &&&Line<'_>| line.direction() < 0 && line.believed && line.metric.guardrail.is_none();
-    if let ("ship", Some(worse)) = (decision, lines.iter().skip(1).find(worse)) {
-        let text = format!(
-            "But {0} got worse, and the change is significant. If that matters, add --guardrail {0}=MARGIN.",
-            worse.metric.name
-        );
-        say(text, &[&worse.id()]);
-    }
     // Why nothing can be told of the primary metric stands in the decision, when that is to wait.
     let said = is_tested && decision == "keep_running" && primary.absolute.is_err();
     let told = lines.iter().skip(usize::from(said));
@@ -222,43 +213,94 @@ fn verdict(
     Verdict { arm: arm.to_owned(), decision, sentences }
 }
 
+/// The first metric other than the primary one that is significantly worse, unless it is known to be within its margin.
+fn harmed<'a, 'b>(lines: &[&'b Line<'a>]) -> Option<&'b Line<'a>> {
+    let is_harmed = |line: &&Line<'_>| match line.metric.guardrail {
+        Some(_) => !line.guard.is_some_and(|guard| guard.kept),
+        None => line.believed,
+    };
+    lines.iter().skip(1).copied().filter(|line| line.direction() < 0).find(is_harmed)
+}
+
+/// Whether a guardrail is significantly worse, by more than its margin.
+fn is_breached(line: &Line<'_>) -> bool {
+    let size = line.relative.as_ref().map_or(f64::INFINITY, |own| own.estimate().abs());
+    line.direction() < 0 && line.metric.guardrail.is_some_and(|margin| size > margin)
+}
+
+/// The ruling that a live experiment has too. `lines` are the arm's, and begin with `primary`.
+fn outcome(report: &Report<'_>, primary: &Line<'_>, lines: &[&Line<'_>]) -> Outcome {
+    let mut facts = Facts::default();
+    facts.is_blocked = report.blocked(Some(primary.arm)).is_some();
+    // A live guardrail acts on doubtful data, because users are being harmed. A file has no such hurry.
+    facts.breaches_guardrail = !facts.is_blocked && lines.iter().any(|line| is_breached(line));
+    facts.primary = Some(primary.direction().min(i8::from(believed_among_arms(report, primary))));
+    facts.harms_another_metric = harmed(lines).is_some();
+    facts.awaits_guardrail = guards(lines).iter().any(|line| !line.guard.is_some_and(|guard| guard.kept));
+    rule(&facts)
+}
+
+/// An arm's outcome, as a live result's `reading` names it.
+pub(crate) fn reading(report: &Report<'_>, arm: &str) -> &'static str {
+    let lines: Vec<&Line<'_>> =
+        report.lines.iter().filter(|line| line.segment.is_none() && line.arm == arm).collect();
+    match lines.first().map_or(Outcome::Blocked, |primary| outcome(report, primary, &lines)) {
+        Outcome::Blocked => "blocked",
+        Outcome::Harmful | Outcome::Worse => "worse",
+        Outcome::Mixed => "mixed",
+        Outcome::Better | Outcome::Uncleared => "better",
+        _ => "inconclusive",
+    }
+}
+
 fn ruling(
     report: &Report<'_>,
-    primary: &Line<'_>,
+    (primary, outcome): (&Line<'_>, Outcome),
     guards: &[&Line<'_>],
     rival: Option<&Rival<'_>>,
 ) -> Ruling {
     let guarded = |line: &&Line<'_>| Guarded {
-        direction: line.direction(),
+        direction: -i8::from(is_breached(line)),
         kept: line.guard.is_some_and(|guard| guard.kept),
     };
     let units = primary.control_units + primary.treatment_units;
     let reached = report.horizon.is_some_and(|horizon| units >= horizon as f64);
-    rule(&Evidence {
-        blocked: report.blocked(Some(primary.arm)).is_some(),
+    let evidence = Evidence {
+        blocked: outcome == Outcome::Blocked,
         primary: primary.direction(),
         believed: believed_among_arms(report, primary),
         beaten: rival.is_some_and(|rival| rival.clearly && !rival.leads),
         guards: &guards.iter().map(guarded).collect::<Vec<_>>(),
         power: primary.power.map(|(power, _)| power),
         exhausted: report.over || (reached && report.method != Method::Sequential),
-    })
+    };
+    explain(outcome, &evidence)
 }
 
 fn decision(
     report: &Report<'_>,
     primary: &Line<'_>,
-    guards: &[&Line<'_>],
+    lines: &[&Line<'_>],
     rival: Option<&Rival<'_>>,
     say: &mut impl FnMut(String, &[&str]),
 ) -> &'static str {
+    let (guards, outcome) = (&guards(lines), outcome(report, primary, lines));
     let wait = if report.over { "Undecided" } else { "Keep running" };
     let name = |line: &Line<'_>| line.metric.name.clone();
     let guard = |at: usize| guards.get(at).map(|line| (name(line), line.id())).unwrap_or_default();
     let (own, id) = (name(primary), primary.id());
     let matters = format!("{}%", digits(report.mde * 100.0, 3));
     let power = format!("{:.0}%", primary.power.map_or(0.0, |(power, _)| power * 100.0));
-    match ruling(report, primary, guards, rival) {
+    if let (Outcome::Mixed, Some(worse)) = (outcome, harmed(lines)) {
+        let text = format!(
+            "Mixed result: {own} is significantly better, but {} is significantly worse. Decide whether the gain is worth \
+             the harm.",
+            name(worse)
+        );
+        say(text, &[&id, &worse.id()]);
+        return "keep_running";
+    }
+    match ruling(report, (primary, outcome), guards, rival) {
         Ruling::Blocked => {
             if let Some(finding) = report.blocked(Some(primary.arm)) {
                 say(format!("Blocked: {}.", finding.text), &[finding.id]);

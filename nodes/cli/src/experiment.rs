@@ -179,6 +179,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
                 if let Some(levels) = levels {
                     progress(&format!("while it runs: {}", super::autonomy::levels_text(&levels)));
                 }
+                crate::metric::state_goal(session, &started.primary_metric).await;
             }
             Ok(())
         }

@@ -415,6 +415,19 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
     })
 }
 
+/// Says which way a metric is better, when something starts to optimize it.
+pub(crate) async fn state_goal(session: &Session, key: &str) {
+    let Ok(name) = session.name(featureops_proto::Collection::Metrics, key) else { return };
+    match session.client.read(v1::GetMetricRequest { name }, featureops_api::internal::unary).await {
+        Ok(metric) => {
+            crate::session::progress(&format!("goal: {}", featureops_text::internal::result::goal(&metric)))
+        }
+        Err(_) => {
+            crate::session::progress(&format!("check which way is better with: featureops metric get {key}"))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -46,6 +46,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Incident => ("open", "incident show"),
         item::Kind::RolledBack | item::Kind::Unspecified => ("rolled back", "flag get"),
         item::Kind::Rollout => ("waits", "rollout status"),
+        item::Kind::Experiment => ("waits", "experiment status"),
         item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),
@@ -53,7 +54,9 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::RejectedChange => ("rejected", "change show"),
         item::Kind::FailedChange => ("failed", "change show"),
     };
-    let detail: String = item.detail.chars().take(MAX_DETAIL).collect();
+    // An experiment's summary says what is wrong, and its detail is too long for a table.
+    let shown = if item.kind() == item::Kind::Experiment { 0 } else { MAX_DETAIL };
+    let detail: String = item.detail.chars().take(shown).collect();
     let environment = item.name.split('/').nth(1).unwrap_or_default();
     [
         environment,

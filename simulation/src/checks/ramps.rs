@@ -11,7 +11,7 @@ use crate::plan::Plan;
 pub fn steps(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     let decisions = seen.settled.iter().flat_map(|(_, settled)| &settled.decisions);
-    for decision in decisions.filter(|decision| decision.policy == "ramp/1") {
+    for decision in decisions.filter(|decision| decision.policy.starts_with("ramp/")) {
         let name = &decision.name;
         let Some(inputs) = &decision.inputs else { continue };
         let [_, weight] = *decision.weights_before.as_slice() else { continue };

@@ -8,6 +8,7 @@ pub mod programme;
 pub mod replay;
 pub mod report;
 pub mod run;
+pub mod scorecard;
 pub mod shrink;
 pub mod sweep;
 

@@ -107,7 +107,7 @@ fn segments_that_an_arm_moves_its_units_between_are_named() {
 }
 
 #[test]
-fn a_winner_that_harms_another_metric_is_told_of() {
+fn a_winner_that_harms_another_metric_is_mixed_and_does_not_ship() {
     let desk = Desk::new();
     let mut text = String::from("arm,won,left\n");
     for unit in 0..8_000_u32 {
@@ -116,8 +116,13 @@ fn a_winner_that_harms_another_metric_is_told_of() {
         writeln!(text, "{arm},{},{}", u8::from(place < won), u8::from(place < left)).unwrap();
     }
     let more = ["--metric", "left=left:proportion", "--lower-is-better", "left"];
-    let (decision, said) = decided(&analyze(&desk, &text, &more), "b");
-    assert!(decision == "ship" && said.contains("But left got worse"), "{decision}: {said}");
+    let report = analyze(&desk, &text, &more);
+    let (decision, said) = decided(&report, "b");
+    assert!(
+        decision == "keep_running" && said.contains("but left is significantly worse"),
+        "{decision}: {said}"
+    );
+    assert_eq!(report["decisions"][0]["reading"], "mixed");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Recommends what to do with an arm. Returns a code; the wording is produced elsewhere.
+//! Why a file's arm has its outcome under the one ruling. Returns a code; the wording is produced elsewhere.
 //!
 //! The first matching row applies:
 //!
@@ -17,6 +17,7 @@
 
 use super::effect::{Effect, Scale};
 use super::multiplicity::{Correction, correct};
+use crate::ruling::{Facts, Outcome};
 
 /// Power at which a null result is informative.
 const ENOUGH_POWER: f64 = 0.8;
@@ -68,26 +69,34 @@ pub enum Ruling {
 /// Returns the first matching ruling.
 #[must_use]
 pub fn rule(evidence: &Evidence<'_>) -> Ruling {
-    if evidence.blocked {
-        return Ruling::Blocked;
-    }
-    if let Some(harmed) = evidence.guards.iter().position(|guard| guard.direction < 0) {
-        return Ruling::Harmed(harmed);
-    }
-    match evidence.primary {
-        -1 => Ruling::Worse,
-        1 if !evidence.believed => Ruling::ByChance,
-        1 => match evidence.guards.iter().position(|guard| !guard.kept) {
-            Some(open) => Ruling::Unguarded(open),
-            None if evidence.beaten => Ruling::Beaten,
-            None => Ruling::Better,
-        },
-        _ => match evidence.power {
-            None => Ruling::Unmeasured,
-            Some(power) if power >= ENOUGH_POWER => Ruling::Powered,
-            Some(_) if evidence.exhausted => Ruling::Exhausted,
-            Some(_) => Ruling::Underpowered,
-        },
+    let harmed = evidence.guards.iter().position(|guard| guard.direction < 0);
+    let facts = Facts {
+        breaches_guardrail: harmed.is_some() && !evidence.blocked,
+        is_blocked: evidence.blocked,
+        primary: Some(if evidence.believed { evidence.primary } else { evidence.primary.min(0) }),
+        awaits_guardrail: evidence.guards.iter().any(|guard| !guard.kept),
+        ..Facts::default()
+    };
+    explain(crate::ruling::rule(&facts), evidence)
+}
+
+/// The reason for an outcome. A mixed result has none here, and is reported as the harm that it is.
+#[must_use]
+#[doc(hidden)]
+pub fn explain(outcome: Outcome, evidence: &Evidence<'_>) -> Ruling {
+    let first = |holds: fn(&Guarded) -> bool| evidence.guards.iter().position(holds).unwrap_or(0);
+    match (outcome, evidence.power) {
+        (Outcome::Blocked, _) => Ruling::Blocked,
+        (Outcome::Harmful | Outcome::Mixed, _) => Ruling::Harmed(first(|guard| guard.direction < 0)),
+        (Outcome::Worse, _) => Ruling::Worse,
+        (Outcome::Uncleared, _) => Ruling::Unguarded(first(|guard| !guard.kept)),
+        (Outcome::Better, _) if evidence.beaten => Ruling::Beaten,
+        (Outcome::Better, _) => Ruling::Better,
+        _ if evidence.primary == 1 => Ruling::ByChance,
+        (_, None) => Ruling::Unmeasured,
+        (_, Some(power)) if power >= ENOUGH_POWER => Ruling::Powered,
+        _ if evidence.exhausted => Ruling::Exhausted,
+        _ => Ruling::Underpowered,
     }
 }
 

@@ -1,12 +1,13 @@
 //! When a round ends without a winner.
 //!
 //! A sample is measured by the standard error of a lift, which reflects both the traffic and the conversion rate. A round
-//! ends when every variant is out, or at its full length. A variant can be out in two ways:
+//! ends when every variant is out, or at its full length. A variant can be out in three ways:
 //!
+//! - *Dropped*: the allocation found it hopeless, as under `--autopilot`.
 //! - *Screened out*: its lead so far is too small to reach a verdict. This is quick, and may rest on an early reading.
 //! - *Futile*: users who have had time to convert rule out the lift that the full round could prove.
 //!
-//! Neither is a verdict, so ending a round never causes a false promotion.
+//! None is a verdict, so ending a round never causes a false promotion.
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment_result::Reading;
@@ -18,7 +19,7 @@ use super::step::Step;
 use super::time::age;
 use super::{results, selection};
 use crate::assessment::{ArmVerdict, USERS_MIN};
-use crate::inputs::{fewest_users, follow_up, is_fresh, variant};
+use crate::inputs::{fewest_users, follow_up, is_dropped, is_fresh, variant};
 use crate::result::Judgement;
 use crate::rules::judge;
 
@@ -118,6 +119,7 @@ impl Review<'_> {
 
     fn is_out(&self, own: &ArmVerdict) -> bool {
         own.verdict == Verdict::Kill
+            || is_dropped(self.inputs, own.arm)
             || self.found.reading_of(own.arm) == Reading::Mixed
             || self.is_screened_out(own.arm)
             || self.is_futile(own.arm)

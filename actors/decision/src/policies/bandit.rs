@@ -11,7 +11,7 @@ use crate::beliefs::Beliefs;
 use crate::error::InputError;
 use crate::number::number;
 use crate::posteriors::SHARPNESS;
-use crate::records::{Allocation, Recorder, sentence};
+use crate::records::{Allocation, Recorder, sentence, state_drift};
 use crate::weights::{Bounds, WHOLE, bounds_of, keep_holdout, moved};
 
 /// Name and version in the records.
@@ -103,6 +103,7 @@ pub(crate) fn decide(
         decision.thresholds.retain(|threshold| threshold.name != own.name);
         decision.thresholds.push(own);
     }
+    state_drift(inputs, beliefs, &mut decision);
     if beliefs.dropped > 0 {
         decision.statistics.push(number("cohorts_dropped", beliefs.dropped as f64));
         let text =

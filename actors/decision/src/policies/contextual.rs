@@ -1,12 +1,19 @@
-//! The traffic split of a contextual bandit.
+//! The traffic split of a contextual bandit, and its lift.
 //!
 //! Users whom a model gives different variants are not comparable. So all of them count in one arm, the last, and the
 //! other arms are a random holdback. Every comparison of arms, including the guardrails, stays randomized.
 
+use featureops_proto::v1;
+
 use super::evidence::{Evidence, Hold, Policy, Proposal};
 use crate::assessment::USERS_MIN;
+use crate::confidence::planned_for_pair;
 use crate::error::InputError;
-use crate::inputs::{users, variant};
+use crate::estimator::interval::Test;
+use crate::estimator::{Accumulator, estimate};
+use crate::inputs::{direction, users, variant};
+use crate::moments::metric_of;
+use crate::sums;
 use crate::weights::WHOLE;
 
 const HOLDBACK: f64 = 0.1;
@@ -60,4 +67,35 @@ fn check_ready(evidence: &Evidence<'_>) -> Result<(), Hold> {
             harm.metric
         )))
     })
+}
+
+/// The personalized arm against the whole holdback, then against each variant. Groups with too few users are left out.
+pub(crate) fn lifts(inputs: &v1::DecisionInputs) -> Result<Vec<v1::PolicyLift>, InputError> {
+    let primary = metric_of(inputs, v1::Role::Primary)?;
+    let (all, last) = (sums::of_ledger(inputs, primary, sums::metric(primary))?, inputs.arms.len() - 1);
+    let mut merged = all.clone();
+    for group in &mut merged.groups {
+        let mut holdback = Accumulator::default();
+        group.cells.drain(..last).for_each(|cell| holdback.merge(&(&cell).into()));
+        group.cells.insert(0, holdback.cell());
+        group.closed_variants = (group.closed_variants >> last & 1) << 1;
+    }
+    let test = Test::new(planned_for_pair(inputs.planned_units, inputs.arms.len()), 2);
+    let lift = |baseline: String, own: &v1::MetricSums, pair: [usize; 2]| {
+        let found = estimate(own, &sums::followed(own, 0), pair)?;
+        let tested = test
+            .of(&found, &found.effect)
+            .filter(|_| found.users.iter().all(|own| *own >= USERS_MIN as f64))?;
+        let ([baseline_mean, _], (lower, upper)) = (found.means, tested.difference);
+        let difference = Some(v1::PolicyInterval { value: found.effect.estimate, lower, upper });
+        Some(v1::PolicyLift {
+            baseline,
+            baseline_mean,
+            difference,
+            proven: tested.side() == direction(inputs),
+        })
+    };
+    let singles =
+        (0..last).filter_map(|arm| lift(format!("always {}", variant(inputs, arm)), &all, [arm, last]));
+    Ok(lift("holdback".to_owned(), &merged, [0, 1]).into_iter().chain(singles).collect())
 }

@@ -4,7 +4,7 @@ use featureops_proto::v1;
 use featureops_proto::v1::bandit_settings::Algorithm;
 
 use super::evidence::{Evidence, Hold, Policy};
-use super::{bandit, contextual, greedy, sampling, search};
+use super::{balanced, bandit, contextual, greedy, sampling, search};
 use crate::records::Recorder;
 use crate::weights::moved;
 
@@ -16,6 +16,7 @@ const MOVE_MIN_BASIS_POINTS: u32 = 100;
 pub fn policy(algorithm: Algorithm) -> &'static dyn Policy {
     match algorithm {
         Algorithm::Unspecified => &sampling::Thompson,
+        Algorithm::Balanced => &balanced::Balanced,
         Algorithm::TopTwo => &sampling::TopTwo,
         Algorithm::Ucb1 => &greedy::Ucb::Hoeffding,
         Algorithm::KlUcb => &greedy::Ucb::KullbackLeibler,

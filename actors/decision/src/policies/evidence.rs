@@ -9,7 +9,7 @@ use crate::beliefs::Beliefs;
 use crate::error::InputError;
 use crate::inputs::configuration;
 use crate::number::number;
-use crate::records::{Allocation, Recorder, sentence};
+use crate::records::{Allocation, Recorder, sentence, state_drift};
 use crate::weights::{Bounds, WHOLE, moved};
 
 const REFIT_MIN_MS: i64 = 3_000;
@@ -165,6 +165,9 @@ impl<'a> Evidence<'a> {
             weights,
         };
         let mut decision = recorder(self.inputs, &allocation)?;
+        if let Some(beliefs) = beliefs {
+            state_drift(self.inputs, beliefs, &mut decision);
+        }
         let version = self.state.version.saturating_add(1);
         decision.statistics.push(number("state_version", f64::from(version)));
         decision.thresholds.retain(|threshold| threshold.name == "interval_alpha");

@@ -2,8 +2,10 @@
 //! version, and a version's arithmetic never changes: a recorded decision either replays to the same bytes or
 //! fails with an error that names the policy.
 
+pub(crate) mod balanced;
 pub(crate) mod bandit;
 pub(crate) mod contextual;
+pub(crate) mod ending;
 pub(crate) mod engine;
 pub(crate) mod evidence;
 pub(crate) mod greedy;

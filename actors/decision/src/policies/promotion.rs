@@ -99,6 +99,9 @@ impl Basis for Judged<'_> {
         if open.is_empty() {
             return (!self.is_fresh).then(|| "the result is being refreshed".to_owned());
         }
+        if !self.found.awaited_loads.is_empty() {
+            return Some(format!("the events of {} must be loaded", self.found.awaited_loads.join(", ")));
+        }
         let until = self.found.guardrails_complete_ms.map(|ms| format!(", at {}", timestamp(ms)));
         Some(format!("users must complete the window of {}{}", open.join(", "), until.unwrap_or_default()))
     }

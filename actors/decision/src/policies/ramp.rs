@@ -1,4 +1,4 @@
-//! Decides whether and when a treatment advances through user-defined weight steps.
+//! `ramp/2`: decides whether and when a treatment advances through user-defined weight steps.
 //!
 //! ```text
 //!   current step: the highest that the treatment's weight reaches
@@ -14,8 +14,15 @@ use featureops_proto::v1;
 
 use crate::error::InputError;
 use crate::guardrails;
+use crate::inputs::variant;
 use crate::means::Estimator;
+use crate::number::number;
+use crate::records::{common, percentage, primary_contrasts, sentence};
+use crate::timing::span;
 use crate::weights::WHOLE;
+
+/// Name and version in the records.
+pub(crate) const POLICY: &str = "ramp/2";
 
 /// A ramp's progress.
 #[derive(Debug, Clone, PartialEq)]
@@ -183,4 +190,70 @@ pub(crate) fn decide(inputs: &v1::DecisionInputs, estimator: Estimator) -> Resul
     }
     let weights = next.map(|next| vec![WHOLE.saturating_sub(next.basis_points), next.basis_points]);
     Ok(Verdict::Go(Box::new(Climb { standing, weights, judgements })))
+}
+
+/// The record of a step, or of the proposed promotion after the last one.
+pub(crate) fn record(inputs: &v1::DecisionInputs, climb: &Climb) -> Result<v1::Decision, InputError> {
+    let (standing, name) = (&climb.standing, variant(inputs, 1));
+    let step = standing.step.map_or(0, |step| step + 1);
+    let hold_seconds =
+        standing.step.and_then(|at| inputs.ramp_steps.get(at)).map_or(0, |own| own.hold_seconds);
+    let treated = |weights: &[u32]| weights.get(1).copied().unwrap_or(0);
+    let (before, after) = (treated(&inputs.weights), climb.weights.as_deref().map_or(WHOLE, treated));
+    let users = format!("exposed_units.{name}");
+    let mut statistics = vec![
+        number("step", step as f64),
+        number("held_seconds", (standing.held_ms / 1_000) as f64),
+        number(&users, standing.units as f64),
+    ];
+    let mut thresholds = vec![
+        number("steps", inputs.ramp_steps.len() as f64),
+        number("held_seconds_min", hold_seconds as f64),
+        number("units_min", standing.units_min as f64),
+    ];
+    let (share, time) = (percentage(before), span(standing.held_ms / 60_000));
+    let text = format!("'{name}' had {share} of traffic for {time}, and has {} users.", standing.units);
+    let mut narrative = vec![sentence(text, &["held_seconds", &users])];
+    for own in &climb.judgements {
+        let [harm, limit] = ["harm", "limit"].map(|kind| format!("{kind}.{}", own.metric));
+        let text = format!(
+            "The guardrail {} is an estimated {:.1}% {} than on control; its limit is {:.1}%.",
+            own.metric,
+            100.0 * own.harm.abs(),
+            if own.harm > 0.0 { "worse" } else { "better" },
+            100.0 * own.limit
+        );
+        narrative.push(sentence(text, &[&harm, &limit]));
+        statistics.push(number(harm, own.harm));
+        thresholds.push(number(limit, own.limit));
+    }
+    primary_contrasts(inputs, &mut statistics)?;
+    narrative.extend(standing.approval.then(|| sentence("A person must approve this step.".to_owned(), &[])));
+    let decision = v1::Decision {
+        policy: POLICY.to_owned(),
+        weights_before: inputs.weights.clone(),
+        statistics,
+        thresholds,
+        narrative,
+        alternatives: vec![v1::Alternative {
+            weights: inputs.weights.clone(),
+            reason: "stay at this step".to_owned(),
+        }],
+        traffic_moved_basis_points: after.saturating_sub(before),
+        ..common(inputs)
+    };
+    Ok(match &climb.weights {
+        Some(weights) => v1::Decision {
+            action: v1::decision::Action::Reallocate as i32,
+            weights_after: weights.clone(),
+            reason: format!("step {} of {}", step + 1, inputs.ramp_steps.len()),
+            ..decision
+        },
+        None => v1::Decision {
+            action: v1::decision::Action::Promote as i32,
+            variant: name.to_owned(),
+            reason: "the ramp's last step was held".to_owned(),
+            ..decision
+        },
+    })
 }

@@ -5,9 +5,9 @@ use featureops_proto::v1;
 use super::evidence::{Evidence, Hold, Policy, Proposal};
 use crate::best::{Posterior, probability_best};
 use crate::cells::{Cell, Table, arm_totals};
-use crate::drift::Views;
+use crate::drift::{NOTABLE_DRIFT, Views};
 use crate::error::InputError;
-use crate::inputs::{direction, follow_up};
+use crate::inputs::{direction, follow_up, has_current_rules};
 use crate::moments::{Scope, metric_of, table};
 use crate::posteriors::{SHARPNESS, conjugate, posteriors};
 
@@ -34,13 +34,18 @@ impl Policy for Thompson {
     }
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
-        let (p_best, sharpness) = if evidence.beliefs()?.cautious {
-            (warm_p_best(evidence)?, SHARPNESS)
+        let ((p_best, drift), sharpness) = if evidence.beliefs()?.cautious {
+            ((warm_p_best(evidence)?, 0.0), SHARPNESS)
         } else {
             (p_best_for_reward(evidence)?, REWARD_SHARPNESS)
         };
         let shares: Vec<f64> = p_best.iter().map(|p| libm::pow(*p, sharpness)).collect();
-        Ok(evidence.explore(&shares, EXPLORATION, "probability of being best changed"))
+        let reason = if drift >= NOTABLE_DRIFT && has_current_rules(evidence.inputs) {
+            "a variant's rate has fallen, so recent users count more (drift)"
+        } else {
+            "probability of being best changed"
+        };
+        Ok(evidence.explore(&shares, EXPLORATION, reason))
     }
 }
 
@@ -105,7 +110,8 @@ pub(super) fn warm_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>,
 /// An index policy gives most cohorts to one arm, so estimates within cohorts would hardly improve.
 pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>, Hold> {
     let (inputs, warm) = (evidence.inputs, warm_posteriors(evidence)?);
-    if evidence.beliefs()?.cautious || !evidence.settings.priors.is_empty() {
+    let is_clear = has_current_rules(inputs) && evidence.beliefs()?.p_best.iter().any(|p| *p >= CLEAR_LEADER);
+    if evidence.beliefs()?.cautious || is_clear || !evidence.settings.priors.is_empty() {
         return Ok(warm);
     }
     let table = table(inputs, metric_of(inputs, v1::Role::Primary)?, Scope::Learner)?;
@@ -115,8 +121,9 @@ pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior
     Ok(conjugate(&arm_totals(&table), inputs.learner.as_ref())?)
 }
 
-/// P(best) for a rate of prompt conversions, when no promotion is waiting for evidence.
-fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
+/// P(best) for a rate of prompt conversions, when no promotion is waiting for evidence, and the weight of recent
+/// cohorts in it.
+fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<(Vec<f64>, f64), Hold> {
     let (inputs, sign) = (evidence.inputs, direction(evidence.inputs));
     let cohorts = (evidence.beliefs()?.estimator.cohorts)(
         inputs,
@@ -125,17 +132,14 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
     )?;
     let (table, learner) = (&cohorts.table, inputs.learner.as_ref());
     let p_best_of = |posteriors: Option<Vec<Posterior>>| probability_best(&posteriors?, sign < 0.0);
-    let mut p_best = warm_p_best(evidence)?;
+    let p_best = warm_p_best(evidence)?;
     let is_limited = follow_up(inputs).is_some();
     let Some(first) = decline(table, sign) else {
         // Within cohorts, a lucky leader's later users cannot correct its early lead. While no rate moves, pooling can.
         let is_clear = is_limited && p_best.iter().any(|p| *p >= CLEAR_LEADER);
         let pools = evidence.settings.priors.is_empty() && !is_clear && decline(table, -sign).is_none();
-        return Ok(if pools {
-            p_best_of(conjugate(&arm_totals(table), learner).ok()).unwrap_or(p_best)
-        } else {
-            p_best
-        });
+        let pooled = pools.then(|| p_best_of(conjugate(&arm_totals(table), learner).ok())).flatten();
+        return Ok((pooled.unwrap_or(p_best), 0.0));
     };
     let since = table.strata.get(first..).unwrap_or_default();
     if !awaits_outcomes(inputs, since)
@@ -145,10 +149,10 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
         let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
         let changed = 1.0 / (1.0 + SAME_RANKING_ODDS * agreement * recent.len() as f64);
         let views = Views { all: &p_best, recent: &recent, cohorts: since };
-        p_best =
-            views.mixed(if is_limited { changed.min(views.most_weight_after_decline()) } else { changed });
+        let drift = if is_limited { changed.min(views.most_weight_after_decline()) } else { changed };
+        return Ok((views.mixed(drift), drift));
     }
-    Ok(p_best)
+    Ok((p_best, 0.0))
 }
 
 /// Whether late outcomes can explain a decline in these newest cohorts: it is young, or no later cohort has an event.

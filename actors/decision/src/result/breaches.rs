@@ -41,7 +41,7 @@ fn breaches(inputs: &v1::DecisionInputs, alpha: f64) -> Vec<Harm> {
         |own: &&MetricSums| own.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
     let guardrails: Vec<_> = history.iter().flat_map(|own| &own.metrics).filter(is_guardrail).collect();
     let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
-    let test = Test { tuned_users: tuned_users(inputs) as f64, variants: variants.len(), unseen: 0.0 };
+    let test = Test::new(tuned_users(inputs) as f64, variants.len());
     let ln_threshold = libm::log((guardrails.len() * variants.len().saturating_sub(1)).max(1) as f64 / alpha);
     let mut found = Vec::new();
     for sums in guardrails {

@@ -8,7 +8,7 @@ use super::text::{amount, count};
 use crate::assessment::{Assessment, is_contradicted};
 use crate::estimator::Accumulator;
 use crate::finding::{Finding, of_blocks};
-use crate::inputs::{follow_up, is_from_history, result_inputs};
+use crate::inputs::{follow_up, is_from_history, last_look, result_inputs};
 use crate::means::Estimator;
 use crate::quality::{self, EVENTS_MIN};
 use crate::sums::followed;
@@ -32,6 +32,12 @@ pub struct Context {
     pub is_over: bool,
     /// A further reason not to trust the data.
     pub block: Option<v1::ResultNote>,
+    /// The segment behind a sample ratio mismatch, from the ledger's sample. Otherwise the history names it.
+    pub skewed_segment: Option<v1::SkewedSegment>,
+    /// Another error rate than 5%, for a person's question. Automatic decisions never set it.
+    pub alpha: Option<f64>,
+    /// The same for the number of users, over all variants, at which the intervals are tightest.
+    pub tuned_users: Option<f64>,
 }
 
 pub(super) fn note(finding: Finding) -> ResultNote {
@@ -47,13 +53,17 @@ pub(super) fn warnings(
 ) -> Vec<ResultNote> {
     let mut found: Vec<ResultNote> =
         of_blocks(inputs).into_iter().chain(quality::block(inputs, estimator)).map(note).collect();
+    let history = result_inputs(inputs).and_then(|own| own.history.as_ref());
+    let skewed = context.skewed_segment.as_ref().or_else(|| history?.skewed_segment.as_ref());
+    if let Some((mismatch, skewed)) = found.iter_mut().find(|own| own.id == "sample_ratio").zip(skewed) {
+        mismatch.text = format!("{} {}", mismatch.text, skewed_text(inputs, skewed));
+    }
     let mut say = |id: &str, blocks, text| found.push(ResultNote { id: id.to_owned(), text, blocks });
     if inputs.optimizer.as_ref().is_some_and(|own| own.arms_edited) {
         let text = "A variant's value was changed while the experiment ran, so its results mix two treatments; stop it \
                     and start a new one.";
         say("edited", true, text.to_owned());
     }
-    let history = result_inputs(inputs).and_then(|own| own.history.as_ref());
     match history {
         Some(own) if !own.gap.is_empty() => {
             let text = format!(
@@ -70,9 +80,7 @@ pub(super) fn warnings(
     }
     for (own, metric) in sums.iter().filter_map(|own| Some((own, own.metric.as_ref()?))) {
         let (name, is_judged) = (&metric.metric, metric.role() != Role::Secondary);
-        let end_ms = follow_up(inputs).map(|own| own.end_ms).filter(|ms| *ms != 0).unwrap_or(i64::MAX);
-        let lag_ms = history.map_or(0, |history| history.time_ms.min(end_ms).saturating_sub(own.loaded_ms));
-        if own.loaded_ms != 0 && lag_ms > STALE_LOAD_MS {
+        if has_stopped_load(inputs, own) {
             let text = format!(
                 "The events of {name} were loaded only up to {}, and users count as followed until then. Run \
                  'featureops event load' again, with --backfill if they now arrive live.",
@@ -101,6 +109,22 @@ pub(super) fn warnings(
     found.extend(sums.iter().filter_map(|own| dominated(&variants, own)).map(note));
     found.sort_by_key(|own| !own.blocks);
     found
+}
+
+fn skewed_text(inputs: &v1::DecisionInputs, skewed: &v1::SkewedSegment) -> String {
+    let who = match skewed.value.as_str() {
+        "" => format!("without {}", skewed.attribute),
+        value => format!("with {} = {value:?}", skewed.attribute),
+    };
+    let sizes = inputs
+        .arms
+        .iter()
+        .zip(&skewed.users)
+        .map(|(arm, users)| format!("{} on '{}'", count(*users), arm.variant));
+    format!(
+        "It comes from users {who} ({}); the other users match the weights.",
+        sizes.collect::<Vec<_>>().join(", ")
+    )
 }
 
 /// Events that the ledger dropped before their exposure arrived. It blocks if the variants differ in them.
@@ -169,4 +193,15 @@ pub(crate) fn dominated(variants: &[String], sums: &MetricSums) -> Option<Findin
         amount(own.mean(0)),
     );
     Some(Finding { id: "dominated", text, blocks: false, arm: None })
+}
+
+/// Whether a metric's events arrive by loads, and the last load is overdue.
+pub(super) fn has_stopped_load(inputs: &v1::DecisionInputs, sums: &MetricSums) -> bool {
+    let end_ms = follow_up(inputs).map(|own| own.end_ms).filter(|ms| *ms != 0).unwrap_or(i64::MAX);
+    // A last look's sums are as old as that look.
+    let is_primary = sums.metric.as_ref().is_some_and(|own| own.role() == Role::Primary);
+    let history = result_inputs(inputs).and_then(|own| own.history.as_ref());
+    sums.loaded_ms != 0
+        && !(is_primary && last_look(inputs).is_some())
+        && history.is_some_and(|own| own.time_ms.min(end_ms).saturating_sub(sums.loaded_ms) > STALE_LOAD_MS)
 }

@@ -1,11 +1,11 @@
 //! The numbers of a result: one row for each metric, among the users who count.
 
 use featureops_proto::v1::MetricSums;
-use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::result_metric::{Form, Role};
 
 use super::table::{self, Row};
 use super::users::{Counted, FollowUp, Shortening, least_minutes, represents};
-use crate::estimator::interval::Test;
+use crate::estimator::interval::{ALPHA, Look, Test};
 use crate::sums::{followed, users, users_of};
 
 /// Standard errors from which a metric that looks worse delays an automatic promotion.
@@ -23,7 +23,9 @@ pub(super) struct Scorecard {
     pub follow_up: Option<FollowUp>,
     pub counted: Counted,
     pub verdict_ms: Option<i64>,
+    /// Of the other metrics, and of the primary one without its margin.
     pub test: Test,
+    pub primary_test: Test,
 }
 
 impl Scorecard {
@@ -31,20 +33,25 @@ impl Scorecard {
         variants: Vec<String>,
         sums: &[MetricSums],
         follow_up: Option<(FollowUp, Shortening)>,
-        tuned_users: f64,
+        test: Test,
     ) -> Self {
-        let test = Test { tuned_users, variants: variants.len(), unseen: 0.0 };
+        let primary_test = Test { look: follow_up.map_or(Look::Any, |(own, _)| own.look), ..test };
         let primary = sums.first().cloned().unwrap_or_default();
-        let counted =
-            follow_up.map_or(Counted::EVERYONE, |(own, shortening)| own.count(&primary, test, shortening));
+        // Another error rate changes the intervals, and not who counts.
+        let counted = follow_up.map_or(Counted::EVERYONE, |(own, shortening)| {
+            own.count(&primary, Test { alpha: ALPHA, ..primary_test }, shortening)
+        });
         let follow_up = follow_up.map(|(own, _)| own);
         let window = primary.metric.as_ref().map_or(0, |own| own.window_minutes);
         let row = |(at, own): (usize, &MetricSums)| {
             let metric = own.metric.clone().unwrap_or_default();
-            // Guardrails never wait.
-            let minutes = if metric.role() == Role::Guardrail { 0 } else { counted.minutes };
+            // Guardrails never wait. A quantile's users were chosen when it was summed, and have one follow-up.
+            let takes_all =
+                metric.role() == Role::Guardrail || (metric.form() == Form::Quantile && counted.is_early());
+            let minutes = if takes_all { 0 } else { counted.minutes };
             let minutes = minutes.max(least_minutes(own));
-            let mut row = Row::new(&variants, own, minutes, if at == 0 { counted.test(test) } else { test });
+            let mut row =
+                Row::new(&variants, own, minutes, if at == 0 { counted.test(primary_test) } else { test });
             let is_young = users(&followed(own, metric.window_minutes)) < users(&followed(own, minutes));
             row.result.early =
                 counted.is_early() || (is_young && window > 0 && metric.window_minutes > window);
@@ -52,7 +59,17 @@ impl Scorecard {
         };
         let mut rows: Vec<Row> = sums.iter().enumerate().map(row).collect();
         table::correct_over(rows.get_mut(1..).unwrap_or_default(), variants.len());
-        Self { variants, primary, rows, after_stop: Vec::new(), follow_up, counted, verdict_ms: None, test }
+        Self {
+            variants,
+            primary,
+            rows,
+            after_stop: Vec::new(),
+            follow_up,
+            counted,
+            verdict_ms: None,
+            test,
+            primary_test,
+        }
     }
 
     /// The other metrics that look worse under a variant, among the users who count or among everyone, with their lifts.

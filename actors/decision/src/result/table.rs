@@ -7,8 +7,9 @@ use featureops_proto::v1::{MetricCell, MetricResult, MetricSums, ResultMetric, S
 use crate::analysis::comparison::Comparison;
 use crate::analysis::effect::{Effect, Scale, Undefined};
 use crate::analysis::multiplicity::{Correction, correct};
-use crate::estimator::interval::{ALPHA, Test, Tested};
-use crate::estimator::{Accumulator, Difference, Estimate, estimate};
+use crate::best::{Posterior, probability_best};
+use crate::estimator::interval::{Test, Tested};
+use crate::estimator::{Accumulator, Difference, Estimate, estimate, quasi_variances};
 use crate::sums::followed;
 
 /// A treatment against control.
@@ -124,6 +125,19 @@ impl Row {
         )
     }
 
+    /// The probability that a treatment is better than control and than those rivals that are measured. `None` if it is not.
+    pub fn chance(&self, arm: usize, rivals: &[usize]) -> Option<f64> {
+        let effect =
+            |arm: &usize| self.of(*arm).filter(|own| own.tested.is_some()).map(|own| own.estimate.effect);
+        let rivals = rivals.iter().filter(|own| **own != arm).filter_map(effect);
+        let effects: Vec<Difference> = std::iter::once(effect(&arm)?).chain(rivals).collect();
+        let (control, variances) = quasi_variances(&effects);
+        let means = effects.iter().map(|own| own.estimate).zip(variances).chain([(0.0, control)]);
+        let posteriors: Vec<Posterior> =
+            means.map(|(mean, variance)| Posterior::Normal { mean, sd: libm::sqrt(variance) }).collect();
+        probability_best(&posteriors, self.metric.lower_is_better)?.first().copied()
+    }
+
     /// The estimates, as the tests other than the default one take them.
     pub fn comparisons(&self) -> Vec<Comparison> {
         let plain =
@@ -174,13 +188,14 @@ fn effect(found: &Estimate, difference: &Difference, scale: Scale) -> Result<Eff
 
 /// Corrects each treatment's p-values over these metrics (Holm 1979).
 pub(super) fn correct_over(rows: &mut [Row], variants: usize) {
+    let Some(alpha) = rows.first().map(|row| row.test.alpha) else { return };
     for arm in 1..variants {
         let cells = rows.iter_mut().filter_map(|row| row.result.cells.get_mut(arm));
         let cells: Vec<&mut MetricCell> = cells.filter(|cell| cell.p_value.is_some()).collect();
         let p_values: Vec<f64> = cells.iter().map(|cell| cell.p_value()).collect();
-        for (cell, adjusted) in cells.into_iter().zip(correct(&p_values, ALPHA, Correction::Holm).adjusted) {
+        for (cell, adjusted) in cells.into_iter().zip(correct(&p_values, alpha, Correction::Holm).adjusted) {
             cell.adjusted_p_value = Some(adjusted);
-            if adjusted >= ALPHA {
+            if adjusted >= alpha {
                 cell.set_reading(Reading::Inconclusive);
             }
         }

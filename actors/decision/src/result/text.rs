@@ -12,19 +12,23 @@ use super::table::Row;
 use super::users::{Basis, least_minutes};
 use crate::assessment::USERS_MIN;
 use crate::estimator;
+use crate::estimator::interval::{ALPHA, Look, Margin};
 use crate::harms::Harm;
 use crate::sums::{followed, users};
 use crate::timing::span;
 
+pub(super) const DROPPED: &str = " It was dropped, because it is unlikely to be the best variant.";
+
 /// With about four significant digits.
-pub(super) fn amount(value: f64) -> String {
+pub(crate) fn amount(value: f64) -> String {
     let places = (3.0 - libm::floor(libm::log10(value.abs().max(1e-9)))).clamp(0.0, 9.0) as usize;
     let text = format!("{value:.places$}");
     if places == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
 }
 
 /// `+12.3% (95% interval +4.0% to +21.2%)`, or the same of the difference if there is no lift.
-fn change(form: Form, cell: &MetricCell) -> String {
+fn change(form: Form, cell: &MetricCell, alpha: f64) -> String {
+    let level = amount(100.0 - 100.0 * alpha);
     if let Some(lift) = cell.lift {
         let interval = match (cell.lift_lower.map(percent), cell.lift_upper.map(percent)) {
             (Some(lower), Some(upper)) => format!("{lower} to {upper}"),
@@ -32,24 +36,24 @@ fn change(form: Form, cell: &MetricCell) -> String {
             (None, Some(upper)) => format!("below {upper}"),
             (None, None) => "unbounded".to_owned(),
         };
-        return format!("{} (95% interval {interval})", percent(lift));
+        return format!("{} ({level}% interval {interval})", percent(lift));
     }
     let (scale, unit) = if form == Form::Proportion { (100.0, " percentage points") } else { (1.0, "") };
     let [estimate, lower, upper] = [cell.difference(), cell.difference_lower(), cell.difference_upper()]
         .map(|own| format!("{}{}", if own > 0.0 { "+" } else { "" }, amount(scale * own)));
-    format!("{estimate}{unit} (95% interval {lower} to {upper})")
+    format!("{estimate}{unit} ({level}% interval {lower} to {upper})")
 }
 
 /// `purchase changes by +12.3% (...)`; `None` without a comparison.
-fn movement(row: &MetricResult, arm: usize) -> Option<String> {
+fn movement(row: &MetricResult, arm: usize, alpha: f64) -> Option<String> {
     let (metric, cell) = (row.metric.as_ref()?, row.cells.get(arm).filter(|cell| cell.p_value.is_some())?);
-    Some(format!("{} changes by {}", metric.metric, change(metric.form(), cell)))
+    Some(format!("{} changes by {}", metric.metric, change(metric.form(), cell, alpha)))
 }
 
 /// One metric's change under a variant, as a sentence.
 #[must_use]
 pub fn harm_text(row: &MetricResult, arm: usize) -> String {
-    movement(row, arm).map(|text| format!("{text}.")).unwrap_or_default()
+    movement(row, arm, ALPHA).map(|text| format!("{text}.")).unwrap_or_default()
 }
 
 pub(super) fn variant(
@@ -62,10 +66,14 @@ pub(super) fn variant(
     let name_of = |arm: usize| board.variants.get(arm).map_or("", String::as_str);
     let (name, control, primary) = (name_of(arm), name_of(0), board.rows.first());
     let metric = primary.map_or("", |row| &row.metric.metric);
-    let moved = primary.and_then(|row| movement(&row.result, arm));
+    let moved = primary.and_then(|row| movement(&row.result, arm, board.test.alpha));
     let change = moved.as_deref().unwrap_or_default();
     let better = format!("'{name}' is better than '{control}': {change}.");
-    let harms = harmed.iter().filter_map(|row| movement(&row.result, arm)).collect::<Vec<_>>().join("; ");
+    let harms = harmed
+        .iter()
+        .filter_map(|row| movement(&row.result, arm, board.test.alpha))
+        .collect::<Vec<_>>()
+        .join("; ");
     let yet = if is_over { "" } else { " yet" };
     let mut text = match ruling {
         Ruling::Harmful(harm) => format!("'{name}' harms a guardrail: {}", harm.text),
@@ -136,41 +144,70 @@ pub(super) fn follow_up(board: &Scorecard) -> Option<String> {
         None => format!("the metric's window of {window}"),
     };
     let sooner = "so a variant that only converts sooner may look better.";
-    Some(match (board.counted.basis, full) {
-        (Basis::Complete, Some(0)) => format!(
+    Some(match (board.counted.basis, full, board.counted.margin) {
+        (Basis::Complete, Some(0), _) => format!(
             "Every user counts at once, because the minimum duration is under a minute. Conversions can take up to \
              {window}, {sooner}"
         ),
-        (Basis::Complete, _) if is_cut => {
+        (Basis::Complete, ..) if is_cut => {
             format!(
                 "Based on {who} followed for {needed}. That is less than the metric's window of {window}, {sooner}"
             )
         }
-        (Basis::Complete, _) => format!("Based on {who} followed for {needed}."),
-        (Basis::Shortened, _) => format!(
+        (Basis::Complete, ..) => format!("Based on {who} followed for {needed}."),
+        (Basis::LastLook, ..) => {
+            format!("This is the last look, at {who}. Later events do not change its primary metric.")
+        }
+        (Basis::Shortened, _, Margin::Amount(margin)) => {
+            let control =
+                board.rows.first().and_then(|row| row.result.cells.first()?.mean).filter(|own| *own != 0.0);
+            let margin =
+                control.map_or_else(|| amount(margin), |own| format!("{:.1}%", 100.0 * margin / own.abs()));
+            format!(
+                "Based on {who} followed for {time}, because few conversions come later in {needed}. The interval is \
+                 {margin} wider on each side to allow for those."
+            )
+        }
+        (Basis::Shortened, ..) => format!(
             "Based on {who} followed for {time}: among users who completed {needed}, 98% of conversions came within \
              that time. The interval allows for the other 2%."
         ),
-        (Basis::DeclaredEnd | Basis::Everyone, _) => {
+        (Basis::DeclaredEnd | Basis::Everyone, ..) => {
             format!("Based on {who}, each followed since their first exposure.")
         }
-        (Basis::CutShort, _) if minutes == 0 => {
+        (Basis::CutShort, ..) if minutes == 0 => {
             format!("Early reading: follow-up ended before users had completed {needed}.")
         }
-        (Basis::CutShort, _) => format!(
+        (Basis::CutShort, ..) => format!(
             "Early reading: follow-up ended before enough users had completed {needed}. It shows {who} followed for \
              at least {time}."
         ),
-        (Basis::Early, None) if settings.has_ended => {
+        (Basis::Early, None, _) if settings.has_ended => {
             "Early reading: follow-up ended before the experiment's minimum duration.".to_owned()
         }
-        (Basis::Early, None) => format!(
+        (Basis::Early, None, _) => format!(
             "Early reading: the metric's window is as long as the experiment, whose minimum duration ends at {}.",
             timestamp(settings.declared_end_ms / 1_000 * 1_000)
         ),
-        (Basis::Early, Some(_)) => format!(
+        (Basis::Early, Some(_), _) => format!(
             "Early reading: a variant that only converts sooner looks better at first, so a verdict needs {USERS_MIN} \
              users per variant, or half of a smaller audience, who have completed {needed}."
+        ),
+    })
+}
+
+/// What an experiment's duration means for its intervals, before the last look.
+fn duration(board: &Scorecard) -> Option<String> {
+    let settings = board.follow_up.filter(|own| own.look == Look::Interim)?;
+    let wider = "so the primary metric's interval is wider than in a test without an end";
+    Some(match settings.close_ms.filter(|_| !settings.has_ended) {
+        Some(close_ms) => format!(
+            "Enrollment ends at {}, and the last look follows when all windows are complete. That look has most of the \
+             error budget, {wider} until then.",
+            timestamp(close_ms / 1_000 * 1_000)
+        ),
+        None => format!(
+            "The test was cut short, and has no last look. That look had most of the error budget, {wider}."
         ),
     })
 }
@@ -191,6 +228,7 @@ pub(super) fn notes(board: &Scorecard) -> Vec<ResultNote> {
     let mut notes = Vec::new();
     let mut say = |id: &str, text: String| notes.push(ResultNote { id: id.to_owned(), text, blocks: false });
     follow_up(board).into_iter().for_each(|text| say("follow_up", text));
+    duration(board).into_iter().for_each(|text| say("duration", text));
     let names = |holds: &dyn Fn(&Row) -> bool| {
         let rows = board.rows.iter().filter(|row| holds(row)).map(|row| row.metric.metric.as_str());
         Some(rows.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())

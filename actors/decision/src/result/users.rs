@@ -1,8 +1,8 @@
 //! Which users a result counts: those who have had time to convert.
 //!
 //! Counting everyone so far rewards a variant that only makes people convert sooner. So a user counts once their window is
-//! complete. If those users show that nearly all conversions come sooner, users count after that shorter time, and the
-//! intervals widen by what the remaining conversions could explain. Before any of that, a reading is early.
+//! complete. If nearly all conversions come sooner, younger users count too, and the intervals widen by a margin
+//! for the rest. Before any of that, a reading is early.
 //!
 //! Secondary metrics use the same users as the primary one, and are early until these have completed a longer window. A
 //! stopped phase that is undecided, with under half of its users complete, shows the half that was followed longest, as an
@@ -13,11 +13,11 @@ use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsGroup};
 
 use crate::assessment::USERS_MIN;
 use crate::confidence::planned;
-use crate::estimator::interval::Test;
+use crate::estimator::interval::{Look, Margin, Test};
 use crate::estimator::{self, estimate};
 use crate::inputs::{age, follow_up, result_inputs};
 use crate::sums::{arms, followed, users, users_of};
-use crate::timing::{self, Ages, UNSEEN_SHARE};
+use crate::timing::{self, Ages};
 
 const DEFAULT_WINDOW_MINUTES: u32 = 7 * 24 * 60;
 
@@ -35,24 +35,31 @@ pub(crate) enum Basis {
     Early,
     /// Follow-up ended too soon; this is the half that was followed longest.
     CutShort,
+    /// The experiment had a duration, and all windows are complete.
+    LastLook,
 }
 
 /// The users who were followed for at least `minutes`, and why they count.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Counted {
     pub basis: Basis,
     pub minutes: u32,
+    pub margin: Margin,
 }
 
 impl Counted {
-    pub const EVERYONE: Self = Self { basis: Basis::Everyone, minutes: 0 };
+    pub const EVERYONE: Self = Self::new(Basis::Everyone, 0);
+
+    pub const fn new(basis: Basis, minutes: u32) -> Self {
+        Self { basis, minutes, margin: Margin::NONE }
+    }
 
     pub fn is_early(self) -> bool {
         matches!(self.basis, Basis::Early | Basis::CutShort)
     }
 
     pub fn test(self, test: Test) -> Test {
-        Test { unseen: if self.basis == Basis::Shortened { UNSEEN_SHARE } else { 0.0 }, ..test }
+        Test { margin: self.margin, ..test }
     }
 }
 
@@ -68,6 +75,9 @@ pub(crate) struct FollowUp {
     limit: Option<u32>,
     pub declared_end_ms: i64,
     pub has_ended: bool,
+    pub look: Look,
+    /// When enrollment closes by itself. `None` without a duration, or if a person closed it sooner.
+    pub close_ms: Option<i64>,
     /// Up to when users have been followed.
     now_ms: i64,
 }
@@ -113,6 +123,12 @@ impl FollowUp {
             limit: settings.limit_seconds.map(|seconds| u32::try_from(seconds / 60).unwrap_or(0)),
             declared_end_ms: optimizer.earliest_promotion_ms,
             has_ended: settings.end_ms != 0,
+            look: match (optimizer.planned_close_ms, &optimizer.last_look) {
+                (0, _) => Look::Any,
+                (_, None) => Look::Interim,
+                (_, Some(_)) => Look::Last,
+            },
+            close_ms: Some(optimizer.planned_close_ms).filter(|ms| *ms != 0 && !optimizer.closed_early),
             now_ms: if settings.end_ms == 0 { read_ms } else { settings.end_ms.min(read_ms) },
         })
     }
@@ -136,11 +152,14 @@ impl FollowUp {
     }
 
     pub fn count(&self, primary: &MetricSums, test: Test, shortening: Shortening) -> Counted {
+        if self.look == Look::Last {
+            return Counted::new(Basis::LastLook, 0);
+        }
         let Some(full) = self.full() else {
             let known_ms =
                 if primary.loaded_ms == 0 { self.now_ms } else { self.now_ms.min(primary.loaded_ms) };
             let basis = if known_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
-            return Counted { basis, minutes: 0 };
+            return Counted::new(basis, 0);
         };
         let counted = complete(primary, full, test, shortening);
         let half = users(&followed(primary, 0)).div_ceil(2);
@@ -149,7 +168,7 @@ impl FollowUp {
             && (counted.is_early() || (is_minority && decided(primary, counted, test).is_empty()))
         {
             let minutes = longest(primary, |own| users(&followed(primary, own)) >= half).unwrap_or(0);
-            return Counted { basis: Basis::CutShort, minutes };
+            return Counted::new(Basis::CutShort, minutes);
         }
         counted
     }
@@ -170,12 +189,6 @@ fn ages(primary: &MetricSums, full: u32) -> Vec<Ages> {
     (0..arms(primary)).map(of).collect()
 }
 
-pub(crate) fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
-    // Only the ages of a ratio's numerator are known.
-    primary.metric.as_ref().filter(|own| own.form() != Form::Ratio)?;
-    timing::nearly_all_within(&ages(primary, full)).filter(|minutes| *minutes < full)
-}
-
 /// The treatments whose interval excludes 0, each with its estimate relative to the larger mean.
 pub(crate) fn decided(primary: &MetricSums, counted: Counted, test: Test) -> Vec<(usize, f64)> {
     let groups = followed(primary, counted.minutes);
@@ -192,9 +205,9 @@ fn complete(primary: &MetricSums, full: u32, test: Test, shortening: Shortening)
     let done = users(&followed(primary, full));
     let is_everyone = full == 0 || (done > 0 && done == users(&followed(primary, 0)));
     if !(is_everyone || is_enough(primary, full)) {
-        return Counted { basis: Basis::Early, minutes: 0 };
+        return Counted::new(Basis::Early, 0);
     }
-    let complete = Counted { basis: Basis::Complete, minutes: full };
+    let complete = Counted::new(Basis::Complete, full);
     if is_everyone { complete } else { shortening(primary, complete, test) }
 }
 
@@ -227,4 +240,16 @@ pub fn tuned_users(inputs: &v1::DecisionInputs) -> u64 {
         }
         _ => planned(0),
     }
+}
+
+/// The time within which nearly all conversions of every variant come, if that is less than `full` minutes.
+pub(crate) fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
+    // Only the ages of a ratio's numerator are known.
+    primary.metric.as_ref().filter(|own| own.form() != Form::Ratio)?;
+    timing::nearly_all_within(&ages(primary, full)).filter(|minutes| *minutes < full)
+}
+
+/// Whether at least half of the enrolled users were followed for so long.
+pub(crate) fn is_half(sums: &MetricSums, minutes: u32) -> bool {
+    users(&followed(sums, minutes)) >= users(&followed(sums, 0)).div_ceil(2)
 }

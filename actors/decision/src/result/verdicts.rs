@@ -1,4 +1,4 @@
-//! From a scorecard to each treatment's reading and verdict. The first case of [`Ruling`] that holds decides.
+//! From a scorecard to each treatment's reading and verdict. It adds the reasons of a live experiment to the one ruling.
 //!
 //! A better variant keeps running while a guardrail suspects it, or while another treatment may be better still; from the
 //! planned size on, the leader will do. A guardrail whose interval lies within its limit does not make a result mixed.
@@ -18,10 +18,10 @@ use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN};
 use crate::beliefs::Beliefs;
 use crate::best::{Posterior, probability_best};
 use crate::confidence::planned;
-use crate::estimator::interval::ALPHA;
 use crate::harms::Harm;
-use crate::inputs::{configuration, contenders, is_finished, is_retired};
+use crate::inputs::{configuration, contenders, is_dropped, is_finished, is_retired, last_look};
 use crate::means::Contrast;
+use crate::ruling::{Facts, Outcome, rule};
 
 /// What the ledger and the experiment's settings add to the numbers.
 #[derive(Default)]
@@ -31,6 +31,7 @@ pub(super) struct Oversight {
     block: Option<ResultNote>,
     tripped: String,
     retired: Vec<usize>,
+    dropped: Vec<usize>,
     /// A finished search's control and finalists.
     contenders: Option<Vec<usize>>,
     is_searching: bool,
@@ -49,18 +50,20 @@ impl Oversight {
         harms: Vec<Harm>,
         beliefs: Option<Beliefs>,
     ) -> Self {
+        let is_over = context.is_over || last_look(inputs).is_some();
         Self {
             harms,
             beliefs,
             block: warnings.iter().find(|own| own.blocks).cloned(),
             tripped: inputs.optimizer.as_ref().map(|own| own.tripped_variant.clone()).unwrap_or_default(),
             retired: (1..inputs.arms.len()).filter(|arm| is_retired(inputs, *arm)).collect(),
+            dropped: (1..inputs.arms.len()).filter(|arm| is_dropped(inputs, *arm)).collect(),
             contenders: contenders(inputs),
             is_searching: configuration(inputs).is_some_and(|(own, state)| !is_finished(own, state)),
             is_contextual: configuration(inputs).is_some_and(|(own, _)| own.is_contextual()),
-            accepts_tie: context.is_over || inputs.exposed_units >= planned(inputs.planned_units),
+            accepts_tie: is_over || inputs.exposed_units >= planned(inputs.planned_units),
             policy: inputs.policy(),
-            is_over: context.is_over,
+            is_over,
         }
     }
 
@@ -85,20 +88,30 @@ impl Oversight {
         let side = primary.and_then(|row| Some(row.of(arm)?.tested?.side() * row.direction()));
         let has_recovered = self.policy == Policy::Thompson
             && self.beliefs.as_ref().is_some_and(|own| own.leader == arm && own.dropped > 0);
-        match (self.harm(arm), &self.block, side) {
-            (Some(harm), ..) if harm.trips() => Ruling::Harmful(harm),
-            _ if board.variants.get(arm) == Some(&self.tripped) => Ruling::Tripped,
-            _ if self.retired.contains(&arm) => Ruling::Retired,
-            (_, Some(block), _) => Ruling::Blocked(block),
-            _ if board.is_early_for(arm) => Ruling::Early,
-            (.., None) => Ruling::Unmeasured,
-            (.., Some(side)) if side < 0.0 && has_recovered => Ruling::Recovering,
-            (.., Some(side)) if side < 0.0 => Ruling::Worse,
-            (.., Some(0.0)) => Ruling::Inconclusive,
-            _ if is_harmed => Ruling::Mixed,
-            (Some(harm), ..) => Ruling::Suspected(harm),
-            _ if self.is_searching => Ruling::Searching,
-            _ => Ruling::Ship,
+        let harm = self.harm(arm);
+        let is_tripped = board.variants.get(arm) == Some(&self.tripped);
+        let facts = Facts {
+            breaches_guardrail: harm.is_some_and(Harm::trips) || is_tripped || self.retired.contains(&arm),
+            is_blocked: self.block.is_some(),
+            is_early: board.is_early_for(arm),
+            primary: side.map(|side| side as i8),
+            harms_another_metric: is_harmed,
+            awaits_guardrail: harm.is_some(),
+        };
+        match (rule(&facts), harm, &self.block) {
+            (Outcome::Harmful, Some(harm), _) if harm.trips() => Ruling::Harmful(harm),
+            (Outcome::Harmful, ..) if is_tripped => Ruling::Tripped,
+            (Outcome::Harmful, ..) => Ruling::Retired,
+            (Outcome::Blocked, _, Some(block)) => Ruling::Blocked(block),
+            (Outcome::Uncleared, Some(harm), _) => Ruling::Suspected(harm),
+            (Outcome::Early, ..) => Ruling::Early,
+            (Outcome::Worse, ..) if has_recovered => Ruling::Recovering,
+            (Outcome::Worse, ..) => Ruling::Worse,
+            (Outcome::Inconclusive, ..) => Ruling::Inconclusive,
+            (Outcome::Mixed, ..) => Ruling::Mixed,
+            (Outcome::Better, ..) if self.is_searching => Ruling::Searching,
+            (Outcome::Better, ..) => Ruling::Ship,
+            (Outcome::Unmeasured | Outcome::Blocked | Outcome::Uncleared, ..) => Ruling::Unmeasured,
         }
     }
 
@@ -184,7 +197,7 @@ pub(super) fn decide(
     let rule = |(arm, harmed): (usize, &Vec<usize>)| oversight.rule(board, arm, !harmed.is_empty());
     let rulings: Vec<Ruling<'_>> = harmed.iter().enumerate().skip(1).map(rule).collect();
     let treatments = rulings.len().max(1) as f64;
-    let ln_threshold = -libm::log(ALPHA / 2.0 / treatments);
+    let ln_threshold = -libm::log(board.test.alpha / 2.0 / treatments);
     let (mut arms, mut holds) = (Vec::new(), Vec::new());
     let primary = board.rows.first();
     let winner = primary.and_then(|row| oversight.winner(row, &rulings));
@@ -199,9 +212,12 @@ pub(super) fn decide(
             _ => true,
         };
         let told: Vec<&Row> = harmed_rows(arm).filter_map(|at| board.rows.get(at)).filter(is_told).collect();
-        let reason = text::variant(board, arm, ruling, (&told, oversight.harm(arm)), oversight.is_over);
+        let dropped = oversight.dropped.contains(&arm);
+        let is_over = oversight.is_over || (dropped && reading == Reading::Inconclusive);
+        let mut reason = text::variant(board, arm, ruling, (&told, oversight.harm(arm)), is_over);
+        reason.push_str(if dropped { text::DROPPED } else { "" });
         let verdict = match ruling.verdict() {
-            Verdict::KeepRunning if oversight.is_over && reading != Reading::Mixed => Verdict::Iterate,
+            Verdict::KeepRunning if is_over && reading != Reading::Mixed => Verdict::Iterate,
             verdict => verdict,
         };
         result.variants.push(VariantResult {
@@ -209,6 +225,7 @@ pub(super) fn decide(
             reading: reading.into(),
             verdict: verdict.as_str_name().to_ascii_lowercase(),
             text: reason.clone(),
+            dropped,
             harmed_metrics: told.iter().map(|row| row.metric.metric.clone()).collect(),
         });
         for row in &mut result.metrics {
@@ -240,7 +257,12 @@ pub(super) fn decide(
         arms.push(ArmVerdict { arm, verdict: ruling.verdict(), reason, contrast, ln_evidence });
     }
     let rank = |arm: usize, own: &VariantResult| {
-        (prominence(own.reading()), winner == Some(arm), primary.map_or(0.0, |row| gain(row, arm)))
+        (
+            prominence(own.reading()),
+            winner == Some(arm),
+            !own.dropped,
+            primary.map_or(0.0, |row| gain(row, arm)),
+        )
     };
     let ranked = (1..).zip(&result.variants).map(|(arm, own)| (rank(arm, own), own));
     if let Some((_, leader)) = ranked.reduce(|best, next| if next.0 > best.0 { next } else { best }) {

@@ -9,7 +9,8 @@ use crate::harms::Guardrails;
 
 /// Name and version in the records.
 pub const SECOND_POLICY: &str = "guardrail/2";
-pub(crate) const SECOND: Guardrails = Guardrails { policy: SECOND_POLICY, estimator: ESTIMATOR };
+pub(crate) const SECOND: Guardrails =
+    Guardrails { policy: SECOND_POLICY, estimator: ESTIMATOR, checks_counts: false };
 
 /// Name and version in the records.
 pub const POLICY: &str = "guardrail/1";

@@ -2,16 +2,16 @@
 
 use featureops_proto::v1::MetricSums;
 
-use crate::estimator::interval::Test;
+use crate::estimator::interval::{Margin, Test};
 use crate::result::users::{Basis, Counted, decided, shorter};
 use crate::timing::UNSEEN_SHARE;
 
 pub(crate) fn shorten(primary: &MetricSums, complete: Counted, test: Test) -> Counted {
     let Some(minutes) = shorter(primary, complete.minutes) else { return complete };
-    let shortened = Counted { basis: Basis::Shortened, minutes };
+    let shortened = Counted { basis: Basis::Shortened, minutes, margin: Margin::Share(UNSEEN_SHARE) };
     // An effect of about the margin's size shows only among complete users. They enrolled first and may differ from the rest,
     // so they decide only where all users agree with them.
-    let among_all = decided(primary, Counted { basis: Basis::Complete, minutes }, test);
+    let among_all = decided(primary, Counted::new(Basis::Complete, minutes), test);
     let agrees = |(arm, own): &(usize, f64)| {
         among_all.iter().any(|(other, all)| other == arm && all * own > 0.0 && all.abs() < 2.0 * UNSEEN_SHARE)
     };

@@ -15,6 +15,7 @@ mod covariates;
 mod experiments;
 mod golden;
 mod harness;
+mod modules;
 mod never_panics;
 mod owner;
 mod peeking;

@@ -1,6 +1,8 @@
 //! A campaign's rounds. Each is an ordinary experiment whose design follows from the campaign, never from the actor.
 
 use featureops_proto::log::{CreateExperiment, Refusal};
+use featureops_proto::v1::BanditSettings;
+use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::campaign::State as Status;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::experiment::Policy;
@@ -180,6 +182,7 @@ impl State {
         let arms = std::iter::once(&round.control)
             .chain(round.variants.iter().map(|own| &own.variant))
             .chain(has_holdout_arm.then_some(&campaign.baseline));
+        let is_balanced = self.feature_level() >= crate::optimizer::AUTOPILOT_LEVEL;
         let experiment = Experiment {
             name: Name::format(environment, Collection::Experiments, &round.experiment),
             arms: arms.map(|variant| Arm { variant: variant.clone(), established: false }).collect(),
@@ -189,9 +192,12 @@ impl State {
                 campaign.primary_metric,
                 round.control
             ),
+            bandit: is_balanced
+                .then(|| BanditSettings { algorithm: Algorithm::Balanced.into(), ..Default::default() }),
             ..experiment_of(campaign)
         };
         let number = self.start_with_definition(ctx, &flag, definition, experiment)?;
+        self.optimizer_mut(number).into_iter().for_each(|own| own.in_campaign = is_balanced);
         if has_holdout_arm && let Some(record) = self.experiment_mut(number) {
             record.optimizer.get_or_insert_default().holdout = true;
             if let Some(arm) = record.definition.as_mut().and_then(|design| design.arms.last_mut()) {

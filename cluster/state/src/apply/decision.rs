@@ -104,13 +104,13 @@ impl State {
         let class = match decision.action() {
             Action::Reallocate => ActionClass::Reallocate,
             Action::Trip => ActionClass::Trip,
-            Action::Promote => ActionClass::Promote,
+            Action::Promote | Action::Stop => ActionClass::Promote,
             Action::Unspecified => {
                 return refuse(
                     ErrorCode::InvalidArgument,
                     "decision.action",
                     decision.action,
-                    "REALLOCATE, TRIP or PROMOTE",
+                    "REALLOCATE, TRIP, PROMOTE or STOP",
                 );
             }
         };
@@ -160,7 +160,7 @@ impl State {
         }
         self.check_inputs(record, decision)?;
         crate::policies::check_decision(record, decision)?;
-        if decision.action() != Action::Reallocate
+        if matches!(decision.action(), Action::Trip | Action::Promote)
             && !definition.arms.iter().any(|arm| arm.variant == decision.variant)
         {
             return refuse(
@@ -202,7 +202,12 @@ impl State {
         }
         let level = self.effective_level(&flag, class);
         let approval = self.check_ramp(record, decision)? || decision.needs_approval;
-        let status = if class == ActionClass::Promote && self.is_confirmed(record, &decision.variant) {
+        let is_automatic = match decision.action() {
+            Action::Promote => self.is_confirmed(record, &decision.variant),
+            Action::Stop => self.auto_promotes(record) && crate::duration::may_stop(record),
+            _ => false,
+        };
+        let status = if is_automatic {
             Some(Status::Applied)
         } else {
             // A new model may give any variant more traffic.
@@ -350,8 +355,9 @@ impl State {
                     optimizer.tripped_variant = variant;
                 }
             }
-            Action::Promote => {
-                self.end_experiment(ctx, experiment, flag, Some(&variant), effects);
+            Action::Promote | Action::Stop => {
+                let serve = (action == Action::Promote).then_some(variant.as_str());
+                self.end_experiment(ctx, experiment, flag, serve, effects);
                 effects.push(Effect::ExperimentChanged { number: experiment });
             }
             Action::Unspecified => {}
@@ -364,8 +370,11 @@ impl State {
         }
         match action {
             // A reallocation does not supersede a pending promotion or alarm.
-            Action::Reallocate => self.supersede_older(ctx, flag, number, action, effects),
-            Action::Trip | Action::Promote | Action::Unspecified => {
+            Action::Reallocate => {
+                self.supersede_older(ctx, flag, number, action, effects);
+                self.supersede_older(ctx, flag, number, Action::Stop, effects);
+            }
+            Action::Trip | Action::Promote | Action::Stop | Action::Unspecified => {
                 self.supersede_except(ctx, flag, number, effects);
             }
         }

@@ -177,6 +177,10 @@ impl State {
                 effects.push(flag_changed(flag));
                 Ok(())
             }
+            Action::Stop => {
+                let message = "a stopped experiment cannot run again; start a new one, or set the flag's default by hand";
+                refuse(ErrorCode::WrongState, "decision", &decision.name, message)
+            }
             Action::Unspecified => Ok(()),
         }
     }

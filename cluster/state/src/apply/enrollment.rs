@@ -6,10 +6,12 @@ use featureops_proto::{ErrorCode, timestamp};
 
 use super::{Context, Outcome, flag_changed, refuse};
 use crate::State;
+use crate::duration::{is_under_way, planned_close_ms};
 use crate::effect::Effect;
 use crate::experiments::enrollment_close_ms;
 use crate::flags::Change;
 use crate::optimizer::has_phases;
+use crate::state::{Key, key};
 
 /// Other weights or slots would move enrolled users, or begin a phase that nobody can enter.
 pub(super) fn check_enrolling(record: &ExperimentRecord) -> Result<(), Refusal> {
@@ -45,15 +47,40 @@ impl State {
             let message = "it started below feature level 5, where events count for a window after the stop; stop it instead";
             return refuse(ErrorCode::WrongState, "name", &c.name, message);
         }
+        self.stop_enrolling(ctx, number, &flag, effects);
+        Ok(self.experiment_done(number, effects))
+    }
+
+    fn stop_enrolling(&mut self, ctx: &Context, number: u32, flag: &Key, effects: &mut Vec<Effect>) {
         if let Some(record) = self.experiment_mut(number) {
             record.version += 1;
             record.definition.get_or_insert_default().enrollment_close_time = Some(timestamp(ctx.now_ms));
             // It would wait for new users for ever.
             record.optimizer.iter_mut().for_each(|optimizer| optimizer.confirmation = None);
         }
-        self.change_flag(ctx, &flag, Change::Other("close enrollment"), "");
-        self.supersede(ctx, &flag, effects);
-        effects.push(flag_changed(&flag));
-        Ok(self.experiment_done(number, effects))
+        self.change_flag(ctx, flag, Change::Other("close enrollment"), "");
+        self.supersede(ctx, flag, effects);
+        effects.push(flag_changed(flag));
+    }
+
+    /// Closes the experiments whose duration has passed, and takes the last looks that are due.
+    pub(super) fn end_durations(&mut self, ctx: &Context, before_ms: i64, effects: &mut Vec<Effect>) {
+        let is_due = |record: &ExperimentRecord| {
+            is_under_way(record) && planned_close_ms(record).is_some_and(|ms| ms <= ctx.now_ms)
+        };
+        let due: Vec<u32> =
+            self.unarchived_experiments().filter(|own| is_due(own)).map(|own| own.number).collect();
+        for number in due {
+            let Some(record) = self.experiments.get(&number).cloned() else { continue };
+            if enrollment_close_ms(&record).is_none() {
+                let flag = key(&record.environment, record.definition.as_ref().map_or("", |own| &own.flag));
+                self.stop_enrolling(ctx, number, &flag, effects);
+                let name = self.experiment_done(number, effects).done.name;
+                let detail = "its duration has passed".to_owned();
+                self.record(ctx, "experiment.close", name, detail, String::new(), effects);
+            } else if before_ms / 60_000 != ctx.now_ms / 60_000 {
+                self.take_last_look(number);
+            }
+        }
     }
 }

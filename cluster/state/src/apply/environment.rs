@@ -126,7 +126,11 @@ impl State {
 
     /// Runs every check of an import without changing anything.
     fn plan_import(&self, ctx: &Context, environment: &str, c: &ImportFlags) -> Result<Plan, Refusal> {
-        let bytes = c.encoded_len();
+        let mut bytes = c.encoded_len();
+        if self.feature_level() >= crate::optimizer::AUTOPILOT_LEVEL {
+            // The node adds the digests for the next merge, so they are no part of the caller's document.
+            bytes -= ImportFlags { bases: c.bases.clone(), ..ImportFlags::default() }.encoded_len();
+        }
         if bytes > MAX_IMPORT_BYTES {
             let message = format!(
                 "an import has at most {MAX_IMPORT_BYTES} bytes: split the flags over several documents and import \

@@ -66,6 +66,17 @@ impl State {
         if given.cool_down_seconds.is_some_and(|s| !(0..=86_400 * 30).contains(&s)) {
             return bad("experiment.cool_down_seconds", String::new(), "0 to 2592000 (30 days)");
         }
+        if given.duration_seconds != 0 && !(60..=366 * 86_400).contains(&given.duration_seconds) {
+            return bad(
+                "experiment.duration_seconds",
+                given.duration_seconds.to_string(),
+                "60 to 31622400 (366 days)",
+            );
+        }
+        if given.duration_seconds != 0 && !crate::policies::may_have_duration(given) {
+            let message = "a ramp, a search or a contextual bandit has no last look; leave out the duration";
+            return bad("experiment.duration_seconds", given.duration_seconds.to_string(), message);
+        }
         if given.guardrails.len() + given.secondary_metrics.len() > MAX_METRICS {
             return bad(
                 "experiment.guardrails",

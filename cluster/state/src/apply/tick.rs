@@ -51,6 +51,7 @@ impl State {
         self.seal(before);
         self.expire_waiting(now_ms);
         self.close_windows(now_ms);
+        self.end_durations(&ctx, before, effects);
         self.producers.sweep(now_ms);
         self.expire_stored(before);
         self.hold_after_outage(&guard, before, effects);

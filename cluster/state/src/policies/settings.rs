@@ -26,6 +26,17 @@ pub fn is_contextual(definition: &Experiment) -> bool {
     definition.bandit.as_ref().is_some_and(BanditSettings::is_contextual)
 }
 
+/// Whether the experiment has the allocation that decides soonest.
+pub fn is_balanced(definition: &Experiment) -> bool {
+    definition.bandit.as_ref().is_some_and(|own| own.algorithm() == Algorithm::Balanced)
+}
+
+/// Whether a last look could name a winner.
+pub fn may_have_duration(definition: &Experiment) -> bool {
+    definition.policy() != Policy::Ramp
+        && !definition.bandit.iter().any(|own| own.is_contextual() || own.is_search())
+}
+
 /// Whether a model picks the arm's variant.
 pub fn is_personalized_arm(definition: &Experiment, arm: &Arm) -> bool {
     is_contextual(definition) && arm.variant == PERSONALIZED_ARM

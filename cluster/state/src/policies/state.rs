@@ -29,6 +29,7 @@ pub fn without_model(state: &PolicyState) -> PolicyState {
         warnings: Vec::new(),
         trials: state.trials.clone(),
         finalists: state.finalists.clone(),
+        dropped_arms: state.dropped_arms.clone(),
         fit_error: state.fit_error.clone(),
         ..*state
     }
@@ -126,7 +127,8 @@ impl State {
         if let (Some(before), Some(current)) = (&decision.policy_state_before, current) {
             let (version, trials) = (current.version.saturating_add(1), std::mem::take(&mut current.trials));
             let finalists = std::mem::take(&mut current.finalists);
-            *current = PolicyState { version, trials, finalists, ..before.clone() };
+            // A revert starts a phase, in which every variant gets a new chance.
+            *current = PolicyState { version, trials, finalists, dropped_arms: Vec::new(), ..before.clone() };
         }
     }
 

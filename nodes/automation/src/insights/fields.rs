@@ -90,8 +90,8 @@ impl Outcome {
             .collect()
     }
 
-    /// Gives a report of the default test the result's intervals and p-values.
-    pub fn restate(&self, results: &mut [EffectResult]) {
+    /// Gives a report of the sequential test the result's intervals and p-values.
+    pub fn restate(&self, results: &mut [EffectResult], alpha: f64) {
         for ((metric, arm), row, cell) in self.cells() {
             let name = row.metric.as_ref().map_or("", |own| &own.metric);
             let Some(own) = results.iter_mut().find(|own| own.metric == name && own.variant == cell.variant)
@@ -110,7 +110,7 @@ impl Outcome {
                 }
             }
             own.adjusted_p_value = cell.adjusted_p_value.unwrap_or(1.0);
-            own.believed_among_all = own.adjusted_p_value < featureops_decision::analysis::ALPHA;
+            own.believed_among_all = own.adjusted_p_value < alpha;
             own.lift_after_selection = lift_after_selection(cell);
         }
     }

@@ -7,6 +7,9 @@
 //!
 //! Nothing is kept between two answers, so any node gives them.
 
+#[doc(hidden)]
+pub mod attention;
+mod confirmation;
 pub mod draft;
 mod fields;
 pub mod hygiene;
@@ -16,6 +19,7 @@ mod outcome;
 mod phases;
 pub(crate) mod query;
 mod segments;
+pub(crate) mod skew;
 pub mod status;
 pub(crate) mod traffic;
 mod windows;
@@ -25,8 +29,10 @@ use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::follow_up;
 use featureops_decision::hygiene::{Finding, is_non_negative};
+use featureops_decision::internal::result::Context;
 use featureops_decision::sample_ratio;
 use featureops_proto::log::PhaseRecord;
+use featureops_proto::v1::SkewedSegment;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{
@@ -154,6 +160,7 @@ pub struct Material {
     /// The cluster has newer verdict rules than the experiment.
     predates_level: bool,
     windows: Vec<windows::Window>,
+    skewed_segment: Option<SkewedSegment>,
 }
 
 impl Material {
@@ -170,6 +177,7 @@ impl Material {
             moved_users: state.moved_users(view.experiment.number),
             predates_level: state.rules_version() >= 3 && view.experiment.rules_version < 3,
             windows: windows::of(state, environment, &view),
+            skewed_segment: skew::in_ledger(state, &view),
             view,
         })
     }
@@ -205,9 +213,16 @@ impl Material {
         answer: &mut ExperimentAnalysis,
     ) {
         if let Some(searched) = self.segments_in_history(automation, state, question) {
-            answer.result.iter_mut().for_each(|result| result.segments = segments::notable(&searched));
-            answer.segments = Some(searched);
+            self.add_segments(searched, answer);
         }
+    }
+
+    fn add_segments(&self, searched: SegmentSearch, answer: &mut ExperimentAnalysis) {
+        if let Some(result) = answer.result.as_mut().filter(|_| searched.unavailable.is_empty()) {
+            result.segments = segments::notable(&searched);
+            confirmation::advise(result, &self.view.experiment);
+        }
+        answer.segments = Some(searched);
     }
 
     /// The segments that a result names. It blocks.
@@ -224,7 +239,12 @@ impl Material {
     }
 
     fn outcome(&self) -> Result<Outcome, Status> {
-        Outcome::of(&self.view, self.findings())
+        self.outcome_in(Context::default())
+    }
+
+    fn outcome_in(&self, mut context: Context) -> Result<Outcome, Status> {
+        context.skewed_segment.clone_from(&self.skewed_segment);
+        Outcome::of(&self.view, self.findings(), context)
     }
 
     /// Whether nothing more is to come.
@@ -243,12 +263,20 @@ impl Material {
         sampled: Option<&State>,
     ) -> Result<ExperimentAnalysis, Status> {
         let view = &self.view;
-        let mut answer = analyze(view, self.outcome()?, &self.traffic, question)?;
+        let mut context = Context::default();
+        context.alpha = Some(question.alpha);
+        context.tuned_users =
+            (question.horizon > 0).then(|| question.horizon as f64 * view.arms.len() as f64 / 2.0);
+        let asked =
+            (is_own_test(question) && !is_default(question)).then(|| self.outcome_in(context)).transpose()?;
+        let mut answer = analyze(view, (self.outcome()?, asked), &self.traffic, question)?;
         answer.position = featureops_core::request::position(self.position);
         answer.log_time = featureops_proto::timestamp_if_set(self.log_time_ms);
         answer.earlier_phases = phases::results(view, &self.phases);
         let question = Question { horizon: answer.horizon, ..question.clone() };
-        answer.segments = sampled.map(|state| segments::search(state, view, &question, &self.traffic));
+        if let Some(state) = sampled {
+            self.add_segments(segments::search(state, view, &question, &self.traffic), &mut answer);
+        }
         Ok(answer)
     }
 
@@ -263,18 +291,19 @@ impl Material {
     }
 }
 
-/// Whether the question asks for the result's own test.
-fn is_default(question: &Question) -> bool {
-    question.method == Method::Sequential
-        && question.alpha == featureops_decision::analysis::ALPHA
-        && question.horizon == 0
-        && question.srm_threshold == sample_ratio::ALPHA
+/// Whether the question asks for the result's own test, at any error rate and tuning.
+fn is_own_test(question: &Question) -> bool {
+    question.method == Method::Sequential && question.srm_threshold == sample_ratio::ALPHA
 }
 
-/// The result's estimates under the test that was asked for.
+fn is_default(question: &Question) -> bool {
+    is_own_test(question) && question.alpha == featureops_decision::analysis::ALPHA && question.horizon == 0
+}
+
+/// The result's estimates under the test that was asked for. `asked` is the result at another error rate or tuning.
 fn analyze(
     view: &ExperimentView,
-    outcome: Outcome,
+    (outcome, asked): (Outcome, Option<Outcome>),
     traffic: &Traffic,
     question: &Question,
 ) -> Result<ExperimentAnalysis, Status> {
@@ -314,13 +343,20 @@ fn analyze(
     for ((arm, own), decision) in (1..).zip(&result.variants).zip(&mut answer.decisions) {
         if is_default || outcome.overrides_other_tests(arm, own) {
             *decision = outcome.decision(arm, own);
-        } else if !decision.verdict().as_str_name().eq_ignore_ascii_case(&own.verdict) {
+            continue;
+        }
+        if let Some((asked, theirs)) =
+            asked.as_ref().and_then(|own| Some((own, own.found.result.variants.get(arm - 1)?)))
+        {
+            *decision = asked.decision(arm, theirs);
+        }
+        if !decision.verdict().as_str_name().eq_ignore_ascii_case(&own.verdict) {
             let text = format!("Automatic decisions use the default sequential test. {}", own.text);
             decision.narrative.push(StatedSentence { text, statistics: Vec::new() });
         }
     }
-    if is_default {
-        outcome.restate(&mut answer.results);
+    if is_own_test(&question) {
+        asked.as_ref().unwrap_or(&outcome).restate(&mut answer.results, question.alpha);
         answer.hygiene.clone_from(&outcome.quality);
     } else {
         answer.hygiene.retain(|own| !own.id.is_empty());

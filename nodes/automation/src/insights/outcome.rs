@@ -2,6 +2,7 @@
 
 use featureops_decision::analysis::winners_curse::corrected;
 use featureops_decision::hygiene::Finding;
+use featureops_decision::internal::is_crossing_a_fault;
 use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in, percent};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::experiment_result::Reading;
@@ -36,9 +37,8 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub fn of(view: &ExperimentView, findings: Vec<Finding>) -> Result<Self, Status> {
+    pub fn of(view: &ExperimentView, findings: Vec<Finding>, mut context: Context) -> Result<Self, Status> {
         let inputs = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
-        let mut context = Context::default();
         context.is_over = view.experiment.state() == Phase::Stopped;
         context.block = findings.iter().find(|own| own.blocks).cloned().map(ResultNote::from);
         let mut found = judge_in(&inputs, &context)
@@ -49,7 +49,9 @@ impl Outcome {
         {
             // Returning users always have events after their window.
             quality.extend((finding.id != "outside_window").then(|| super::hygiene::message(&finding)));
-            let is_note = NOTES.contains(&finding.id) || (finding.id == "no_traffic" && view.rows > 0);
+            let is_fault = finding.id == "diluted" && is_crossing_a_fault(&inputs);
+            let is_note =
+                (NOTES.contains(&finding.id) && !is_fault) || (finding.id == "no_traffic" && view.rows > 0);
             let list = if is_note { &mut found.result.notes } else { &mut found.result.warnings };
             if list.iter().all(|own| (own.id.as_str(), own.blocks) != (finding.id, finding.blocks)) {
                 list.push(finding.into());
@@ -59,6 +61,7 @@ impl Outcome {
         found.result.action = action(view, &found);
         found.result.outlook = outlook(view, &found);
         let result = &mut found.result;
+        super::confirmation::advise(result, &view.experiment);
         result.warnings.extend(stale(view, result));
         result.warnings.sort_by_key(|own| !own.blocks);
         result.notes.extend(winners_curse(result).into_iter().chain(events_of_others(view)));
@@ -166,12 +169,27 @@ fn users_per_day(view: &ExperimentView) -> Option<f64> {
 fn outlook(view: &ExperimentView, found: &Judgement) -> Vec<DetectableEffect> {
     let result = &found.result;
     if view.experiment.state() != Phase::Running
+        || has_no_winner(result)
         || !matches!(result.reading(), Reading::Early | Reading::Inconclusive)
     {
         return Vec::new();
     }
     let is_open = view.experiment.enrollment_close_time.is_none();
     let per_day = users_per_day(view).filter(|_| is_open);
+    if let Some(last_look_ms) = found.last_look_ms() {
+        let close_ms = view.inputs.optimizer.as_ref().map_or(0, |own| own.planned_close_ms);
+        let days = (close_ms - view.inputs.log_time_ms).max(0) as f64 / DAY_MS as f64;
+        let more = if is_open { per_day.map(|own| own * days) } else { Some(0.0) };
+        let point = |more: f64| {
+            let users = result.enrolled_users as f64 + more;
+            Some(DetectableEffect {
+                time: Some(timestamp(last_look_ms)),
+                users: users as u64,
+                lift: found.detectable(users)?,
+            })
+        };
+        return Vec::from_iter(more.and_then(point));
+    }
     let complete_ms = view.inputs.log_time_ms + found.follow_up_ms();
     let step_ms = if found.follow_up_ms() < 3_600_000 { 60_000 } else { 3_600_000 };
     let point = |days: i64| {
@@ -182,6 +200,12 @@ fn outlook(view: &ExperimentView, found: &Judgement) -> Vec<DetectableEffect> {
         Some(DetectableEffect { time, users: users as u64, lift: found.detectable(users)? })
     };
     OUTLOOK_DAYS.into_iter().filter_map(point).collect()
+}
+
+/// Whether the experiment can have no winner any more: each treatment is worse, was dropped, or has had its last look.
+pub(super) fn has_no_winner(result: &ExperimentResult) -> bool {
+    !result.variants.is_empty()
+        && result.variants.iter().all(|own| matches!(own.verdict.as_str(), "kill" | "iterate"))
 }
 
 /// Names no command, because the console shows it too.
@@ -196,8 +220,15 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (_, Reading::Mixed) => {
             "Decide whether the gain is worth the harm; it will not ship automatically.".to_owned()
         }
-        (_, Reading::Worse) if result.variants.iter().all(|own| own.verdict == "kill") => {
-            "Stop the experiment.".to_owned()
+        (Phase::Running, _) if is_automatic && has_no_winner(result) && ends_by_itself(view, result) => {
+            "It has no winner, and ends automatically.".to_owned()
+        }
+        _ if has_no_winner(result) => "Stop the experiment.".to_owned(),
+        (_, Reading::Better) if found.assessment.winner().is_some() && !found.awaited_loads.is_empty() => {
+            format!(
+                "Load the latest events of the guardrail {}; the ship waits for them.",
+                found.awaited_loads.join(", ")
+            )
         }
         (_, Reading::Better) if !found.lost_metrics().is_empty() => {
             let lost = found.lost_metrics().join(", ");
@@ -222,6 +253,9 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
                 false => "later harm goes unseen without the event history",
             };
             match (open.is_empty(), is_automatic) {
+                (true, true) if view.experiment.enrollment_close_time.is_some() => {
+                    "It ships automatically once its minimum duration has passed.".to_owned()
+                }
                 (true, true) => "It ships automatically after its confirmation.".to_owned(),
                 (true, false) => format!("Ship '{}'.", result.variant),
                 (false, _) => format!(
@@ -233,9 +267,26 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (Phase::Paused, Reading::Early | Reading::Inconclusive) => {
             "Resume the experiment, or stop it.".to_owned()
         }
+        (_, Reading::Early | Reading::Inconclusive) if !found.stopped_loads.is_empty() => {
+            format!(
+                "Load the latest events of {}; the verdict waits for them.",
+                found.stopped_loads.join(", ")
+            )
+        }
+        (_, Reading::Inconclusive) if found.last_look_ms().is_some() => {
+            let due = found.last_look_ms().map(|ms| timestamp(ms / 60_000 * 60_000));
+            format!("Wait for the last look, which is due at {}.", featureops_text::words::time(due.as_ref()))
+        }
         (_, Reading::Inconclusive) => {
             "Keep it running, or stop it if no change within the interval would matter.".to_owned()
         }
         _ => "Keep it running.".to_owned(),
     }
+}
+
+/// Whether its owner stops it, or proposes to.
+pub(super) fn ends_by_itself(view: &ExperimentView, result: &ExperimentResult) -> bool {
+    result.last_look_time.is_some()
+        || result.variants.iter().all(|own| own.dropped)
+        || view.inputs.optimizer.as_ref().is_some_and(|own| own.in_campaign)
 }

@@ -39,7 +39,7 @@ fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<
         verdicts: Default::default(),
         ..current.clone()
     };
-    let outcome = Outcome::of(&view, Vec::new()).ok()?;
+    let outcome = Outcome::of(&view, Vec::new(), Default::default()).ok()?;
     Some(PhaseResult {
         number,
         start_time: timestamp_if_set(phase.start_ms),

@@ -17,8 +17,8 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::{ExperimentView, State};
-use prost_types::Value;
 
+use super::confirmation::literal;
 use super::traffic::Traffic;
 use featureops_analysis::discover::{TOLD_MAX, TOO_FEW, message_of};
 use featureops_analysis::live::Question;
@@ -90,6 +90,7 @@ pub(super) fn notable(search: &SegmentSearch) -> Vec<NotableSegment> {
             others_difference: own.others_effect,
             p_value: own.adjusted_p_value,
             text,
+            command: String::new(),
         }
     };
     let is_finite = |own: &&SegmentFinding| {
@@ -298,17 +299,6 @@ fn told(
             duration: (units > 0).then(|| traffic.days_left(units as f64, at, finding.share)).flatten(),
         }),
         ..message_of(finding, variant, number)
-    }
-}
-
-/// The value as a rule has it: dimensions keep numbers and truth as text.
-fn literal(value: &str) -> Value {
-    let number = value.parse::<f64>().ok();
-    let number = number.filter(|number| number.is_finite() && number.to_string() == value);
-    match (number, value) {
-        (Some(number), _) => number.into(),
-        (None, "true" | "false") => (value == "true").into(),
-        _ => value.into(),
     }
 }
 

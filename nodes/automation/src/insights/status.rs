@@ -2,7 +2,7 @@
 
 use featureops_core::replication::replica::Replica;
 use featureops_core::request;
-use featureops_decision::internal::result::{Judgement, missed_events, next_promotion_step};
+use featureops_decision::internal::result::{Judgement, is_balanced, missed_events, next_promotion_step};
 use featureops_decision::policy::engine::Evidence;
 use featureops_decision::policy::promotion::Step;
 use featureops_decision::policy::{bandit, ramp, thompson};
@@ -194,7 +194,9 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
             if ramp && !held(1) && judged.holds_ramp() {
                 reasons.push("the ramp is held: the treatment looks worse than control so far".to_owned());
             }
-            if view.inputs.policy() == Policy::Thompson
+            if is_balanced(&view.inputs) {
+                reasons.extend(reached_cap(&view.inputs));
+            } else if view.inputs.policy() == Policy::Thompson
                 && let Ok(Some(wanted)) = bandit::allocation(&view.inputs, found)
             {
                 reasons.extend(cap_text(&view.inputs, &wanted));
@@ -215,11 +217,24 @@ fn capped(inputs: &DecisionInputs) -> Option<String> {
     cap_text(inputs, &allocation)
 }
 
+fn new_weight(inputs: &DecisionInputs, weights: &[u32]) -> u32 {
+    weights
+        .iter()
+        .zip(&inputs.arms)
+        .skip(1)
+        .filter(|(_, arm)| !arm.established)
+        .map(|(weight, _)| *weight)
+        .sum()
+}
+
+fn reached_cap(inputs: &DecisionInputs) -> Option<String> {
+    let cap = inputs.new_arm_cap_basis_points;
+    (new_weight(inputs, &inputs.weights) == cap)
+        .then(|| format!("new-arm cap: new variants are limited to {} of traffic", share_text(cap)))
+}
+
 fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Option<String> {
-    let new = |weights: &[u32]| -> u32 {
-        let new = weights.iter().zip(&inputs.arms).skip(1).filter(|(_, arm)| !arm.established);
-        new.map(|(weight, _)| *weight).sum()
-    };
+    let new = |weights: &[u32]| new_weight(inputs, weights);
     let (wanted, cap) = (new(&allocation.unbounded), inputs.new_arm_cap_basis_points);
     let held =
         new(&allocation.weights) == cap && wanted > cap.saturating_add(thompson::MOVE_MIN_BASIS_POINTS);

@@ -1,5 +1,7 @@
 //! Connects the models of `featureops_learning` to the cluster: their inputs, their training and their storage.
 
+#[doc(hidden)]
+pub mod advice;
 pub mod draft;
 mod examples;
 pub mod impact;

@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_history::source::Progress;
 use featureops_proto::v1::{HistorySums, LoadedEvent, MetricSums};
-use featureops_state::State;
 use featureops_state::history::WRITER;
 use featureops_state::results::JudgedPhase;
+use featureops_state::{AUTOPILOT_LEVEL, State};
 
 use super::{Need, is_finished, stored};
 use crate::Automation;
 use crate::history::{Failure, Wanted};
-use crate::insights::Material;
+use crate::insights::{Material, skew};
 
 /// Files that stay unreadable for this long count as a gap.
 const UNREADABLE_MS: i64 = 86_400_000;
@@ -148,7 +148,12 @@ pub(super) fn read(
         if searches > 0 && phase.is_last && is_new && has_grown && size(&sums) >= SEGMENT_SIZE_MIN {
             searches -= 1;
             let material = Material::of(state, &phase.environment, &phase.experiment);
-            sums.segments = material.map(|own| own.notable_segments(automation, state)).unwrap_or_default();
+            let skewed = material.as_ref().map(Material::view).filter(|view| skew::has_mismatch(view));
+            sums.skewed_segment = skewed
+                .filter(|_| state.feature_level() >= AUTOPILOT_LEVEL)
+                .and_then(|view| skew::in_history(automation, state, view));
+            let sound = material.as_ref().filter(|_| skewed.is_none());
+            sums.segments = sound.map(|own| own.notable_segments(automation, state)).unwrap_or_default();
             sums.segment_users = size(&sums);
         }
         (sums.position, sums.sequence) = (state.position(), state.history_sequence());

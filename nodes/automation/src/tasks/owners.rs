@@ -289,9 +289,10 @@ pub fn frozen_view<'d>(
         recent: decisions
             .enumerate()
             .filter(|(at, decision)| {
-                // A promotion is proposed once a generation, however many reallocations came after it.
-                let promotes = decision.action() == v1::decision::Action::Promote;
-                decision.experiment == definition.name && (*at < RECENT_MAX || promotes)
+                // A promotion or a stop is proposed once a generation, however many reallocations came after it.
+                let ends =
+                    matches!(decision.action(), v1::decision::Action::Promote | v1::decision::Action::Stop);
+                decision.experiment == definition.name && (*at < RECENT_MAX || ends)
             })
             .map(|(_, decision)| recent(decision))
             .collect(),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_core::{Core, offload, store};
-use featureops_decision::policy::ramp;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::{
     AuditRecord, Campaign, Decision, Guard, GuardHealth, Incident, Webhook, WebhookCursor, WebhookEvent,
@@ -60,6 +59,9 @@ pub const ROLLOUT_TYPES: &[&str] = &[
     "rollout.cancelled",
     "rollout.completed",
 ];
+/// The autopilot ended an experiment and kept control.
+#[doc(hidden)]
+pub const DECISION_STOP: &str = "decision.stop";
 /// The weekly stale-flag report, which its learner queues.
 pub const STALE_WEEKLY: &str = "stale.weekly";
 /// A person ended an experiment, with or without shipping a variant.
@@ -93,8 +95,9 @@ fn applied_type(decision: &Decision) -> &'static str {
         _ if advance.is_some() => "rollout.stage",
         Action::Trip => "decision.trip",
         Action::Promote => "decision.promote",
+        Action::Stop => DECISION_STOP,
         _ if decision.guard.is_some() => "decision.protect",
-        _ if decision.policy == ramp::POLICY => "rollout.stage",
+        _ if decision.policy.starts_with("ramp/") => "rollout.stage",
         _ => "decision.reallocate",
     }
 }

@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 pub use delivery::SECRET_PREFIX;
 #[doc(hidden)]
 pub use events::EXPERIMENT_STOP;
-pub use events::{CHANGE_TYPES, GUARDRAIL_TYPES, ROLLOUT_TYPES, STALE_WEEKLY, TYPES};
+pub use events::{CHANGE_TYPES, DECISION_STOP, GUARDRAIL_TYPES, ROLLOUT_TYPES, STALE_WEEKLY, TYPES};
 
 const TASK: &str = "webhooks";
 const INTERVAL: Duration = Duration::from_secs(1);

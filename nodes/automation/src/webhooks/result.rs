@@ -22,7 +22,7 @@ static DESCRIPTOR: LazyLock<Option<MessageDescriptor>> = LazyLock::new(|| {
 pub(super) fn of(state: &State, environment: &str, event: &WebhookEvent) -> Option<ExperimentResult> {
     let experiment = match event.r#type.as_str() {
         EXPERIMENT_STOP => event.resource.clone(),
-        "decision.promote" | "decision.proposed" => {
+        "decision.promote" | "decision.proposed" | "decision.stop" => {
             state.decision(environment, key_of(&event.resource).parse().ok()?)?.experiment
         }
         _ => return None,

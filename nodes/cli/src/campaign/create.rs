@@ -100,5 +100,7 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    session.client.change(&id, request, unary).await
+    let created = session.client.change(&id, request, unary).await?;
+    crate::metric::state_goal(session, &args.primary_metric).await;
+    Ok(created)
 }

@@ -31,6 +31,7 @@ pub(super) fn headline(decision: &v1::Decision) -> String {
             format!("trip {what}: {}", stored::display(&decision.reason))
         }
         Action::Promote => format!("promote {}", decision.variant),
+        Action::Stop => format!("stop the experiment: {}", decision.reason),
         Action::Reallocate if decision.policy == featureops_decision::policy::promotion::POLICY => {
             decision.reason.clone()
         }

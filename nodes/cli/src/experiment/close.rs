@@ -24,5 +24,11 @@ pub async fn run(session: &Session, key: &str, change: ChangeArgs) -> Result<(),
         let effect =
             "enrolled users keep their variant and their events count; new users get the default of flag";
         page.line(Tone::Plain, format!("{effect} {}", closed.flag));
+        if closed.duration_seconds > 0 {
+            page.line(
+                Tone::Warn,
+                "it closes before its planned end, so it has no last look and keeps its wider intervals",
+            );
+        }
     })
 }

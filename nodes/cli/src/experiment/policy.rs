@@ -107,7 +107,7 @@ pub fn text(experiment: &v1::Experiment) -> String {
     let name = policy
         .and_then(Policy::to_possible_value)
         .map(|value| value.get_name().to_owned())
-        .unwrap_or_default();
+        .unwrap_or_else(|| word_of(settings.algorithm().as_str_name(), ""));
     let mut details = settings.attributes.clone();
     details.extend(settings.parameters.iter().map(|own| format!("{}={}..{}", own.name, own.min, own.max)));
     details.extend(

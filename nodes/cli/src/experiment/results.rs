@@ -55,7 +55,7 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
     }
     section(page, "Other variants", text::other_variants(result).map(|own| &own.text));
     section(page, "Outlook", text::outlook(result));
-    section(page, text::SEGMENTS, result.segments.iter().map(|segment| &segment.text));
+    section(page, text::SEGMENTS, result.segments.iter().flat_map(text::segment_lines));
     let source = Some(text::source_text(result, now)).filter(|source| !source.is_empty());
     section(page, "Notes", result.notes.iter().map(|note| &note.text).chain(&source));
 }

@@ -15,6 +15,7 @@ pub fn headline(decision: &v1::Decision) -> String {
     match (decision.action(), decision.guard.as_ref().map(v1::GuardDecision::action)) {
         (Action::Trip, _) => format!("Roll back {flag}"),
         (Action::Promote, _) => format!("Ship {variant} on {flag}"),
+        (Action::Stop, _) => format!("End the experiment on {flag} without a winner"),
         _ if decision.guard.as_ref().is_some_and(|guard| guard.advance) => {
             format!("Advance the rollout of {flag}")
         }
@@ -129,7 +130,7 @@ pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
             (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
             (cx.post(submit("approve", "Approve", "primary")))
         },
-        State::Applied => (cx.post(submit("revert", "Revert", "danger"))),
+        State::Applied if decision.action() != v1::decision::Action::Stop => (cx.post(submit("revert", "Revert", "danger"))),
         _ => {},
     } } }
 }

@@ -22,6 +22,7 @@ fn badge(item: &Item) -> Markup {
         Kind::Incident | Kind::Unspecified => (Tone::Bad, "Incident"),
         Kind::RolledBack => (Tone::Bad, "Rolled back"),
         Kind::Rollout => (Tone::Warning, "Rollout waits"),
+        Kind::Experiment => (Tone::Warning, "Needs a decision"),
         Kind::Change => (Tone::Warning, "Awaiting approval"),
         Kind::Proposal | Kind::Campaign => (Tone::Info, "Proposed"),
         Kind::RejectedChange => (Tone::Neutral, "Rejected"),
@@ -55,7 +56,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let unlisted = inbox.total.saturating_sub(inbox.items.len() as u64);
     let content = html! {
         @if inbox.items.is_empty() {
-            (card("", ui::empty("Nothing waits for you", "Approvals, incidents, rollbacks and stalled rollouts of all environments appear here.")))
+            (card("", ui::empty("Nothing waits for you", "Approvals, incidents, rollbacks, and stalled rollouts and experiments of all environments appear here.")))
         }
         @for item in detailed { (detail(cx, item).await?) }
         @if !brief.is_empty() { (card("Also waiting", html! { ul.feed { @for item in brief { (entry(cx, item)) } } })) }
@@ -126,7 +127,12 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             let rollout = flags::rollout::of_flag(cx, cx.key()).await?;
             (flags::rollout::progress(&rollout), flags::rollout::buttons(cx, &rollout))
         }
-        Kind::Campaign | Kind::RejectedChange | Kind::FailedChange | Kind::Removal | Kind::Unspecified => {
+        Kind::Campaign
+        | Kind::RejectedChange
+        | Kind::Experiment
+        | Kind::FailedChange
+        | Kind::Removal
+        | Kind::Unspecified => {
             return Ok(None);
         }
     }))

@@ -51,9 +51,11 @@ pub fn of(
 ) -> ChangeReview {
     let environment = caller.environment.as_str();
     let mut review = ChangeReview::default();
-    // A schedule writes to the flag as the rest of the change leaves it.
-    let seen_by =
-        |command: &Command| if matches!(command, Command::CreateSchedule(_)) { after } else { before };
+    // A schedule writes to the flag as the rest of the change leaves it, and a start may need a metric that the change defines.
+    let seen_by = |command: &Command| match command {
+        Command::CreateSchedule(_) | Command::StartExperiment(_) | Command::ChangeCampaign(_) => after,
+        _ => before,
+    };
     let mut actions: Vec<String> =
         commands.iter().map(|command| action(environment, seen_by(command), command)).collect();
     actions.dedup();
@@ -394,6 +396,12 @@ fn conflicts(
     warnings
 }
 
+/// Such as ` (higher purchase is better)`, so that an approver sees which way traffic will move.
+fn goal(environment: &str, state: &State, metric: &str) -> String {
+    let stated = |own| format!(" ({})", featureops_text::internal::result::goal(&own));
+    state.metric(environment, metric).map(stated).unwrap_or_default()
+}
+
 fn action(environment: &str, state: &State, command: &Command) -> String {
     let key = |name: &str| key_of(name).to_owned();
     match command {
@@ -438,7 +446,9 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
             } else {
                 format!(" at autonomy {}", level.replace(['_', '-'], " "))
             };
-            format!("start the experiment {}{autonomy}", key(&start.name))
+            let metric = state.experiment(environment, key_of(&start.name)).map(|own| own.primary_metric);
+            let goal = goal(environment, state, &metric.unwrap_or_default());
+            format!("start the experiment {}{autonomy}{goal}", key(&start.name))
         }
         Command::PauseExperiment(pause) => format!("pause the experiment {}", key(&pause.name)),
         Command::StopExperiment(stop) => match &stop.serve {
@@ -486,9 +496,10 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
                 });
                 let tested: Vec<String> = ideas.chain(generated).collect();
                 format!(
-                    "start the campaign {} on the flag {}, which tests and ships: {}",
+                    "start the campaign {} on the flag {}{}, which tests and ships: {}",
                     key(&change.name),
                     own.flag,
+                    goal(environment, state, &own.primary_metric),
                     tested.join("; ")
                 )
             }

@@ -55,6 +55,12 @@ impl Experiments {
             return Err(refusal::invalid("experiment.policy", experiment.policy, hint));
         }
         featureops_automation::bandits::prepare(&self.0, &environment, &mut experiment).await?;
+        // Older members cannot read the algorithm, and `--autopilot` must keep working while a cluster is upgraded.
+        if self.0.replica.read(State::feature_level) < featureops_state::AUTOPILOT_LEVEL {
+            experiment
+                .bandit
+                .take_if(|own| own.algorithm() == featureops_proto::v1::bandit_settings::Algorithm::Balanced);
+        }
         Ok(experiment)
     }
 

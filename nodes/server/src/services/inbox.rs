@@ -3,10 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use featureops_automation::insights::attention;
 use featureops_evaluation::lint;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::change_request::State as Phase;
+use featureops_proto::v1::experiment::State::Running;
 use featureops_proto::v1::inbox::Item;
 use featureops_proto::v1::inbox::item::Kind;
 use featureops_proto::v1::list_flag_statuses_response::Row;
@@ -97,6 +99,14 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                     record.rollout.as_ref().and_then(|own| own.stage_time),
                 );
             }
+            let experiment =
+                state.experiment_by_number(record.experiment).filter(|own| own.state() == Running);
+            if let Some(experiment) = experiment
+                && let Some((problem, detail)) = attention::of(state, environment, key_of(&experiment.name))
+            {
+                let summary = format!("{} {problem}", key_of(&experiment.name));
+                add(Kind::Experiment, experiment.name, summary, detail, experiment.start_time);
+            }
             if let Some(end_time) = finished(state, record) {
                 let name = format!("environments/{environment}/stale/{}", record.flag);
                 let detail = format!(
@@ -164,6 +174,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             let verb = match own.action() {
                 decision::Action::Trip => "roll back",
                 decision::Action::Promote => "ship a variant of",
+                decision::Action::Stop => "end the experiment on",
                 _ => "move traffic on",
             };
             let summary = format!("Proposal to {verb} {}", key_of(&own.flag));

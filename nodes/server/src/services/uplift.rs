@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::uplift_service_server::UpliftService;
+use featureops_automation::learning::advice;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{GetUpliftRequest, TrainUpliftRequest, TrainingRun, Uplift};
 use featureops_proto::{Collection, ErrorCode};
@@ -41,13 +42,16 @@ impl UpliftService for Uplifts {
             validate_only: request.validate_only,
             command,
         };
-        self.0.write(write, |state, _| read(state)).await.map(Response::new)
+        self.0
+            .write(write, |state, _| advice::stored(state, name.environment, name.id))
+            .await
+            .map(Response::new)
     }
 
     async fn get_uplift(&self, request: Request<GetUpliftRequest>) -> Result<Response<Uplift>, Status> {
         let name = name(&request.get_ref().name, Collection::Experiments, "name")?;
-        let stored = self.0.replica.read(|state| state.stored::<Uplift>(name.environment, name.id));
-        stored.map(|stored| Response::new(stored.value)).ok_or_else(|| {
+        let stored = self.0.replica.read(|state| advice::stored(state, name.environment, name.id));
+        stored.map(Response::new).ok_or_else(|| {
             let message = format!(
                 "no uplift model was trained for '{0}'; run 'featureops experiment uplift {0}'",
                 name.id

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use featureops_api::rpc::webhook_service_server::WebhookService;
-use featureops_automation::webhooks::{EXPERIMENT_STOP, ROLLOUT_TYPES, STALE_WEEKLY};
+use featureops_automation::webhooks::{DECISION_STOP, EXPERIMENT_STOP, ROLLOUT_TYPES, STALE_WEEKLY};
 use featureops_proto::log::entry;
 use featureops_proto::v1::webhook::Format;
 use featureops_proto::v1::{
@@ -113,8 +113,14 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
-    let types =
-        [&TYPES[..], GUARDRAIL_TYPES, CHANGE_TYPES, ROLLOUT_TYPES, &[STALE_WEEKLY, EXPERIMENT_STOP]].concat();
+    let types = [
+        &TYPES[..],
+        GUARDRAIL_TYPES,
+        CHANGE_TYPES,
+        ROLLOUT_TYPES,
+        &[STALE_WEEKLY, EXPERIMENT_STOP, DECISION_STOP],
+    ]
+    .concat();
     if let Some(unknown) =
         given.events.iter().find(|filter| !types.iter().any(|known| selects(filter, known)))
     {

@@ -126,7 +126,7 @@ async fn it_climbs_asks_and_is_promoted() {
     let replay = ReplayDecisionRequest { name: applied };
     let replayed = client.replay_decision(replay).await.unwrap().into_inner();
     assert!(replayed.same, "{}", replayed.unavailable);
-    assert_eq!(replayed.recorded.unwrap().policy, "ramp/1");
+    assert_eq!(replayed.recorded.unwrap().policy, "ramp/2");
 
     // A successor of the owner goes on.
     let fixture = fixture.restart().await;

@@ -2,13 +2,15 @@
 //! sentence comes from the message.
 
 use featureops_proto::v1::experiment_result::{Reading, Source};
+use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{
-    Experiment, ExperimentResult, MetricCell, MetricResult, ResultMetric, VariantResult,
+    Experiment, ExperimentResult, Metric, MetricCell, MetricResult, NotableSegment, ResultMetric,
+    VariantResult,
 };
 use prost_types::Timestamp;
 
-use crate::format::{count_text, digits, plural};
+use crate::format::{count_text, digits, key_of, plural};
 use crate::span::span_text;
 use crate::words;
 
@@ -150,6 +152,20 @@ pub fn metric_key(metric: &MetricResult) -> &str {
     metric.metric.as_ref().map_or("", |own| &own.metric)
 }
 
+/// `higher purchase is better`.
+#[must_use]
+pub fn goal(metric: &Metric) -> String {
+    let way = if metric.direction() == Direction::LowerIsBetter { "lower" } else { "higher" };
+    format!("{way} {} is better", key_of(&metric.name))
+}
+
+/// A notable segment's text, and how to confirm it.
+pub fn segment_lines(segment: &NotableSegment) -> impl Iterator<Item = String> {
+    let command = (!segment.command.is_empty())
+        .then(|| format!("To end this experiment and test only those users, run: {}", segment.command));
+    std::iter::once(segment.text.clone()).chain(command)
+}
+
 /// The metric's role, and what else a reader must know about it.
 #[must_use]
 pub fn marks(metric: &MetricResult) -> String {
@@ -159,8 +175,9 @@ pub fn marks(metric: &MetricResult) -> String {
         Role::Guardrail => Some(format!("guardrail, {} limit", words::percent(own.limit))),
         Role::Secondary | Role::Unspecified => None,
     };
+    let direction = if own.lower_is_better { "lower is better" } else { "higher is better" };
     let plain =
-        [(own.lower_is_better, "lower is better"), (own.added_later, "added later"), (metric.early, "early")];
+        [(metric.metric.is_some(), direction), (own.added_later, "added later"), (metric.early, "early")];
     let plain = plain.into_iter().filter(|(applies, _)| *applies).map(|(_, mark)| mark.to_owned());
     let cap = metric.cap.map(|cap| format!("capped at {}", amount(cap)));
     role.into_iter().chain(plain).chain(cap).collect::<Vec<_>>().join(", ")
@@ -301,7 +318,7 @@ pub fn lines(result: &ExperimentResult, now: Option<Timestamp>) -> Vec<String> {
         result.after_stop.iter().flat_map(metric_lines).map(|line| format!("Since the stop, {line}")),
     );
     lines.extend(outlook(result));
-    lines.extend(result.segments.iter().map(|segment| format!("Exploratory: {}", segment.text)));
+    lines.extend(result.segments.iter().flat_map(segment_lines).map(|line| format!("Exploratory: {line}")));
     lines.extend(result.notes.iter().map(|note| note.text.clone()));
     lines.push(source_text(result, now));
     lines.retain(|line| !line.is_empty());
@@ -386,9 +403,9 @@ mod tests {
     fn a_cell_has_one_value_and_the_counts_behind_it() {
         let lines = lines(&result(Reading::Mixed, &[]), None);
         let expected = [
-            "purchase: 18.72% on \"on\" (240 of 1,282 users), 12.48% on control (160 of 1,282 users); \
+            "purchase (higher is better): 18.72% on \"on\" (240 of 1,282 users), 12.48% on control (160 of 1,282 users); \
              +50.0% (95% interval +10.0% to +100%), p-value 0.004; better",
-            "revenue: 3.12 on \"on\" (4,000 from 1,282 users), 6.24 on control (8,000 from 1,282 users); \
+            "revenue (higher is better): 3.12 on \"on\" (4,000 from 1,282 users), 6.24 on control (8,000 from 1,282 users); \
              -50.0% (95% interval -60.0% to -30.0%), p-value <0.001; worse",
         ];
         assert_eq!(lines[lines.len() - 2..], expected);
@@ -422,7 +439,10 @@ mod tests {
         };
         let metric =
             MetricResult { metric: Some(own), early: true, cap: Some(1_250.0), ..Default::default() };
-        assert_eq!(marks(&metric), "guardrail, 5% limit, added later, early, capped at 1,250");
+        assert_eq!(
+            marks(&metric),
+            "guardrail, 5% limit, higher is better, added later, early, capped at 1,250"
+        );
     }
 
     #[test]

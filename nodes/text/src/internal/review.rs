@@ -1,6 +1,7 @@
 //! A flag's status, and the evidence of a change's review, in words.
 
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::{ExperimentReview, Flag, FlagStatus, ImpactAssessment};
@@ -77,11 +78,15 @@ pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
     let policy = match own.policy() {
         Policy::Fixed => "a fixed split",
         Policy::Ramp => "a ramp",
+        _ if own.bandit.iter().any(|own| own.algorithm() == Algorithm::Balanced) => {
+            "a bandit that drops hopeless variants"
+        }
         Policy::Thompson | Policy::Unspecified => "a bandit",
     };
     let autonomy = word_of(review.autonomy().as_str_name(), "").replace(['_', '-'], " ");
     let mut facts = vec![("Experiment", key_of(&own.name).to_owned())];
     if own.state() != State::Stopped {
+        facts.extend((own.duration_seconds > 0).then(|| ("Enrolls for", span_text(own.duration_seconds))));
         facts.extend([
             ("Can reach by itself", list(highest.collect())),
             ("Traffic", format!("{policy}, at autonomy {autonomy}")),

@@ -4,6 +4,7 @@ use featureops_evaluation::flagd::always_decides;
 use featureops_proto::check_id;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{self, AutonomyLevel, Environment, Experiment, Flag, GuardRule, Metric};
@@ -93,7 +94,7 @@ pub fn variants(flag: &Flag) -> Vec<String> {
     [vec![control], treatments].concat()
 }
 
-/// An even split of all variants, or a bandit. It has no metrics yet.
+/// An even split of all variants, or the autopilot's bandit. It has no metrics yet.
 #[must_use]
 pub fn definition(name: String, flag: &Flag, autopilot: bool) -> Experiment {
     // The person's start authorizes the even split. A bandit's later growth stays within the environment's budget.
@@ -104,6 +105,8 @@ pub fn definition(name: String, flag: &Flag, autopilot: bool) -> Experiment {
         arms: variants(flag).into_iter().map(arm).collect(),
         new_arm_cap_basis_points: Some(featureops_evaluation::BUCKETS),
         policy: if autopilot { Policy::Thompson } else { Policy::Fixed }.into(),
+        bandit: autopilot
+            .then(|| v1::BanditSettings { algorithm: Algorithm::Balanced.into(), ..Default::default() }),
         ..Experiment::default()
     }
 }

@@ -28,6 +28,7 @@ fn state() -> v1::PolicyState {
         model: Some(model()),
         trials: vec![v1::PolicyTrial { values: vec![0.25], retired: true }],
         finalists: vec![1],
+        dropped_arms: Vec::new(),
         fit_ms: 1_000,
         fit_users: 9,
         fit_digest: 11,

@@ -1,5 +1,6 @@
 //! The optimizer on realistic traffic, through the real state machine and owner.
 
+mod autopilot;
 mod coverage;
 mod error_rates;
 mod ordinary_weeks;

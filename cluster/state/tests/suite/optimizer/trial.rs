@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_decision::owner::{Action, Config, Owner, Recent};
 use featureops_decision::traffic::{Audience, Behavior, Traffic};
 use featureops_proto::log::{self, entry::Command};
+use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel};
@@ -41,6 +42,10 @@ pub struct Setup {
     pub window_days: i64,
     /// The history is on, so a result has only the sums that a test stores.
     pub history: bool,
+    /// Of a bandit.
+    pub algorithm: Algorithm,
+    /// 0 for no end.
+    pub duration_days: i64,
 }
 
 impl Default for Setup {
@@ -58,6 +63,8 @@ impl Default for Setup {
             arms: 2,
             window_days: 0,
             history: false,
+            algorithm: Algorithm::Unspecified,
+            duration_days: 0,
         }
     }
 }
@@ -114,7 +121,9 @@ fn start_on(driver: &mut Driver, id: &str, flag: &str, setup: Setup) {
         primary_metric: "primary".to_owned(),
         guardrails: vec![v1::Guardrail { metric: "errors".to_owned(), ..Default::default() }],
         policy: setup.policy.into(),
-        bandit: (setup.policy == Policy::Thompson).then(Default::default),
+        bandit: (setup.policy == Policy::Thompson)
+            .then(|| v1::BanditSettings { algorithm: setup.algorithm.into(), ..Default::default() }),
+        duration_seconds: setup.duration_days * 86_400,
         ramp_steps: if setup.policy == Policy::Ramp { steps.into() } else { Vec::new() },
         ..Default::default()
     };

@@ -2,6 +2,7 @@
 //!
 //! All writes go in one change request, so they apply together or not at all, and wait for approval where that is required.
 
+mod audience;
 mod flag;
 mod metrics;
 mod telemetry;
@@ -14,6 +15,7 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::{self, AutonomyLevel, ChangeRequest, Experiment};
 use featureops_terminal::recording::Recording;
+use featureops_text::internal::result::goal;
 use featureops_text::internal::run;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{days_to_verdict, window_text};
@@ -46,7 +48,7 @@ pub struct RunArgs {
     /// The flag's key.
     flag: String,
     /// What decides the winner. Further ones are secondary.
-    #[arg(long, required = true, value_name = "EVENT[:OPTIONS]")]
+    #[arg(long, required_unless_present = "confirm", value_name = "EVENT[:OPTIONS]")]
     metric: Vec<String>,
     /// A further metric. If it gets worse, the result is mixed. Repeatable.
     #[arg(long, visible_alias = "secondary-metric", value_name = "EVENT[:OPTIONS]")]
@@ -57,9 +59,21 @@ pub struct RunArgs {
     /// Leave out the environment's default guardrails.
     #[arg(long)]
     no_default_guardrails: bool,
-    /// Run a bandit that moves traffic and ships the winner by itself (autonomy A5).
+    /// Move traffic to the leaders, drop hopeless variants, and ship the winner or end without one (autonomy A5).
     #[arg(long)]
     autopilot: bool,
+    /// Close enrollment after this time, and take one last look when all windows are complete. It cannot be changed later.
+    #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
+    duration: Option<Duration>,
+    /// Only for users who meet these conditions, as 'country = "DE"'. Others keep the default, also after a ship.
+    #[arg(long = "for", value_name = "CONDITIONS")]
+    audience: Option<String>,
+    /// Compare only this variant with control. Repeatable [default: all variants].
+    #[arg(long)]
+    variant: Vec<String>,
+    /// Repeat this experiment's design on new data, and stop it first if it still runs.
+    #[arg(long, value_name = "EXPERIMENT", conflicts_with_all = ["metric", "secondary", "window"])]
+    confirm: Option<String>,
     /// For new metrics: how long after a user's first exposure their events count. A verdict waits for it [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_window)]
     window: Option<Duration>,
@@ -90,22 +104,43 @@ fn parse_window(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "must be 60s to 30d".to_owned())
 }
 
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_span(text)?;
+    (60..=366 * 86_400)
+        .contains(&duration.as_secs())
+        .then_some(duration)
+        .ok_or_else(|| "must be 60s to 366d".to_owned())
+}
+
 pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
     let flag = crate::flag::fetch(session, &args.flag).await?;
     flag::check(&flag)?;
-    let mut catalog = choose_metrics(session, args).await?;
-    let telemetry = Box::pin(telemetry::choose(session, args, &mut catalog)).await?;
     let all = super::all(session).await?.experiments;
+    let earlier =
+        args.confirm.as_deref().map(|key| audience::earlier(&all, key, key_of(&flag.name))).transpose()?;
+    let mut catalog = choose_metrics(session, args, earlier).await?;
+    let telemetry = Box::pin(telemetry::choose(session, args, &mut catalog)).await?;
+    let segment = match &args.audience {
+        Some(conditions) => Some(Box::pin(audience::segment(session, conditions)).await?),
+        None => None,
+    };
     let is_taken = |key: &str| all.iter().any(|own| key_of(&own.name) == key);
     let key = match &args.name {
         Some(key) => key.clone(),
         None => run::free_key(&run::experiment_stem(&flag), is_taken),
     };
-    let experiment = definition(args, session.name(Experiments, &key)?, &flag, &catalog);
-    let plan = Plan { args, flag: &flag, catalog, experiment, telemetry };
+    let mut experiment = definition(args, session.name(Experiments, &key)?, &flag, &catalog, earlier);
+    audience::keep_variants(&mut experiment, &args.variant, earlier)?;
+    if let Some((segment, _)) = &segment {
+        key_of(&segment.name).clone_into(&mut experiment.audience);
+    }
+    let new_segment = segment.and_then(|(segment, is_new)| is_new.then_some(segment));
+    let replaced = earlier.filter(|own| own.state() != State::Stopped).map(|own| own.name.clone());
+    let plan = Plan { args, flag: &flag, catalog, experiment, telemetry, new_segment, replaced };
 
     let holds_flag = |own: &&Experiment| {
         own.flag == plan.experiment.flag
+            && plan.replaced.as_ref() != Some(&own.name)
             && matches!(own.state(), State::Running | State::Paused | State::Tripped)
     };
     if let Some(holder) = all.iter().find(holds_flag) {
@@ -123,7 +158,11 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn choose_metrics(session: &Session, args: &RunArgs) -> Result<Catalog, Failure> {
+async fn choose_metrics(
+    session: &Session,
+    args: &RunArgs,
+    earlier: Option<&Experiment>,
+) -> Result<Catalog, Failure> {
     let mut catalog = Catalog {
         parent: session.parent(),
         metrics: metric::all(session).await?.metrics,
@@ -131,27 +170,47 @@ async fn choose_metrics(session: &Session, args: &RunArgs) -> Result<Catalog, Fa
         window: args.window,
         chosen: Vec::new(),
     };
-    for (index, text) in args.metric.iter().chain(&args.secondary).enumerate() {
+    let repeated = earlier
+        .into_iter()
+        .flat_map(|own| std::iter::once(&own.primary_metric).chain(&own.secondary_metrics));
+    for (index, text) in repeated.chain(&args.metric).chain(&args.secondary).enumerate() {
         catalog.choose(text, if index == 0 { Role::Primary } else { Role::Secondary })?;
     }
-
+    for guardrail in earlier.iter().flat_map(|own| &own.guardrails) {
+        catalog.choose(&guardrail.metric, Role::Guardrail)?;
+        catalog
+            .chosen
+            .last_mut()
+            .into_iter()
+            .for_each(|own| own.limit_basis_points = guardrail.limit_basis_points);
+    }
     Ok(catalog)
 }
 
-fn definition(args: &RunArgs, name: String, flag: &v1::Flag, catalog: &Catalog) -> Experiment {
+fn definition(
+    args: &RunArgs,
+    name: String,
+    flag: &v1::Flag,
+    catalog: &Catalog,
+    earlier: Option<&Experiment>,
+) -> Experiment {
+    let earlier = earlier.cloned().unwrap_or_default();
+    let seconds = |span: Duration| i64::try_from(span.as_secs()).unwrap_or(i64::MAX);
     let with = |role| catalog.chosen.iter().filter(move |own| own.role == role);
     let guardrail = |own: &metrics::Chosen| v1::Guardrail {
         metric: own.key().to_owned(),
         limit_basis_points: own.limit_basis_points,
-        ..Default::default()
+        ..earlier.guardrails.iter().find(|other| other.metric == own.key()).cloned().unwrap_or_default()
     };
     Experiment {
         primary_metric: with(Role::Primary).map(metrics::Chosen::key).collect(),
         secondary_metrics: with(Role::Secondary).map(|own| own.key().to_owned()).collect(),
         guardrails: with(Role::Guardrail).map(guardrail).collect(),
-        min_duration_seconds: args.min_duration.map(|span| i64::try_from(span.as_secs()).unwrap_or(i64::MAX)),
-        holdouts: args.holdout.clone(),
-        unit_attribute: args.randomize_by.clone().unwrap_or_default(),
+        min_duration_seconds: args.min_duration.map(seconds).or(earlier.min_duration_seconds),
+        duration_seconds: args.duration.map_or(0, seconds),
+        holdouts: if args.holdout.is_empty() { &earlier.holdouts } else { &args.holdout }.clone(),
+        unit_attribute: args.randomize_by.as_ref().unwrap_or(&earlier.unit_attribute).clone(),
+        covariates: earlier.covariates.clone(),
         hypothesis: args.hypothesis.clone().unwrap_or_default(),
         ..run::definition(name, flag, args.autopilot)
     }
@@ -164,6 +223,10 @@ struct Plan<'a> {
     experiment: Experiment,
     /// The guardrails that read no metric.
     telemetry: Vec<v1::GuardRule>,
+    /// The audience, if it must be created.
+    new_segment: Option<v1::Segment>,
+    /// The name of the experiment that must be stopped first.
+    replaced: Option<String>,
 }
 
 impl Plan<'_> {
@@ -178,7 +241,8 @@ impl Plan<'_> {
             holdouts.sort();
             let variants: Vec<_> = own.arms.iter().map(|arm| arm.variant.clone()).collect();
             let metrics = (own.primary_metric.clone(), own.secondary_metrics.clone(), own.guardrails.clone());
-            (variants, metrics, own.policy, own.min_duration_seconds, holdouts, own.unit_attribute.clone())
+            let times = (own.min_duration_seconds, own.duration_seconds);
+            (variants, metrics, own.policy, times, holdouts, own.unit_attribute.clone(), own.audience.clone())
         };
         design(other) == design(&self.experiment)
             && (self.args.name.is_none() || other.name == self.experiment.name)
@@ -193,7 +257,14 @@ impl Plan<'_> {
             self.telemetry.clone(),
             self.args.autopilot,
         );
-        operations.into_iter().try_for_each(|operation| recording.push(operation, dry_run))
+        let stop = self.replaced.clone().map(|name| v1::StopExperimentRequest { name, ..Default::default() });
+        let segment = self
+            .new_segment
+            .clone()
+            .map(|own| v1::SetSegmentRequest { segment: Some(own), ..Default::default() });
+        let before =
+            stop.map(Operation::StopExperiment).into_iter().chain(segment.map(Operation::SetSegment));
+        before.chain(operations).try_for_each(|operation| recording.push(operation, dry_run))
     }
 
     async fn already_running(&self, session: &Session, holder: &Experiment) -> Result<(), Failure> {
@@ -272,10 +343,22 @@ impl Plan<'_> {
         })?;
         check::warn_of_obstacles(session, self.key()).await;
         self.warn_of_autonomy(&status);
+        if let Some(primary) = self.catalog.chosen.first().filter(|_| self.args.autopilot) {
+            progress(&format!("goal: {}", goal(&primary.metric)));
+        }
         Ok(())
     }
 
     fn warn_of_autonomy(&self, status: &v1::ExperimentStatus) {
+        let started = status.experiment.clone().unwrap_or_default();
+        if self.args.autopilot && started.bandit.is_none() {
+            progress(
+                "warning: it started below feature level 7, so it is a Thompson bandit, which decides later; see: featureops upgrade plan",
+            );
+        }
+        if started.duration_seconds != self.experiment.duration_seconds {
+            progress("warning: the server ignored --duration, because it runs an older release");
+        }
         if let Some(levels) =
             status.autonomy.filter(|own| self.args.autopilot && own.growth() < AutonomyLevel::A5Autopilot)
         {
@@ -316,6 +399,13 @@ impl Plan<'_> {
         let safe =
             if self.flag.safe_variant.is_none() { ", and becomes the flag's safe variant" } else { "" };
         page.line(Tone::Plain, format!("{control} is control{safe}."));
+        if let Some(replaced) = &self.replaced {
+            page.line(Tone::Plain, format!("It replaces the experiment {}, which stops.", key_of(replaced)));
+        }
+        if let Some(conditions) = &self.args.audience {
+            let segment = &self.experiment.audience;
+            page.line(Tone::Plain, format!("Only users with {conditions} take part (the segment {segment}). Others keep {control}, also after a ship."));
+        }
         if !self.flag.rules.is_empty() {
             let rules = plural(self.flag.rules.len() as u64, "rule");
             page.line(Tone::Plain, format!("The flag has {rules}. Only users who match none take part."));
@@ -348,9 +438,13 @@ impl Plan<'_> {
             (None, seconds) => format!("{} after the start", span_text(seconds)),
         };
         page.line(Tone::Plain, format!("A verdict is first possible {when}, if enough users have enrolled."));
+        if self.experiment.duration_seconds > 0 {
+            let duration = span_text(self.experiment.duration_seconds);
+            page.line(Tone::Plain, format!("Enrollment closes after {duration}, and a last look follows when all windows are complete. Before that, only a large effect gets a verdict."));
+        }
         if self.args.autopilot {
             let wait = span_text(self.experiment.min_duration_seconds.unwrap_or(7 * 86_400));
-            page.line(Tone::Plain, format!("Traffic moves to the better variant. A winner ships by itself, after {wait} at the earliest; a mixed result never does."));
+            page.line(Tone::Plain, format!("Traffic moves to the leaders, and hopeless variants are dropped. A winner ships by itself, after {wait} at the earliest; a mixed result never does."));
         }
         page.line(
             Tone::Plain,

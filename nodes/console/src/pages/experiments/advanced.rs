@@ -10,8 +10,9 @@ use crate::pages::prelude::*;
 use crate::pages::{layers, metrics, segments};
 
 /// By the name of the policy or, for a bandit, of its algorithm.
-const POLICIES: [(&str, &str); 9] = [
+const POLICIES: [(&str, &str); 10] = [
     ("FIXED", "A/B test with a fixed split"),
+    ("BALANCED", "Bandit: balanced, for an early verdict"),
     ("THOMPSON", "Bandit: Thompson sampling"),
     ("TOP_TWO", "Bandit: top-two Thompson"),
     ("UCB1", "Bandit: UCB1"),
@@ -24,6 +25,7 @@ const POLICIES: [(&str, &str); 9] = [
 /// In basis points: the API's default cap on new variants, and none.
 const DEFAULT_CAP: u32 = 2_000;
 const NO_CAP: u32 = 10_000;
+const DAY_SECONDS: f64 = 86_400.0;
 /// A field that tells a form with these fields from the short one.
 pub const MARK: &str = "advanced";
 
@@ -66,6 +68,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Re
         (card("Audience", audience))
         (card("Variants and traffic", traffic_fields(cx, flag, draft)))
         (card("Sample size", html! {
+            (cx.field("duration", "Enroll for (days)").kind("number").initial(Some(draft.duration_seconds as f64 / DAY_SECONDS).filter(|days| *days > 0.0).map(|days| days.to_string()).unwrap_or_default()).example("No end").hint("With an end, one last look finds smaller effects than continuous looks do. It cannot be changed after the start."))
             p.muted { @match planned_users(draft) {
                 Some(users) => { (text::plural(users, "user")) " are planned. Enter a baseline to replace that with a new estimate." }
                 None => "Optional. The result is valid whenever you look, without a planned size.",
@@ -220,6 +223,8 @@ pub async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Ex
     draft.layer_share_basis_points =
         cx.form.number("layer_share")?.filter(|_| !draft.layer.is_empty()).map_or(0, basis_points);
     draft.dimensions = cx.form.list("dimensions");
+    draft.duration_seconds =
+        cx.form.number("duration")?.map_or(0, |days| (days * DAY_SECONDS).round() as i64);
     draft.planned_units = sample_size(cx).await?.unwrap_or(draft.planned_units);
 
     let mut chosen = metrics::chosen_guardrails(cx);

@@ -80,7 +80,7 @@ async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         (metric_field(cx, cx.form.raw("metric")).await?)
         div.options role="radiogroup" aria-label="Kind of experiment" {
             (ui::option_card("kind", "test", !optimizes, "A/B test", "An even split. You read the result and ship."))
-            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic moves to the best variant, and the winner ships by itself."))
+            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic moves to the leaders, hopeless variants leave, and the winner ships by itself."))
         }
         @if cx.requires_approval { (change::reason(cx)) }
     })
@@ -109,7 +109,7 @@ async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
         events.into_iter().flat_map(|own| own.events).filter(|event| event.metrics.is_empty()).collect();
     unread.sort_by_key(|event| std::cmp::Reverse(event.received));
     let stored =
-        metrics.iter().map(|metric| (key_of(&metric.name).to_owned(), key_of(&metric.name).to_owned()));
+        metrics.iter().map(|metric| (key_of(&metric.name).to_owned(), metrics::with_direction(metric)));
     let new = unread
         .iter()
         .take(CHIPS_MAX)
@@ -125,6 +125,13 @@ async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
             legend { "Metric to improve" }
             @for (value, label) in &choices { label { input type="radio" name="metric" value=(value) checked[value == chosen || value == only] required; (label) } }
             (ui::field_error(cx.error_of("metric")))
+        } }
+        @if !unread.is_empty() { fieldset.chips {
+            legend { "For a new metric: should more or fewer users have this event?" }
+            @for (value, label) in [("more", "More is better"), ("fewer", "Fewer is better")] {
+                label { input type="radio" name="direction" value=(value) checked[cx.form.raw("direction") == value]; (label) }
+            }
+            (ui::field_error(cx.error_of("direction")))
         } }
     })
 }
@@ -198,13 +205,23 @@ async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<(v1::Exper
     }
     let mut new = None;
     if let Some(event) = chosen.strip_prefix(EVENT) {
+        let direction = match cx.form.raw("direction") {
+            "more" => v1::metric::Direction::HigherIsBetter,
+            "fewer" => v1::metric::Direction::LowerIsBetter,
+            _ => {
+                return Err(invalid(
+                    "direction",
+                    format!("Choose whether more or fewer users should have the event {event}."),
+                ));
+            }
+        };
         let known = metrics::all(cx).await?;
         let key =
             run::free_key(&run::stem_of(event), |key| known.iter().any(|metric| key_of(&metric.name) == key));
         new = Some(v1::Metric {
             name: cx.name("metrics", &key),
             kind: v1::metric::Kind::Proportion.into(),
-            direction: v1::metric::Direction::HigherIsBetter.into(),
+            direction: direction.into(),
             event: event.to_owned(),
             ..Default::default()
         });

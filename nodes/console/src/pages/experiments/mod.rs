@@ -1,5 +1,6 @@
 //! One experiment's heading, tabs and commands.
 
+mod adjust;
 mod advanced;
 pub mod create;
 pub mod effects;
@@ -68,11 +69,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @for change in &requests { p.banner.info { "Awaiting approval: " (super::changes::link(cx, change)) } }
         (content)
     };
+    let may_act = cx.may(Role::Edit) && experiment.state() != State::Stopped;
+    let metrics = if may_act { super::metrics::all(cx).await? } else { Vec::new() };
     let page = Page::new(cx.key(), content)
         .status(status(&experiment))
         .summary(summary)
         .tabs(html! { @if has_started { (cx.tabs(&tabs)) } })
-        .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current, &check)) } });
+        .actions(html! { @if may_act { (actions(cx, &experiment, &current, &check, &metrics)) } });
     Ok(if is_live { page.live() } else { page })
 }
 
@@ -150,6 +153,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             cx.done_at("experiments", "Draft discarded")
         }
         "weights" | "layer" => traffic::act(cx).await,
+        "close" | "add-metric" => adjust::act(cx).await,
         "train" => uplift::train(cx).await,
         _ => unknown_action(),
     }
@@ -169,6 +173,7 @@ fn actions(
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
     check: &v1::ExperimentCheck,
+    metrics: &[v1::Metric],
 ) -> Markup {
     let result = fallback::of_status(current);
     let winner = result.variants.iter().find(|own| own.verdict == "ship").map(|own| own.variant.as_str());
@@ -191,18 +196,20 @@ fn actions(
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
+                @for metric in metrics.iter().filter(|own| key_of(&own.name) == experiment.primary_metric) { p { "The goal is " (super::metrics::with_direction(metric)) "." } }
                 @for point in check.points.iter().filter(|point| point.id == "flag" && point.open) { (shipping::notice(point)) }
                 (cx.field("autonomy", "Autonomy").initial(level as i32).hint("A2 asks for approval before each move, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
                 (change::reason(cx))
             })),
             State::Running => {
-                (traffic::dialogs(cx, experiment))
+                @if experiment.enrollment_close_time.is_none() { (traffic::dialogs(cx, experiment)) }
                 (cx.post(html! { button name="action" value="pause" title="Users keep their variants, and automatic decisions stop" { "Pause" } }))
             }
             State::Paused if cx.requires_approval => (cx.confirm("start", "Resume", "", change::reason(cx))),
             State::Paused => (cx.post(submit("start", "Resume", ""))),
             _ => {},
         }
+        @if matches!(experiment.state(), State::Running | State::Paused) { (adjust::dialogs(cx, experiment, &result, metrics)) }
         @if experiment.state() != State::Draft {
             (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
             (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {

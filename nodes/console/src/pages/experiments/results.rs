@@ -39,7 +39,10 @@ pub async fn show(
             (cx.deferred(&format!("lift/{}", cx.key()), html! { a href=(breakdown) { "See the lift over time" } }))
             (card("Segments", html! {
                 @if result.segments.is_empty() { p.muted { "So far, the data show no group of users that responds differently." } } @else {
-                    ul.bullets { @for segment in &result.segments { li { (ui::prose(&segment.text)) } } }
+                    ul.bullets { @for segment in &result.segments { li {
+                        (ui::prose(&segment.text))
+                        @if !segment.command.is_empty() { p { "This command ends the experiment, and tests only those users:" } (ui::command(&segment.command)) }
+                    } } }
                     small { "These were found by searching. Confirm one with a new experiment before acting on it." }
                 }
                 p { a href=(breakdown) { "Break the result down by country, platform or another attribute" } }

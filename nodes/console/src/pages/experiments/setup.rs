@@ -1,7 +1,9 @@
 //! An experiment's design, with a checklist before it starts.
 
 use featureops_text::internal::result::planned_users;
+use featureops_text::span::span_text;
 
+use crate::pages::metrics;
 use crate::pages::prelude::*;
 
 pub async fn show(
@@ -21,6 +23,8 @@ pub async fn show(
         });
         checklist = card("Before you start", table(&["Check", "Status", "Details"], rows, ""));
     }
+    let primary =
+        cx.optional(v1::GetMetricRequest { name: cx.name("metrics", &experiment.primary_metric) }).await?;
     let tuned_users =
         current.result.as_ref().filter(|_| experiment.start_time.is_some()).map_or(0, |own| own.tuned_users);
     let events =
@@ -32,7 +36,9 @@ pub async fn show(
             (fact("Audience", cx.link("segments", &experiment.audience)))
             (fact("Randomized by", &experiment.unit_attribute))
             (fact("Holdouts", experiment.holdouts.join(", ")))
-            (fact("Primary metric", &experiment.primary_metric))
+            (fact("Primary metric", primary.as_ref().map_or_else(|| experiment.primary_metric.clone(), metrics::with_direction)))
+            @if experiment.duration_seconds > 0 { (fact("Enrolls for", span_text(experiment.duration_seconds))) }
+            (fact("Enrollment closed", cx.time(experiment.enrollment_close_time)))
             (fact("Guardrails", html! { @for guardrail in &experiment.guardrails { p { (guardrail.metric) } } }))
             (fact("Secondary metrics", experiment.secondary_metrics.join(", ")))
             (fact("Policy", super::advanced::policy_label(experiment)))

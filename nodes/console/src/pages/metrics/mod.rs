@@ -57,10 +57,10 @@ fn window_label(metric: &v1::Metric) -> String {
 /// The fields `metric` and `guardrail`.
 pub async fn choices(cx: &Context) -> Result<Markup> {
     let metrics = all(cx).await?;
-    let keys = metrics.iter().map(|metric| (key_of(&metric.name), key_of(&metric.name)));
+    let keys = metrics.iter().map(|metric| (key_of(&metric.name), with_direction(metric)));
     Ok(html! {
         @if metrics.is_empty() { p.banner.warning { span { "There are no metrics yet. " a href=(cx.url("new/metrics")) { "Create one first." } } } }
-        (cx.field("metric", "Primary metric").required().select([("", "Choose…")].into_iter().chain(keys)))
+        (cx.field("metric", "Primary metric").required().select([("", "Choose…".to_owned())].into_iter().chain(keys)))
         (guardrail_choices(cx, &metrics, &v1::Experiment::default()))
     })
 }
@@ -98,4 +98,10 @@ pub fn chosen_guardrails(cx: &Context) -> Vec<v1::Guardrail> {
         .iter()
         .map(|metric| v1::Guardrail { metric: metric.clone(), ..Default::default() })
         .collect()
+}
+
+/// `purchase (higher is better)`, for wherever a metric is chosen as a goal.
+pub fn with_direction(metric: &v1::Metric) -> String {
+    let way = if metric.direction() == Direction::LowerIsBetter { "lower" } else { "higher" };
+    format!("{} ({way} is better)", key_of(&metric.name))
 }

@@ -1,0 +1,176 @@
+//! `balanced/1`: the allocation of `--autopilot` and of campaigns, which aims at an early verdict.
+//!
+//! - Half of the traffic is split evenly among the remaining variants, and half by their chance of being best.
+//! - Control is then raised to the leading treatment's share, because a verdict needs both, and all shares are scaled back.
+//! - A treatment that is held back, as for a mixed result, has only its part of the even half.
+//! - A hopeless treatment is dropped. It returns if it becomes the favorite, as when the leader turns out to do harm.
+
+use featureops_proto::v1;
+use featureops_proto::v1::arm_decision::Verdict;
+
+use super::bandit;
+use super::evidence::{Evidence, Hold, Policy, Proposal};
+use super::sampling::warm_posteriors;
+use crate::assessment::{ArmVerdict, is_contradicted};
+use crate::best::probability_best;
+use crate::error::InputError;
+use crate::inputs::{direction, holdout_arm, treatments, variant};
+use crate::number::number;
+use crate::records::{reallocation, sentence};
+use crate::result::Judgement;
+use crate::result::table::Row;
+use crate::weights::{WHOLE, moved};
+
+/// Name and version in the records.
+pub(crate) const POLICY: &str = "balanced/1";
+const EVEN_SHARE: f64 = 0.5;
+/// A treatment is hopeless below this chance of being best, divided by the number of treatments.
+const HOPELESS_CHANCE: f64 = 0.03;
+const FAVORITE_CHANCE: f64 = 0.5;
+/// Events of control and the treatment before it can be dropped. A short window would otherwise allow very early looks.
+const EVENTS_MIN: u64 = 50;
+
+pub(super) struct Balanced;
+
+impl Policy for Balanced {
+    fn name(&self) -> &'static str {
+        POLICY
+    }
+
+    fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
+        evidence.beliefs()?;
+        Ok(Proposal { shares: shares(evidence), reason: "probability of being best changed".to_owned() })
+    }
+}
+
+/// The chance that each of these arms is the best of them. It is even while the ledger cannot tell.
+fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
+    let all =
+        warm_posteriors(evidence).ok().filter(|_| !is_contradicted(evidence.inputs, evidence.assessment));
+    let own: Option<Vec<_>> = all.and_then(|all| arms.iter().map(|arm| all.get(*arm).copied()).collect());
+    own.filter(|own| own.len() > 1)
+        .and_then(|own| probability_best(&own, direction(evidence.inputs) < 0.0))
+        .unwrap_or_else(|| vec![1.0 / arms.len() as f64; arms.len()])
+}
+
+fn shares(evidence: &Evidence<'_>) -> Vec<f64> {
+    let inputs = evidence.inputs;
+    let remaining = treatments(inputs).filter(|arm| !evidence.state.dropped_arms.contains(&(*arm as u32)));
+    let remaining: Vec<usize> = std::iter::once(0).chain(remaining).collect();
+    let drawn: Vec<usize> =
+        remaining.iter().copied().filter(|arm| !evidence.assessment.is_held(*arm)).collect();
+    let chances = chances(evidence, &drawn);
+    let share = |arm: usize| {
+        let even = f64::from(remaining.contains(&arm)) / remaining.len() as f64;
+        let chance = drawn.iter().zip(&chances).find(|(own, _)| **own == arm).map_or(0.0, |(_, own)| *own);
+        EVEN_SHARE * even + (1.0 - EVEN_SHARE) * chance
+    };
+    let mut shares: Vec<f64> = (0..inputs.arms.len()).map(share).collect();
+    let leading = shares.iter().copied().fold(0.0, f64::max);
+    shares.iter_mut().take(1).for_each(|control| *control = leading);
+    let sum: f64 = shares.iter().sum();
+    let holdout = holdout_arm(inputs).and_then(|arm| inputs.weights.get(arm));
+    let holdout = holdout.map_or(0.0, |weight| f64::from(*weight) / f64::from(WHOLE));
+    let scaled =
+        |(arm, own)| if holdout_arm(inputs) == Some(arm) { holdout } else { (1.0 - holdout) * own / sum };
+    shares.into_iter().enumerate().map(scaled).collect()
+}
+
+/// A treatment that is dropped or returns now, with its chance among counted users and among all users.
+struct Change {
+    arm: usize,
+    chances: [f64; 2],
+}
+
+fn hopeless_chance(inputs: &v1::DecisionInputs) -> f64 {
+    HOPELESS_CHANCE / treatments(inputs).len().max(1) as f64
+}
+
+/// The first users may be unlike the rest, so a treatment is dropped only once half of all users are complete, unless its
+/// interval shows it to be worse.
+fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
+    let Evidence { inputs, assessment, state, .. } = *evidence;
+    let is_dropped = |arm: usize| state.dropped_arms.contains(&(arm as u32));
+    let may_change = |own: &&ArmVerdict| {
+        let is_ripe = found.is_half_complete() && found.events(own.arm) >= EVENTS_MIN;
+        treatments(inputs).contains(&own.arm)
+            && own.verdict != Verdict::Blocked
+            && !found.is_early_for(own.arm)
+            && (is_ripe || own.verdict == Verdict::Kill)
+    };
+    let candidates: Vec<usize> = assessment.arms.iter().filter(may_change).map(|own| own.arm).collect();
+    let Some(counted) = found.primary().filter(|_| !candidates.is_empty()) else { return Vec::new() };
+    // A treatment that may never ship makes no other one hopeless.
+    let rivals = treatments(inputs)
+        .filter(|arm| !(is_dropped(*arm) || assessment.is_held(*arm) || found.is_doubtful(*arm)));
+    let (rivals, everyone): (Vec<usize>, Row) = (rivals.collect(), found.everyone());
+    let change = |arm: usize| {
+        let chance = |row: &Row| {
+            row.chance(arm, &rivals).filter(|chance| match is_dropped(arm) {
+                true => *chance > FAVORITE_CHANCE && !assessment.is_held(arm),
+                false => *chance < hopeless_chance(inputs),
+            })
+        };
+        Some(Change { arm, chances: [chance(counted)?, chance(&everyone)?] })
+    };
+    candidates.into_iter().filter_map(change).collect()
+}
+
+/// The reallocation to make now, if any. `found` is the result of the same inputs.
+pub(crate) fn decide(
+    inputs: &v1::DecisionInputs,
+    found: &Judgement,
+) -> Result<Option<v1::Decision>, InputError> {
+    let Some(before) = Evidence::of(inputs, &found.assessment).filter(|_| !bandit::must_wait(inputs)) else {
+        return Ok(None);
+    };
+    let changes = changes(&before, found);
+    if changes.is_empty() && found.assessment.beliefs.is_none() {
+        return Ok(None);
+    }
+    let was_dropped = |arm: usize| before.state.dropped_arms.contains(&(arm as u32));
+    let dropped =
+        treatments(inputs).filter(|arm| was_dropped(*arm) != changes.iter().any(|own| own.arm == *arm));
+    let state =
+        v1::PolicyState { dropped_arms: dropped.map(|arm| arm as u32).collect(), ..before.state.clone() };
+    let shares = shares(&Evidence { state: &state, ..before });
+    let weights = bandit::bounded(inputs, &found.assessment, &shares)?;
+    if changes.is_empty() && moved(&inputs.weights, &weights) < bandit::MOVE_MIN_BASIS_POINTS {
+        return Ok(None);
+    }
+    let step = |own: &Change| {
+        format!("{} {}", if was_dropped(own.arm) { "restore" } else { "drop" }, variant(inputs, own.arm))
+    };
+    let reason = match changes.as_slice() {
+        [] => "probability of being best changed".to_owned(),
+        some => some.iter().map(step).collect::<Vec<_>>().join(", "),
+    };
+    let mut decision = before.record((POLICY, reallocation), Proposal { shares, reason }, weights, state)?;
+    for Change { arm, chances } in changes {
+        let name = variant(inputs, arm);
+        let [counted, all] = ["chance_among_counted", "chance_among_all"].map(|own| format!("{own}.{name}"));
+        let (threshold, chance, text) = match was_dropped(arm) {
+            true => (
+                "chance_to_return",
+                FAVORITE_CHANCE,
+                "gets new users again, because its chance of being best is over",
+            ),
+            false => (
+                "chance_min",
+                hopeless_chance(inputs),
+                "gets no new users, because its chance of being best is under",
+            ),
+        };
+        let text = format!(
+            "'{name}' {text} {:.1}%, both among users who had time to convert and among all users.",
+            100.0 * chance
+        );
+        decision.narrative.insert(0, sentence(text, &[&counted, &all, threshold]));
+        decision
+            .statistics
+            .extend([counted, all].into_iter().zip(chances).map(|(name, own)| number(name, own)));
+        decision.thresholds.retain(|own| own.name != threshold);
+        decision.thresholds.push(number(threshold, chance));
+    }
+    Ok(Some(decision))
+}

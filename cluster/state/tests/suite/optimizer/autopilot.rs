@@ -1,0 +1,209 @@
+//! The autopilot's allocation, dropped treatments, the margin, and experiments with a duration. `featureops-sim scorecard`
+//! measures their error rates and speed.
+
+use featureops_decision::internal::result::judge;
+use featureops_decision::replay::replay;
+use featureops_proto::log::resolve_decision::Resolution;
+use featureops_proto::log::{self, entry::Command};
+use featureops_proto::v1::bandit_settings::Algorithm;
+use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::experiment::{Policy, State as Phase};
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{self, AutonomyLevel};
+
+use super::trial::{NAME, PRIMARY, Setup, Trial, exposure, outcome};
+use crate::driver::user;
+
+/// Conversions in a thousand users of a variant, and the hours that they take.
+type Response = (u32, u32);
+
+fn autopilot(arms: usize) -> Setup {
+    Setup { algorithm: Algorithm::Balanced, arms, hours_per_look: 6, ..Setup::default() }
+}
+
+fn even_split(duration_days: i64) -> Setup {
+    Setup { policy: Policy::Fixed, autonomy: AutonomyLevel::A2Recommend, duration_days, ..autopilot(2) }
+}
+
+/// Conversions are spread evenly over a variant's users, so that its observed rate is the true one.
+struct Shop {
+    trial: Trial,
+    responses: Vec<Response>,
+    /// By variant.
+    users: Vec<u32>,
+}
+
+impl Shop {
+    fn new(setup: Setup, responses: &[Response]) -> Self {
+        Self { trial: Trial::new(1, setup), responses: responses.to_vec(), users: vec![0; responses.len()] }
+    }
+
+    /// A hundred users come in each hour. `watch` is called after each look.
+    fn run_until(&mut self, day: u32, mut watch: impl FnMut(&Trial)) {
+        while self.trial.hour < 24 * day && self.trial.is_running() {
+            let is_open = self.trial.experiment().enrollment_close_time.is_none();
+            self.trial.step_with(|trial, allocation, exposures, _| {
+                for number in (100 * trial.hour..).take(if is_open { 100 } else { 0 }) {
+                    let id = user(number.into());
+                    let arm = trial.arm(allocation, id);
+                    let ((rate, hours), count) =
+                        (self.responses[arm as usize], &mut self.users[arm as usize]);
+                    exposures.push(exposure(1, arm, id));
+                    *count += 1;
+                    if *count * rate % 1_000 < rate {
+                        trial.buy(id, 1.0, hours);
+                    }
+                }
+            });
+            watch(&self.trial);
+        }
+    }
+
+    fn result(&self) -> v1::ExperimentResult {
+        judge(&self.trial.view().inputs).unwrap().result
+    }
+
+    fn last_decision(&self) -> v1::Decision {
+        self.trial.decisions().next().unwrap().clone()
+    }
+}
+
+fn weights(trial: &Trial) -> Vec<u32> {
+    trial.experiment().allocation.map(|own| own.weights_basis_points).unwrap_or_default()
+}
+
+#[test]
+fn control_keeps_pace_with_a_leader_that_has_no_verdict() {
+    let mut shop = Shop::new(autopilot(4), &[(200, 0), (200, 0), (215, 0), (200, 0)]);
+    shop.run_until(13, |trial| {
+        let weights = weights(trial);
+        assert!(weights.iter().all(|own| (800..=weights[0] + 1).contains(own)), "{weights:?}");
+    });
+    let weights = weights(&shop.trial);
+    assert!(weights[2] > 3_500 && shop.result().reading() == Reading::Inconclusive, "{weights:?}");
+}
+
+#[test]
+fn a_hopeless_treatment_is_dropped_once_half_of_the_users_are_complete_and_does_not_read_worse() {
+    let mut shop = Shop::new(autopilot(2), &[(100, 0), (91, 0)]);
+    shop.run_until(13, |trial| assert!(weights(trial)[1] >= 2_500));
+    assert!(shop.trial.is_running());
+    shop.trial.fail_over();
+    shop.run_until(20, |_| ());
+
+    let (result, experiment) = (shop.result(), shop.trial.experiment());
+    assert_eq!((experiment.state(), experiment.shipped_variant.as_str()), (Phase::Stopped, ""));
+    assert!(
+        result.variants[0].dropped && result.variants[0].reading() == Reading::Inconclusive,
+        "{result:?}"
+    );
+    let reasons: Vec<_> = shop.trial.decisions().take(2).map(|own| own.reason.as_str()).collect();
+    assert_eq!(reasons, ["every treatment was dropped", "drop on"]);
+    let resolution = Resolution::Revert.into();
+    let revert = log::ResolveDecision { name: shop.last_decision().name, resolution, note: String::new() };
+    assert_eq!(shop.trial.driver.refused(Command::ResolveDecision(revert)), "WRONG_STATE");
+}
+
+#[test]
+fn below_the_autopilot_the_end_is_only_proposed() {
+    let setup = Setup { autonomy: AutonomyLevel::A4Bounded, ..autopilot(2) };
+    let mut shop = Shop::new(setup, &[(100, 0), (70, 0)]);
+    shop.run_until(18, |_| ());
+    let stop = shop.last_decision();
+    assert_eq!((stop.action(), stop.status()), (Action::Stop, Status::Proposed));
+    assert_eq!(replay(&stop).unwrap().narrative, stop.narrative);
+    assert!(shop.trial.is_running() && weights(&shop.trial) == [10_000, 0]);
+    let approve =
+        log::ResolveDecision { name: stop.name, resolution: Resolution::Approve.into(), note: String::new() };
+    shop.trial.driver.done(Command::ResolveDecision(approve));
+    assert_eq!(shop.trial.experiment().state(), Phase::Stopped);
+}
+
+#[test]
+fn a_winner_that_converts_on_its_fifth_day_is_not_dropped() {
+    let mut shop = Shop::new(autopilot(2), &[(100, 0), (125, 110)]);
+    shop.run_until(45, |trial| assert!(trial.decisions().all(|own| !own.reason.contains("drop"))));
+    assert_eq!(shop.trial.experiment().shipped_variant, "on");
+}
+
+#[test]
+fn prompt_conversions_count_for_all_users_once_half_are_complete() {
+    let mut shop = Shop::new(even_split(0), &[(300, 0), (319, 0)]);
+    shop.run_until(13, |_| ());
+    assert_eq!(
+        (shop.result().reading(), shop.result().followed_seconds),
+        (Reading::Inconclusive, 7 * 86_400)
+    );
+    shop.run_until(16, |_| ());
+    let result = shop.result();
+    assert!(result.reading() == Reading::Better && result.users > 37_000, "{result:?}");
+}
+
+#[test]
+fn a_variant_that_only_converts_sooner_never_wins() {
+    let mut shop = Shop::new(even_split(0), &[(300, 100), (300, 0)]);
+    shop.run_until(30, |trial| {
+        assert_ne!(
+            judge(&trial.view().inputs).unwrap().result.reading(),
+            Reading::Better,
+            "hour {}",
+            trial.hour
+        );
+    });
+}
+
+#[test]
+fn a_duration_closes_the_enrollment_and_records_one_last_look() {
+    // 24,000 users give z = 2.5: enough for one look, and too little for a look at any time.
+    let responses = [(100, 0), (110, 0)];
+    let mut shop = Shop::new(even_split(10), &responses);
+    shop.run_until(16, |trial| {
+        assert_eq!(
+            trial.experiment().enrollment_close_time.is_some(),
+            trial.hour >= 240,
+            "hour {}",
+            trial.hour
+        );
+    });
+    assert_eq!((shop.result().reading(), shop.result().last_look_time), (Reading::Inconclusive, None));
+    shop.run_until(18, |_| ());
+    let last = shop.result();
+    assert!(last.reading() == Reading::Better && last.last_look_time.is_some(), "{last:?}");
+
+    // Events that arrive afterwards, for a time within the window, do not make another look.
+    let minute = shop.trial.driver.minute() - 2 * 1_440;
+    let late = (23_000..24_000).map(|number| log::OutcomeFact { minute, ..outcome(PRIMARY, user(number)) });
+    shop.trial.send(Vec::new(), late.collect());
+    shop.trial.fail_over();
+    shop.run_until(19, |_| ());
+    assert_eq!(
+        (&shop.result().metrics[0], shop.result().last_look_time),
+        (&last.metrics[0], last.last_look_time)
+    );
+
+    let mut closed_early = Shop::new(even_split(11), &responses);
+    closed_early.run_until(10, |_| ());
+    let close = log::CloseEnrollment { name: NAME.to_owned(), etag: String::new() };
+    closed_early.trial.driver.done(Command::CloseEnrollment(close));
+    closed_early.run_until(20, |_| ());
+    let result = closed_early.result();
+    assert_eq!((result.reading(), result.last_look_time), (Reading::Inconclusive, None));
+}
+
+#[test]
+fn the_duration_of_a_started_experiment_cannot_change() {
+    let mut trial = Trial::new(1, even_split(10));
+    let experiment = Some(v1::Experiment { duration_seconds: 20 * 86_400, ..trial.experiment() });
+    trial
+        .driver
+        .refused(Command::UpdateExperiment(log::UpdateExperiment { experiment, etag: String::new() }));
+    assert_eq!(trial.experiment().duration_seconds, 10 * 86_400);
+}
+
+#[test]
+fn the_autopilot_ends_an_experiment_whose_last_look_finds_no_winner() {
+    let mut shop = Shop::new(Setup { duration_days: 3, ..autopilot(2) }, &[(100, 0); 2]);
+    shop.run_until(12, |_| ());
+    assert_eq!((shop.trial.experiment().state(), shop.trial.hour / 24), (Phase::Stopped, 10));
+    assert_eq!(shop.last_decision().reason, "the last look found no winner");
+}

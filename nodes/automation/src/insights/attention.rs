@@ -1,0 +1,81 @@
+//! Why a running experiment cannot go on without a person, for the inbox.
+
+use featureops_proto::unix_ms;
+use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{ExperimentResult, MetricCell};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use featureops_text::internal::result::{interval_text, metric_key};
+
+use super::Material;
+use super::outcome::{ends_by_itself, has_no_winner};
+
+/// An experiment without an end and without a verdict waits for a person after eight weeks.
+const LONGEST_MS: i64 = 56 * 86_400_000;
+
+/// The effects that each treatment may still have.
+fn remaining_effects(result: &ExperimentResult) -> String {
+    let Some(primary) = result.metrics.first() else { return String::new() };
+    let effect = |cell: &MetricCell| match (cell.lift_lower, cell.lift_upper) {
+        (None, None) => format!("For '{}', no effect is ruled out. ", cell.variant),
+        (lower, upper) => {
+            let interval = interval_text(lower, upper);
+            format!(
+                "'{}' changes {} by {interval}; other effects are ruled out. ",
+                cell.variant,
+                metric_key(primary)
+            )
+        }
+    };
+    primary.cells.iter().skip(1).map(effect).collect()
+}
+
+/// What is the matter, continuing a sentence that starts with the experiment's key, and the details. `None` if it needs nobody,
+/// or if a proposal to end it is in the inbox already.
+#[must_use]
+pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, String)> {
+    let material = Material::of(state, environment, id)?;
+    let (view, found) = (&material.view, material.outcome().ok()?.found);
+    let is_proposed = state.flag_decisions(environment, &view.experiment.flag).any(|own| {
+        own.status() == Status::Proposed
+            && own.action() != Action::Reallocate
+            && key_of(&own.experiment) == id
+    });
+    let (result, optimizer) = (&found.result, view.inputs.optimizer.as_ref().filter(|_| !is_proposed)?);
+    let has_winner = found.assessment.winner().is_some();
+    let mixed = result.variants.iter().find(|own| own.reading() == Reading::Mixed && !has_winner);
+    let age_ms = view.inputs.log_time_ms - unix_ms(view.experiment.start_time.as_ref()?);
+    let is_ending = optimizer.auto_promote && ends_by_itself(view, result);
+    Some(match mixed {
+        _ if result.reading() == Reading::Blocked => {
+            ("has data that cannot be trusted", result.headline.clone())
+        }
+        _ if !found.stopped_loads.is_empty() => {
+            let metrics = found.stopped_loads.join(", ");
+            (
+                "waits for a load",
+                format!("The events of {metrics} are no longer loaded. Run `featureops event load` again."),
+            )
+        }
+        // A campaign ends its own rounds.
+        _ if optimizer.in_campaign => return None,
+        Some(mixed) => {
+            ("has a mixed result", format!("{} Decide whether the gain is worth the harm.", mixed.text))
+        }
+        None if has_winner && !found.lost_metrics().is_empty() => {
+            ("must be shipped by hand", result.action.clone())
+        }
+        None if has_no_winner(result) && !is_ending => {
+            ("has no winner", format!("{} {}", result.headline, result.action))
+        }
+        None if age_ms > LONGEST_MS && !is_ending && found.last_look_ms().is_none() && !has_winner => (
+            "has no verdict after eight weeks",
+            format!("{}Stop it, unless such a change would matter.", remaining_effects(result)),
+        ),
+        None if age_ms > LONGEST_MS && has_winner && !found.doubtful.is_empty() => {
+            ("has not shipped after eight weeks", format!("{} {}", result.headline, result.action))
+        }
+        None => return None,
+    })
+}

@@ -1,0 +1,64 @@
+//! The command that starts a confirming test for a segment that stands out.
+
+use featureops_proto::internal::PRODUCTION;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{Condition, Experiment, ExperimentResult};
+use featureops_proto::{Collection, Name};
+use featureops_text::rule::describe_clause;
+use prost_types::Value;
+
+/// The value as a rule has it: dimensions keep numbers and truth as text.
+pub(super) fn literal(value: &str) -> Value {
+    let number = value.parse::<f64>().ok();
+    let number = number.filter(|number| number.is_finite() && number.to_string() == value);
+    match (number, value) {
+        (Some(number), _) => number.into(),
+        (None, "true" | "false") => (value == "true").into(),
+        _ => value.into(),
+    }
+}
+
+/// The sample does not say whether `5` was sent as a number or as text, so the condition takes both.
+fn condition((attribute, value): (&String, &String)) -> Condition {
+    let (text, typed) = (Value::from(value.as_str()), literal(value));
+    let (operator, values) = match value.as_str() {
+        "" => (Operator::NotExists, Vec::new()),
+        _ if text == typed => (Operator::Equals, vec![text]),
+        _ => (Operator::In, vec![typed, text]),
+    };
+    Condition { attribute: attribute.clone(), operator: operator.into(), values, options: None }
+}
+
+/// One word for a POSIX shell, whatever the text.
+fn quoted(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+/// Gives each segment its command. Data that cannot be trusted has no segments, and a variant that does harm gets no new test.
+pub(super) fn advise(result: &mut ExperimentResult, experiment: &Experiment) {
+    if result.reading() == Reading::Blocked {
+        result.segments.clear();
+    }
+    let Ok(name) = Name::parse(&experiment.name, Collection::Experiments) else { return };
+    let environment = match name.environment {
+        PRODUCTION => String::new(),
+        other => format!(" --environment {other}"),
+    };
+    let is_testable = |variant: &String| {
+        experiment.bandit.as_ref().is_none_or(|own| !own.is_contextual())
+            && experiment.state() != featureops_proto::v1::experiment::State::Tripped
+            && result.variants.iter().any(|own| own.variant == *variant && own.harmed_metrics.is_empty())
+    };
+    for segment in result.segments.iter_mut().filter(|own| is_testable(&own.variant)) {
+        let conditions: Vec<Condition> = segment.attributes.iter().map(condition).collect();
+        segment.command = format!(
+            "featureops experiment run {} --confirm {} --variant={} --for={}{environment}",
+            quoted(&experiment.flag),
+            name.id,
+            quoted(&segment.variant),
+            quoted(&describe_clause(&conditions))
+        );
+    }
+}

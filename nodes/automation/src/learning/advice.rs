@@ -1,0 +1,57 @@
+//! Holds an uplift model's advice to the experiment's result. The model sees one metric, and cannot know what else a variant does.
+
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::training_run::State as RunState;
+use featureops_proto::v1::{ExperimentResult, ExperimentSummary, Uplift, UpliftReport};
+use featureops_state::State;
+
+/// What to say instead of the model's advice, if the result disagrees with it, and whether its rules may stay.
+fn objection(report: &UpliftReport, result: &ExperimentResult, is_plain: bool) -> Option<(String, bool)> {
+    let own = result.variants.iter().find(|own| own.variant == report.treatment)?;
+    let (name, text) = (&own.variant, &own.text);
+    let is_served = report.quintiles.iter().any(|group| group.targeted > 0.0);
+    let is_primary_worse = result.metrics.first().is_some_and(|row| {
+        row.cells.iter().any(|cell| cell.variant == *name && cell.reading() == Reading::Worse)
+    });
+    let does_harm = !own.harmed_metrics.is_empty() || (own.reading() == Reading::Worse && !is_primary_worse);
+    Some(match own.reading() {
+        Reading::Blocked => (format!("There is no advice. {text}"), false),
+        _ if does_harm => {
+            (format!("The model does not weigh harm, so it cannot advise serving '{name}'. {text}"), false)
+        }
+        Reading::Early if !report.rules.is_empty() => {
+            (format!("These rules for '{name}' are tentative. {text}"), true)
+        }
+        _ if !report.rules.is_empty() => return None,
+        // Without rules, the advice is one variant for everyone.
+        _ if (own.verdict == "ship") == is_served || !(is_served || is_plain) => return None,
+        _ => (format!("Decide by the experiment's result: {text}"), false),
+    })
+}
+
+/// The stored model, with advice that agrees with the current result.
+#[must_use]
+pub fn stored(state: &State, environment: &str, experiment: &str) -> Option<Uplift> {
+    let mut uplift = state.stored::<Uplift>(environment, experiment)?.value;
+    let archived =
+        state.stored::<ExperimentSummary>(environment, experiment).filter(|own| own.value.archived);
+    let result = match archived {
+        Some(summary) => summary.value.analysis.and_then(|own| own.result),
+        None => crate::insights::result(state, environment, experiment),
+    };
+    let is_plain = uplift.options.as_ref().is_none_or(|own| own.cost == 0.0 && own.metric.is_empty());
+    if let Some((report, result)) = uplift.report.as_mut().zip(result)
+        && let Some((advice, keeps_rules)) = objection(report, &result, is_plain)
+    {
+        let finding = if report.heterogeneity {
+            "The effect differs between users."
+        } else {
+            "No evidence of heterogeneity."
+        };
+        report.summary = format!("{finding} {advice}");
+        report.rules.retain(|_| keeps_rules);
+        let finished = uplift.run.as_mut().filter(|run| run.state() == RunState::Promoted);
+        finished.into_iter().for_each(|run| run.message.clone_from(&report.summary));
+    }
+    Some(uplift)
+}

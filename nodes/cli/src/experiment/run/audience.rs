@@ -1,0 +1,56 @@
+//! The part of `experiment run` that narrows a test: to some users, to some variants, or to confirm an earlier finding.
+
+use featureops_proto::Collection::Segments;
+use featureops_proto::v1::{self, Experiment, Segment, SegmentClause};
+use featureops_text::internal::run;
+use featureops_text::rule::describe_clause;
+
+use crate::failure::Failure;
+use crate::render::key_of;
+use crate::session::Session;
+
+/// The segment of the users who meet these conditions, and whether it must be created.
+pub async fn segment(session: &Session, conditions: &str) -> Result<(Segment, bool), Failure> {
+    let conditions = crate::flag::everyday::conditions(Some(conditions))?;
+    if conditions.is_empty() {
+        return Err(Failure::usage("--for names no condition; leave it out to test all users"));
+    }
+    let (stem, clauses) = (run::stem_of(&describe_clause(&conditions)), vec![SegmentClause { conditions }]);
+    let known = crate::segment::fetch_all(session).await?.segments;
+    if let Some(same) = known.iter().find(|own| own.clauses == clauses && own.unit_count == 0) {
+        return Ok((same.clone(), false));
+    }
+    let key = run::free_key(&stem, |key| known.iter().any(|own| key_of(&own.name) == key));
+    Ok((Segment { name: session.name(Segments, &key)?, clauses, ..Segment::default() }, true))
+}
+
+/// Keeps control and the named variants. A confirming test also keeps the earlier control, which a ship may have replaced.
+pub fn keep_variants(
+    experiment: &mut Experiment,
+    named: &[String],
+    earlier: Option<&Experiment>,
+) -> Result<(), Failure> {
+    let all: Vec<String> = experiment.arms.iter().map(|arm| arm.variant.clone()).collect();
+    if let Some(unknown) = named.iter().find(|name| !all.contains(name)) {
+        let message = format!("flag {} has no variant {unknown}", experiment.flag);
+        return Err(Failure::usage(message).note(format!("its variants are {}", all.join(", "))));
+    }
+    let controls = [all.first(), earlier.and_then(|own| own.arms.first()).map(|arm| &arm.variant)];
+    let is_kept = |arm: &v1::Arm| {
+        named.is_empty() || named.contains(&arm.variant) || controls.contains(&Some(&arm.variant))
+    };
+    experiment.arms.retain(is_kept);
+    if experiment.arms.len() < 2 {
+        return Err(Failure::usage("--variant names only control; name a variant to compare with it"));
+    }
+    Ok(())
+}
+
+/// The experiment that `--confirm` names.
+pub fn earlier<'a>(all: &'a [Experiment], key: &str, flag: &str) -> Result<&'a Experiment, Failure> {
+    let found = all.iter().find(|own| key_of(&own.name) == key && own.flag == flag);
+    found.filter(|own| own.start_time.is_some()).ok_or_else(|| {
+        Failure::usage(format!("--confirm: no experiment {key} has run on flag {flag}"))
+            .note("see the experiments with: featureops experiment list")
+    })
+}

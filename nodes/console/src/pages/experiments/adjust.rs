@@ -1,0 +1,43 @@
+//! Closes a started experiment's enrollment, or adds a metric to its result.
+
+use crate::pages::metrics;
+use crate::pages::prelude::*;
+
+pub fn dialogs(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    result: &v1::ExperimentResult,
+    all: &[v1::Metric],
+) -> Markup {
+    let is_used = |key: &str| result.metrics.iter().flat_map(|row| &row.metric).any(|own| own.metric == key);
+    let unused: Vec<_> = all.iter().filter(|metric| !is_used(key_of(&metric.name))).collect();
+    html! {
+        // Only the history can compute a metric from the start.
+        @if result.source() == v1::experiment_result::Source::History && !unused.is_empty() {
+            (cx.confirm("add-metric", "Add metric", "", html! {
+                (cx.field("metric", "Metric").select(unused.iter().map(|metric| (key_of(&metric.name), metrics::with_direction(metric)))))
+                p { "Its events count from the start of the experiment. If it is worse under a winner, the result is mixed." }
+            }))
+        }
+        @if experiment.enrollment_close_time.is_none() {
+            (cx.confirm("close", "Close enrollment", "", html! {
+                p { "No more users join, and this cannot be undone. Enrolled users keep their variant while their windows finish. Everyone else gets the flag's default." }
+                @if experiment.duration_seconds > 0 { p.banner.warning { "Closing before the planned end gives up the last look, so small effects stay undecided." } }
+            }))
+        }
+    }
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    if cx.action() == "close" {
+        return cx
+            .write(v1::CloseEnrollmentRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Enrollment closed"));
+    }
+    let add = vec![cx.form.key("metric")?];
+    cx.write(v1::ChangeAddedMetricsRequest { name, add, ..Default::default() })
+        .await
+        .and(cx.done("Metric added"))
+}
