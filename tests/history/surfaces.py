@@ -112,8 +112,12 @@ def mcp(node: Node, tool: str, **arguments: str) -> Json:
         {"id": 2, "method": "tools/call", "params": {"name": tool, "arguments": arguments}},
     ]
     lines = "".join(json.dumps({"jsonrpc": "2.0", **message}) + "\n" for message in messages)
-    output = subprocess.check_output([BINARY, "--server", node.address, "mcp"], input=lines, text=True, timeout=60)
-    return json.loads(json.loads(output.splitlines()[-1])["result"]["content"][0]["text"])
+    command = [BINARY, "--server", node.address, "mcp"]
+    # The server does not wait long for a pending answer once its input is closed.
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        print(lines, end="", file=server.stdin, flush=True)
+        answer = next(own for own in map(json.loads, server.stdout or ()) if own.get("id") == 2)
+    return json.loads(answer["result"]["content"][0]["text"])
 
 
 def assert_all_agree(node: Node, key: str) -> Json:

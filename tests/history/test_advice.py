@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 from generated import HOUR, Json
-from node import exposure, stamp
+from node import event, exposure, stamp
 from surfaces import cell, eventually
 from test_results import OneNode, User
 
@@ -99,6 +99,56 @@ class Advice(OneNode):
             self.assertEqual([name in text for name in browsers], [False, False, True], text)
 
         eventually(assert_named)
+
+    def test_a_mismatch_in_a_small_segment_is_a_warning(self) -> None:
+        self.start("hidden")
+        users = [(f"hidden-{n}", "ab"[n % 2], "NZ" if n < 400 else "FR") for n in range(5_000)]
+        kept = [own for n, own in enumerate(users) if own[1:] != ("b", "NZ") or n % 3 == 0]
+        self.node.send([exposure(user, own, experiment="hidden", country=name) for user, own, name in kept])
+        (warning,) = (own for own in self.result("hidden")["warnings"] if own["id"] == "segment_sample_ratio")
+        self.assertEqual(("NZ" in warning["text"], warning.get("blocks", False)), (True, False))
+
+    def start_autopilot(self, key: str, variants: str, options: str = "") -> None:
+        values = " ".join(f"--variant {name}={name}" for name in variants)
+        self.node.run(f"flag set {key} --type string {values} --default a --safe a")
+        self.node.run(f"experiment run {key} --name {key} --metric {key} --window 1h --autopilot {options}")
+
+    def moves(self, key: str) -> list[Json]:
+        found = self.node.read(f"decision list --flag {key}").get("decisions", [])
+        self.assertTrue(found)
+        return found
+
+    def test_a_revert_says_that_it_ends_the_autopilot(self) -> None:
+        self.start_autopilot("undone", "ab")
+        self.convert("undone", self.enroll("undone", [0.2] * 600), (0.4, 0.1))
+        number = eventually(lambda: self.moves("undone"))[0]["name"].rpartition("/")[2]
+        self.assertIn("would lower the growth autonomy", self.node.run(f"decision revert {number} --dry-run"))
+        self.assertIn("autonomy set undone --growth A5", " ".join(self.node.run(f"decision revert {number}").split()))
+
+    def test_a_leader_that_may_do_harm_yields_to_a_sound_variant_and_a_ship_leads_the_headline(self) -> None:
+        self.start_autopilot("lure", "abc", "--secondary regret:lower")
+        users = [(f"lure-{n}", "abc"[n % 3], time.time() - 6 * HOUR) for n in range(1_500)]
+        self.node.send([exposure(*user, experiment="lure") for user in users])
+        # 36 regrets against 20 are suspicious, and prove nothing.
+        for name, counts in (("regret", (20, 36, 20)), ("lure", (100, 250, 110))):
+            senders = [user for n, user in enumerate(users) if n // 3 < counts[n % 3]]
+            self.node.send(events=[event(name, user, at + 300) for user, _, at in senders])
+
+        def assert_held() -> None:
+            self.result("lure")
+            latest = self.moves("lure")[0]
+            self.assertLess(latest["weightsAfter"][1], latest["weightsAfter"][2])
+            self.assertIn("may harm regret", " ".join(own["text"] for own in latest["narrative"]))
+
+        eventually(assert_held)
+        self.node.run("experiment stop lure --ship c")
+        self.assertEqual([self.result("lure")[name] for name in ("variant", "reading")], ["c", "INCONCLUSIVE"])
+
+    def test_a_closed_test_without_a_verdict_is_in_the_inbox(self) -> None:
+        self.start("spent", "--kind proportion --window 60s")
+        self.convert("spent", self.enroll("spent", [1] * 600), (0.2, 0.2), delay=10)
+        self.node.run("experiment close spent")
+        self.assertEqual(eventually(lambda: self.waiting("spent"))["summary"], "spent has no winner")
 
     def test_many_users_in_both_variants_of_a_fixed_split_are_a_warning(self) -> None:
         self.start("crossed")

@@ -20,6 +20,8 @@ pub(crate) mod text;
 pub(crate) mod users;
 mod verdicts;
 
+use std::collections::BTreeSet;
+
 use featureops_proto::v1::experiment_result::{Reading, Source};
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{self, ExperimentResult, MetricResult, MetricSums, ResultMetric};
@@ -33,7 +35,7 @@ use crate::error::InputError;
 use crate::estimator::interval::{Look, Margin, Test};
 use crate::estimator::{Estimate, estimate};
 use crate::harms::Guardrails;
-use crate::inputs::{is_from_history, last_look, result_inputs};
+use crate::inputs::{is_balanced, is_dropped, is_from_history, last_look, result_inputs, treatments};
 use crate::moments::metric_of;
 use crate::sums::{self, followed, users, users_of};
 use findings::{Context, dominated};
@@ -312,6 +314,22 @@ impl Judgement {
     /// Whether another metric looks worse under the variant, even if not significantly.
     pub(crate) fn is_doubtful(&self, arm: usize) -> bool {
         !self.board.doubtful(&self.sums, arm).is_empty()
+    }
+
+    /// The metrics that a variant harms or may harm.
+    pub(crate) fn suspected_metrics(&self, arm: usize) -> Vec<String> {
+        let harms = self.assessment.harms.iter().filter(|own| own.arm == arm).map(|own| own.metric.clone());
+        let doubts = self.board.doubtful(&self.sums, arm).into_iter().map(|(metric, _)| metric);
+        harms.chain(doubts).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Whether the autopilot favors other treatments over a doubtful one. Proof of harm comes and goes as the counted users
+    /// change, and the traffic must not swing with it.
+    pub(crate) fn yields_to_others(&self, inputs: &v1::DecisionInputs, arm: usize) -> bool {
+        let is_sound = |other: usize| {
+            !(is_dropped(inputs, other) || self.assessment.is_held(other) || self.is_doubtful(other))
+        };
+        is_balanced(inputs) && self.is_doubtful(arm) && treatments(inputs).any(is_sound)
     }
 
     pub(crate) fn reading_of(&self, arm: usize) -> Reading {

@@ -148,7 +148,10 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 session.say(|page| phases::announce(page, key_of(&running.name), args.write.dry_run))?;
             }
             if args.write.dry_run {
-                return Ok(());
+                let is_lowered = is_demoting(&stored) && before > v1::AutonomyLevel::A2Recommend;
+                let words =
+                    format!("It would lower the growth autonomy of flag {} to A2 recommend.", key_of(&flag));
+                return if is_lowered { session.say(|page| page.line(Tone::Warn, words)) } else { Ok(()) };
             }
             match demotion(key_of(&flag), before, growth(session, &flag).await) {
                 Some(words) => session.say(|page| page.line(Tone::Warn, words)),
@@ -167,8 +170,10 @@ async fn fetch(session: &Session, number: &str) -> Result<v1::Decision, Failure>
 
 /// The full name of a decision's flag, which need not be of the session's environment.
 fn flag_of(decision: &v1::Decision) -> String {
-    Name::parse(&decision.name, Decisions)
-        .map_or_else(|_| decision.flag.clone(), |name| Name::format(name.environment, Flags, &decision.flag))
+    Name::parse(&decision.name, Decisions).map_or_else(
+        |_| decision.flag.clone(),
+        |name| Name::format(name.environment, Flags, key_of(&decision.flag)),
+    )
 }
 
 /// `None` if the decision has no experiment, or it cannot be read.
@@ -207,6 +212,13 @@ async fn starts_phase(
 async fn growth(session: &Session, flag: &str) -> v1::AutonomyLevel {
     let flag = super::flag::fetch(session, flag).await;
     flag.ok().and_then(|flag| flag.autonomy).map_or(v1::AutonomyLevel::Unspecified, |levels| levels.growth())
+}
+
+/// Whether reverting the decision lowers the flag's growth autonomy.
+fn is_demoting(decision: &v1::Decision) -> bool {
+    decision.resolved_by.is_none()
+        && decision.action() != v1::decision::Action::Trip
+        && decision.guard.is_none()
 }
 
 /// What taking an autonomous act back cost.

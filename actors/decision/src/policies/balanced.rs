@@ -2,7 +2,8 @@
 //!
 //! - Half of the traffic is split evenly among the remaining variants, and half by their chance of being best.
 //! - Control is then raised to the leading treatment's share, because a verdict needs both, and all shares are scaled back.
-//! - A treatment that is held back, as for a mixed result, has only its part of the even half.
+//! - A treatment that is held back, as for a mixed result, has only its part of the even half. So has one under which
+//!   another metric merely looks worse, while some other treatment is free of doubt.
 //! - A hopeless treatment is dropped. It returns if it becomes the favorite, as when the leader turns out to do harm.
 
 use featureops_proto::v1;
@@ -39,7 +40,7 @@ impl Policy for Balanced {
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
         evidence.beliefs()?;
-        Ok(Proposal { shares: shares(evidence), reason: "probability of being best changed".to_owned() })
+        Ok(Proposal { shares: shares(evidence, &[]), reason: "probability of being best changed".to_owned() })
     }
 }
 
@@ -53,12 +54,16 @@ fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
         .unwrap_or_else(|| vec![1.0 / arms.len() as f64; arms.len()])
 }
 
-fn shares(evidence: &Evidence<'_>) -> Vec<f64> {
+/// `suspects` are held back as well.
+fn shares(evidence: &Evidence<'_>, suspects: &[usize]) -> Vec<f64> {
     let inputs = evidence.inputs;
     let remaining = treatments(inputs).filter(|arm| !evidence.state.dropped_arms.contains(&(*arm as u32)));
     let remaining: Vec<usize> = std::iter::once(0).chain(remaining).collect();
-    let drawn: Vec<usize> =
-        remaining.iter().copied().filter(|arm| !evidence.assessment.is_held(*arm)).collect();
+    let drawn: Vec<usize> = remaining
+        .iter()
+        .copied()
+        .filter(|arm| !(evidence.assessment.is_held(*arm) || suspects.contains(arm)))
+        .collect();
     let chances = chances(evidence, &drawn);
     let share = |arm: usize| {
         let even = f64::from(remaining.contains(&arm)) / remaining.len() as f64;
@@ -133,7 +138,9 @@ pub(crate) fn decide(
         treatments(inputs).filter(|arm| was_dropped(*arm) != changes.iter().any(|own| own.arm == *arm));
     let state =
         v1::PolicyState { dropped_arms: dropped.map(|arm| arm as u32).collect(), ..before.state.clone() };
-    let shares = shares(&Evidence { state: &state, ..before });
+    let suspects: Vec<usize> =
+        treatments(inputs).filter(|arm| found.yields_to_others(inputs, *arm)).collect();
+    let shares = shares(&Evidence { state: &state, ..before }, &suspects);
     let weights = bandit::bounded(inputs, &found.assessment, &shares)?;
     if changes.is_empty() && moved(&inputs.weights, &weights) < bandit::MOVE_MIN_BASIS_POINTS {
         return Ok(None);
@@ -146,6 +153,16 @@ pub(crate) fn decide(
         some => some.iter().map(step).collect::<Vec<_>>().join(", "),
     };
     let mut decision = before.record((POLICY, reallocation), Proposal { shares, reason }, weights, state)?;
+    for arm in treatments(inputs).filter(|arm| suspects.contains(arm) || found.assessment.is_held(*arm)) {
+        let metrics = found.suspected_metrics(arm).join(", ");
+        if !metrics.is_empty() {
+            let text = format!(
+                "'{}' is held back whatever its probability, because it may harm {metrics}.",
+                variant(inputs, arm)
+            );
+            decision.narrative.insert(0, sentence(text, &[]));
+        }
+    }
     for Change { arm, chances } in changes {
         let name = variant(inputs, arm);
         let [counted, all] = ["chance_among_counted", "chance_among_all"].map(|own| format!("{own}.{name}"));

@@ -15,7 +15,7 @@ use featureops_proto::{timestamp, v1};
 
 use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN, USERS_MIN};
 use crate::error::InputError;
-use crate::inputs::{configuration, is_fresh, is_from_history, variant};
+use crate::inputs::{configuration, is_balanced, is_fresh, is_from_history, variant};
 use crate::number::number;
 use crate::records::{common, sentence};
 use crate::result::Judgement;
@@ -54,6 +54,11 @@ pub(crate) trait Basis {
     /// Whether the arm harms a metric other than the primary one.
     fn is_harmful(&self, arm: usize) -> bool;
 
+    /// Whether the arm may do harm, so that its confirmation must not take the traffic of other treatments.
+    fn must_yield(&self, _arm: usize) -> bool {
+        false
+    }
+
     /// What a confirmed winner still waits for.
     fn obstacle(&self) -> Option<String>;
 
@@ -87,6 +92,10 @@ impl Basis for Judged<'_> {
         self.found.harmed.get(arm).is_some_and(|rows| !rows.is_empty())
     }
 
+    fn must_yield(&self, arm: usize) -> bool {
+        self.found.yields_to_others(self.inputs, arm)
+    }
+
     fn obstacle(&self) -> Option<String> {
         let lost = self.found.lost_metrics();
         if !lost.is_empty() {
@@ -110,7 +119,7 @@ impl Basis for Judged<'_> {
     fn summary(&self, own: &ArmVerdict) -> String {
         let name = variant(self.inputs, own.arm);
         let Some(row) = self.found.primary() else { return String::new() };
-        match row.result.cells.get(own.arm).and_then(|cell| Some((cell, cell.lift?))) {
+        let text = match row.result.cells.get(own.arm).and_then(|cell| Some((cell, cell.lift?))) {
             Some((cell, lift)) => format!(
                 "Under '{name}', {} changes by {:+.1}% (95% interval {:+.1}% to {:+.1}%).",
                 row.metric.metric,
@@ -119,6 +128,12 @@ impl Basis for Judged<'_> {
                 100.0 * cell.lift_upper.unwrap_or(f64::INFINITY),
             ),
             None => format!("Under '{name}', {} has no relative lift.", row.metric.metric),
+        };
+        let suspected = self.found.suspected_metrics(own.arm).join(", ");
+        if is_balanced(self.inputs) && !suspected.is_empty() {
+            format!("{text} It may harm {suspected}.")
+        } else {
+            text
         }
     }
 
@@ -242,6 +257,9 @@ pub(crate) fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Ste
         return promote_closed(inputs, optimizer, basis, winner);
     }
     let name = variant(inputs, winner.arm);
+    if basis.must_yield(winner.arm) {
+        return Ok(Step::Wait(format!("{name} leads, but another metric looks worse under it")));
+    }
     let start_ms = optimizer.earliest_promotion_ms.saturating_sub(optimizer.confirmation_ms);
     if inputs.log_time_ms < start_ms {
         return Ok(Step::Wait(format!("{name} leads; its confirmation starts at {}", timestamp(start_ms))));
@@ -279,7 +297,7 @@ fn early_winner<'a>(
     }
     let assessment = basis.assessment();
     for own in assessment.arms.iter().filter(|own| own.verdict == Verdict::KeepRunning) {
-        if assessment.is_held(own.arm) || basis.is_harmful(own.arm) {
+        if assessment.is_held(own.arm) || basis.is_harmful(own.arm) || basis.must_yield(own.arm) {
             continue;
         }
         let (evidence, p_best) = basis.early_lead(own.arm, optimizer.confirmation_ms)?;
@@ -311,6 +329,7 @@ fn confirm(
     if faded
         || assessment.is_held(candidate.arm)
         || basis.is_harmful(candidate.arm)
+        || basis.must_yield(candidate.arm)
         || !optimizer.auto_promote
     {
         let reason = format!("end the confirmation of {name} without a promotion");

@@ -30,6 +30,8 @@ const STALE_LOAD_MS: i64 = 2 * 86_400_000;
 pub struct Context {
     /// The experiment was stopped, or the phase has ended.
     pub is_over: bool,
+    /// The variant that was shipped, if any.
+    pub shipped: String,
     /// A further reason not to trust the data.
     pub block: Option<v1::ResultNote>,
     /// The segment behind a sample ratio mismatch, from the ledger's sample. Otherwise the history names it.
@@ -55,8 +57,17 @@ pub(super) fn warnings(
         of_blocks(inputs).into_iter().chain(quality::block(inputs, estimator)).map(note).collect();
     let history = result_inputs(inputs).and_then(|own| own.history.as_ref());
     let skewed = context.skewed_segment.as_ref().or_else(|| history?.skewed_segment.as_ref());
-    if let Some((mismatch, skewed)) = found.iter_mut().find(|own| own.id == "sample_ratio").zip(skewed) {
-        mismatch.text = format!("{} {}", mismatch.text, skewed_text(inputs, skewed));
+    if let Some(users) = skewed.map(|own| skewed_users(inputs, own)) {
+        if let Some(mismatch) = found.iter_mut().find(|own| own.id == "sample_ratio") {
+            mismatch.text =
+                format!("{} It comes from {users}; the other users match the weights.", mismatch.text);
+        } else {
+            let text = format!(
+                "The variants' sizes do not match the weights among {users}. Exposures are probably lost there, which can \
+                 bias the result."
+            );
+            found.push(ResultNote { id: "segment_sample_ratio".to_owned(), text, blocks: false });
+        }
     }
     let mut say = |id: &str, blocks, text| found.push(ResultNote { id: id.to_owned(), text, blocks });
     if inputs.optimizer.as_ref().is_some_and(|own| own.arms_edited) {
@@ -111,7 +122,7 @@ pub(super) fn warnings(
     found
 }
 
-fn skewed_text(inputs: &v1::DecisionInputs, skewed: &v1::SkewedSegment) -> String {
+fn skewed_users(inputs: &v1::DecisionInputs, skewed: &v1::SkewedSegment) -> String {
     let who = match skewed.value.as_str() {
         "" => format!("without {}", skewed.attribute),
         value => format!("with {} = {value:?}", skewed.attribute),
@@ -121,10 +132,7 @@ fn skewed_text(inputs: &v1::DecisionInputs, skewed: &v1::SkewedSegment) -> Strin
         .iter()
         .zip(&skewed.users)
         .map(|(arm, users)| format!("{} on '{}'", count(*users), arm.variant));
-    format!(
-        "It comes from users {who} ({}); the other users match the weights.",
-        sizes.collect::<Vec<_>>().join(", ")
-    )
+    format!("users {who} ({})", sizes.collect::<Vec<_>>().join(", "))
 }
 
 /// Events that the ledger dropped before their exposure arrived. It blocks if the variants differ in them.

@@ -30,6 +30,7 @@ pub(super) struct Oversight {
     beliefs: Option<Beliefs>,
     block: Option<ResultNote>,
     tripped: String,
+    shipped: String,
     retired: Vec<usize>,
     dropped: Vec<usize>,
     /// A finished search's control and finalists.
@@ -56,6 +57,7 @@ impl Oversight {
             beliefs,
             block: warnings.iter().find(|own| own.blocks).cloned(),
             tripped: inputs.optimizer.as_ref().map(|own| own.tripped_variant.clone()).unwrap_or_default(),
+            shipped: context.shipped.clone(),
             retired: (1..inputs.arms.len()).filter(|arm| is_retired(inputs, *arm)).collect(),
             dropped: (1..inputs.arms.len()).filter(|arm| is_dropped(inputs, *arm)).collect(),
             contenders: contenders(inputs),
@@ -258,6 +260,7 @@ pub(super) fn decide(
     }
     let rank = |arm: usize, own: &VariantResult| {
         (
+            own.variant == oversight.shipped,
             prominence(own.reading()),
             winner == Some(arm),
             !own.dropped,

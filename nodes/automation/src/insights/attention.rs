@@ -9,7 +9,7 @@ use featureops_text::format::key_of;
 use featureops_text::internal::result::{interval_text, metric_key};
 
 use super::Material;
-use super::outcome::{ends_by_itself, has_no_winner};
+use super::outcome::{ends_by_itself, has_no_winner, is_exhausted};
 
 /// An experiment without an end and without a verdict waits for a person after eight weeks.
 const LONGEST_MS: i64 = 56 * 86_400_000;
@@ -44,7 +44,8 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
     });
     let (result, optimizer) = (&found.result, view.inputs.optimizer.as_ref().filter(|_| !is_proposed)?);
     let has_winner = found.assessment.winner().is_some();
-    let mixed = result.variants.iter().find(|own| own.reading() == Reading::Mixed && !has_winner);
+    let has_leader = has_winner || optimizer.confirmation.is_some();
+    let mixed = result.variants.iter().find(|own| own.reading() == Reading::Mixed && !has_leader);
     let age_ms = view.inputs.log_time_ms - unix_ms(view.experiment.start_time.as_ref()?);
     let is_ending = optimizer.auto_promote && ends_by_itself(view, result);
     Some(match mixed {
@@ -66,7 +67,9 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
         None if has_winner && !found.lost_metrics().is_empty() => {
             ("must be shipped by hand", result.action.clone())
         }
-        None if has_no_winner(result) && !is_ending => {
+        None if (has_no_winner(result) || (is_exhausted(view, result) && found.last_look_ms().is_none()))
+            && !is_ending =>
+        {
             ("has no winner", format!("{} {}", result.headline, result.action))
         }
         None if age_ms > LONGEST_MS && !is_ending && found.last_look_ms().is_none() && !has_winner => (

@@ -40,6 +40,7 @@ impl Outcome {
     pub fn of(view: &ExperimentView, findings: Vec<Finding>, mut context: Context) -> Result<Self, Status> {
         let inputs = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
         context.is_over = view.experiment.state() == Phase::Stopped;
+        context.shipped.clone_from(&view.experiment.shipped_variant);
         context.block = findings.iter().find(|own| own.blocks).cloned().map(ResultNote::from);
         let mut found = judge_in(&inputs, &context)
             .map_err(|error| featureops_core::refusal::not_now(error.to_string()))?;
@@ -208,6 +209,22 @@ pub(super) fn has_no_winner(result: &ExperimentResult) -> bool {
         && result.variants.iter().all(|own| matches!(own.verdict.as_str(), "kill" | "iterate"))
 }
 
+/// Whether a closed experiment is inconclusive although all of its windows are complete.
+pub(super) fn is_exhausted(view: &ExperimentView, result: &ExperimentResult) -> bool {
+    let window_ms = result
+        .metrics
+        .first()
+        .and_then(|row| row.metric.as_ref())
+        .map(|own| 60_000 * i64::from(own.window_minutes));
+    let complete_ms = view
+        .experiment
+        .enrollment_close_time
+        .as_ref()
+        .zip(window_ms)
+        .map(|(closed, window)| unix_ms(closed) + window);
+    result.reading() == Reading::Inconclusive && complete_ms.is_some_and(|ms| ms <= view.inputs.log_time_ms)
+}
+
 /// Names no command, because the console shows it too.
 fn action(view: &ExperimentView, found: &Judgement) -> String {
     let result = &found.result;
@@ -277,6 +294,7 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
             let due = found.last_look_ms().map(|ms| timestamp(ms / 60_000 * 60_000));
             format!("Wait for the last look, which is due at {}.", featureops_text::words::time(due.as_ref()))
         }
+        _ if is_exhausted(view, result) => "No more users can join, so stop the experiment.".to_owned(),
         (_, Reading::Inconclusive) => {
             "Keep it running, or stop it if no change within the interval would matter.".to_owned()
         }

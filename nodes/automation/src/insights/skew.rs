@@ -20,7 +20,7 @@ pub(super) fn in_ledger(state: &State, view: &ExperimentView) -> Option<SkewedSe
     skewed_segment(users, &view.experiment.dimensions, std::slice::from_ref(&view.weights))
 }
 
-/// Among the attributes that the history keeps. It blocks.
+/// Among the attributes that the history keeps, also if the whole sample matches the weights. It reads files, and so blocks its thread.
 pub(crate) fn in_history(
     automation: &Automation,
     state: &State,

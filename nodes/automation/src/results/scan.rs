@@ -148,11 +148,11 @@ pub(super) fn read(
         if searches > 0 && phase.is_last && is_new && has_grown && size(&sums) >= SEGMENT_SIZE_MIN {
             searches -= 1;
             let material = Material::of(state, &phase.environment, &phase.experiment);
-            let skewed = material.as_ref().map(Material::view).filter(|view| skew::has_mismatch(view));
-            sums.skewed_segment = skewed
+            let view = material.as_ref().map(Material::view);
+            sums.skewed_segment = view
                 .filter(|_| state.feature_level() >= AUTOPILOT_LEVEL)
                 .and_then(|view| skew::in_history(automation, state, view));
-            let sound = material.as_ref().filter(|_| skewed.is_none());
+            let sound = material.as_ref().filter(|own| !skew::has_mismatch(own.view()));
             sums.segments = sound.map(|own| own.notable_segments(automation, state)).unwrap_or_default();
             sums.segment_users = size(&sums);
         }

@@ -203,6 +203,12 @@ fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
             page.line(Tone::Plain, format!("apply it:     featureops decision approve {number} --note ..."));
             page.line(Tone::Plain, format!("reject it:    featureops decision reject {number} --note ..."));
         }
+        S::Applied if decision.action() == v1::decision::Action::Stop => {
+            page.line(
+                Tone::Plain,
+                format!("test again:   featureops experiment run {} ...", key_of(&decision.flag)),
+            );
+        }
         S::Applied => {
             let restores = match &decision.inverse {
                 Some(inverse) if inverse.resume => "resumes the flag".to_owned(),

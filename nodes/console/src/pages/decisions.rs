@@ -130,7 +130,12 @@ pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
             (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
             (cx.post(submit("approve", "Approve", "primary")))
         },
-        State::Applied if decision.action() != v1::decision::Action::Stop => (cx.post(submit("revert", "Revert", "danger"))),
+        State::Applied if decision.action() != v1::decision::Action::Stop => {
+            @if decision.resolved_by.is_none() && decision.action() != v1::decision::Action::Trip && decision.guard.is_none() {
+                small { "After a revert, this flag's automation only proposes (autonomy A2)." }
+            }
+            (cx.post(submit("revert", "Revert", "danger")))
+        },
         _ => {},
     } } }
 }
