@@ -106,7 +106,8 @@ def product(item: str) -> str:
     if item not in PRODUCTS:
         abort(404)
     countdown = item == "grinder" and flags.get_boolean_value("countdown", False, visitor())
-    if item == "tea" and flags.get_boolean_value("tea-sample", False, visitor()):
+    offer = flags.get_string_value("tea-offer", "plain", visitor()) if item == "tea" else "plain"
+    if offer == "sample" or (item == "tea" and flags.get_boolean_value("tea-sample", False, visitor())):
         item = "tea-sample"
     return render_template(
         "product.html",
@@ -114,6 +115,7 @@ def product(item: str) -> str:
         product=PRODUCTS[item],
         shipping=shipping([item], visitor()),
         countdown=countdown,
+        offer=offer,
         stock=ask_warehouse("show-stock", f"/stock/{item}", "count"),
         days=ask_warehouse("delivery-date", f"/delivery/{item}", "days"),
     )

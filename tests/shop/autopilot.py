@@ -20,8 +20,7 @@ from traffic import Traffic, describe
 WINNER, MIXED = "free-shipping", "tea-sample"
 PRODUCTS = {WINNER: "coffee", MIXED: "tea"}
 METRICS = ("purchase", "purchase-revenue")
-# New visitors for each product, until the winner ships. A verdict needs 100 in control who completed their window,
-# and a bandit soon leaves control an eighth of the traffic.
+# New visitors for each product, until the winner ships.
 ARRIVALS = {0: 1_000, 4: 50, 8: 300, 10: 100, 12: 100, 16: 100, 20: 100, 24: 100}
 RETURN_DAY = 4
 FIRST_DAY_TO_SHIP = 7

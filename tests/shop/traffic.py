@@ -3,6 +3,7 @@
 Coffee sells at once and repeatedly, and far better with free shipping. Most people buy a grinder after
 thinking about it for days. A countdown makes them decide at once, and fewer of them buy.
 Three times as many buy tea if they are offered a sample instead, which brings in a sixth of the money.
+A tin sells more tea at the full price, and hardly anybody waits six weeks for it.
 """
 
 import argparse
@@ -28,8 +29,16 @@ DEMAND = {
     ("grinder", "countdown"): 0.6,
     ("tea", "plain"): 0.25,
     ("tea", "sample"): 0.75,
+    ("tea", "tin"): 0.4,
+    ("tea", "preorder"): 0.02,
 }
-OFFERS = {"Free shipping": "free shipping", "Offer ends": "countdown", "Sencha, 20 g": "sample"}
+OFFERS = {
+    "Free shipping": "free shipping",
+    "Offer ends": "countdown",
+    "Sencha, 20 g": "sample",
+    "Comes in a tin": "tin",
+    "Ships in six weeks": "preorder",
+}
 THINKING_DAYS = (5, 6)
 RETURN_DAYS = (2, 3, 4, 5, 6)
 RETURN_RATE = 0.25
