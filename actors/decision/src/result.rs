@@ -100,8 +100,7 @@ pub(crate) fn judge(
     let history = result_inputs(inputs).and_then(|own| own.history.as_ref()).filter(|_| from_history);
     let read_ms = if from_history { history.map_or(0, |own| own.time_ms) } else { inputs.log_time_ms };
     let variants = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
-    let test =
-        Test::new(context.tuned_users.unwrap_or_else(|| tuned_users(inputs) as f64), inputs.arms.len());
+    let test = Test::new(tuned_users(inputs) as f64, inputs.arms.len());
     let test = Test { alpha: context.alpha.unwrap_or(test.alpha), ..test };
     let mut board = Scorecard::new(
         variants,

@@ -137,6 +137,11 @@ fn assert_one_interval(status: &Value, line: Line<'_>, id: &str) {
         let is_same =
             |own: &&Value| own["metric"] == contrast["metric"] && own["variant"] == contrast["variant"];
         let result = analysis["results"].as_array().unwrap().iter().find(is_same).unwrap();
+        // A metric without events has no interval, which a status writes as an unbounded one.
+        if result["absolute"]["undefined"].is_string() {
+            assert_eq!([&contrast["lower"], &contrast["upper"]], ["-Infinity", "Infinity"], "{id}");
+            continue;
+        }
         for field in ["lower", "upper", "standardError"] {
             assert_eq!(contrast[field], result["absolute"][field], "{id}: {field}");
         }

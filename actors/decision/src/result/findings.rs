@@ -38,8 +38,6 @@ pub struct Context {
     pub skewed_segment: Option<v1::SkewedSegment>,
     /// Another error rate than 5%, for a person's question. Automatic decisions never set it.
     pub alpha: Option<f64>,
-    /// The same for the number of users, over all variants, at which the intervals are tightest.
-    pub tuned_users: Option<f64>,
 }
 
 pub(super) fn note(finding: Finding) -> ResultNote {

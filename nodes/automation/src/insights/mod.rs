@@ -265,8 +265,6 @@ impl Material {
         let view = &self.view;
         let mut context = Context::default();
         context.alpha = Some(question.alpha);
-        context.tuned_users =
-            (question.horizon > 0).then(|| question.horizon as f64 * view.arms.len() as f64 / 2.0);
         let asked =
             (is_own_test(question) && !is_default(question)).then(|| self.outcome_in(context)).transpose()?;
         let mut answer = analyze(view, (self.outcome()?, asked), &self.traffic, question)?;
@@ -291,16 +289,18 @@ impl Material {
     }
 }
 
-/// Whether the question asks for the result's own test, at any error rate and tuning.
+/// Whether the question asks for the result's own test, at any error rate.
 fn is_own_test(question: &Question) -> bool {
-    question.method == Method::Sequential && question.srm_threshold == sample_ratio::ALPHA
+    question.method == Method::Sequential
+        && question.horizon == 0
+        && question.srm_threshold == sample_ratio::ALPHA
 }
 
 fn is_default(question: &Question) -> bool {
-    is_own_test(question) && question.alpha == featureops_decision::analysis::ALPHA && question.horizon == 0
+    is_own_test(question) && question.alpha == featureops_decision::analysis::ALPHA
 }
 
-/// The result's estimates under the test that was asked for. `asked` is the result at another error rate or tuning.
+/// The result's estimates under the test that was asked for. `asked` is the result at another error rate.
 fn analyze(
     view: &ExperimentView,
     (outcome, asked): (Outcome, Option<Outcome>),
