@@ -69,7 +69,7 @@ class Repeated(MovingTest):
             self.ok(f"--request-timeout 2m flag import {self.file({'flags': flags})}")
 
         load()
-        self.ok("flag set text-1 --description ours")
+        self.ok("flag set text-1 --update --description ours")
         load(**{"text-1": "theirs"})
         merged = self.json("flag get text-1")
         self.assertEqual((merged["description"], merged["variants"]), ("ours", {"only": "theirs"}))

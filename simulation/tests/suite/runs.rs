@@ -118,3 +118,12 @@ fn a_multi_node_bug_is_not_injected_into_a_single_node_run() {
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("use 3 or 5"), "{output:?}");
 }
+
+#[test]
+fn the_scorecard_compares_the_autopilot_with_an_even_split_and_gbstats() {
+    let (output, text) = simulate(&["scorecard", "--seeds", "0..2", "--only", "+10%, 5,000 a day"]);
+    assert!(output.status.success(), "{text}");
+    let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("+10%")).collect();
+    assert!(rows.len() == 2 && rows.iter().all(|row| row.contains(" 100.0%")), "{text}");
+    assert!(rows[0].contains("gbstats") && rows[1].contains("of the even split's days"), "{text}");
+}

@@ -355,7 +355,7 @@ fn analyze(
             decision.narrative.push(StatedSentence { text, statistics: Vec::new() });
         }
     }
-    if is_own_test(&question) {
+    if is_default || asked.is_some() {
         asked.as_ref().unwrap_or(&outcome).restate(&mut answer.results, question.alpha);
         answer.hygiene.clone_from(&outcome.quality);
     } else {

@@ -137,8 +137,11 @@ pub fn upworthy(impressions: &str, clicks: &str) -> Result<Scenario, String> {
             row.split(',').skip(1).map(|cell| cell.trim().parse().ok()).collect::<Option<Vec<f64>>>()
         };
         let cells = numbers(impressions)?.into_iter().zip(numbers(clicks)?).filter(|(shown, _)| *shown > 0.0);
-        let variants: Vec<Variant> =
+        let mut variants: Vec<Variant> =
             cells.map(|(shown, clicked)| Variant { rate: clicked / shown, late: 0.0 }).collect();
+        // The tables list a test's arms from best to worst, so its time chooses the control.
+        let control = seconds as usize % variants.len().max(1);
+        variants.rotate_left(control);
         let is_usable = variants.len() >= 2 && variants.iter().all(|own| own.rate > 0.0);
         (is_usable && !FAULTY_SECONDS.contains(&seconds)).then_some(variants)
     };
