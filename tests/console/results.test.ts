@@ -16,7 +16,7 @@ test("a result has one headline, then one table with one number in each cell", a
   await tab.go("experiments/offer-test");
   await tab.seeAtOnce(/purchase is up 60.0%, but refund is up 400% and purchase-revenue is down 60.0%/);
   const table = tab.page.getByRole("table").first();
-  for (const name of [/^purchase primary 10.00% 16.00% \+60.0% Better$/, /^refund .*Worse$/, /^purchase-revenue .*Worse$/])
+  for (const name of [/^purchase primary, higher is better 10.00% 16.00% \+60.0% Better$/, /^refund .*Worse$/, /^purchase-revenue .*Worse$/])
     assert.equal(await table.getByRole("row", { name }).count(), 1, `${name}`);
   assert.match(await table.locator(".axis").innerText(), /-100%\s+-50%\s+0\s+\+50%\s+≥ \+100%/);
   assert.doesNotMatch(await tab.page.innerText("main"), /Share of traffic|Chance of being best|p-value/);
