@@ -53,6 +53,8 @@ class Advice(OneNode):
         self.start("nightly", options="--guardrail sent-back")
         users = self.enroll("nightly", [70] * 2_000)
         self.convert("nightly", users, (0.2, 0.35))
+        self.result("nightly")
+        eventually(lambda: self.moves("nightly"))
         path = Path(node.folder, "returns.csv")
         rows = [f"{user},{user},{stamp(at + 600)}" for user, _, at in users[:40]]
         path.write_text("\n".join(["id,user_id,time", *rows]))

@@ -31,8 +31,7 @@ fn remaining_effects(result: &ExperimentResult) -> String {
     primary.cells.iter().skip(1).map(effect).collect()
 }
 
-/// What is the matter, continuing a sentence that starts with the experiment's key, and the details. `None` if it needs nobody,
-/// or if a proposal to end it is in the inbox already.
+/// What is the matter, continuing a sentence that starts with the experiment's key, and the details. `None` if it needs nobody.
 #[must_use]
 pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, String)> {
     let material = Material::of(state, environment, id)?;
@@ -42,7 +41,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
             && own.action() != Action::Reallocate
             && key_of(&own.experiment) == id
     });
-    let (result, optimizer) = (&found.result, view.inputs.optimizer.as_ref().filter(|_| !is_proposed)?);
+    let (result, optimizer) = (&found.result, view.inputs.optimizer.as_ref()?);
     let has_winner = found.assessment.winner().is_some();
     let has_leader = has_winner || optimizer.confirmation.is_some();
     let mixed = result.variants.iter().find(|own| own.reading() == Reading::Mixed && !has_leader);
@@ -59,8 +58,8 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
                 format!("The events of {metrics} are no longer loaded. Run `featureops event load` again."),
             )
         }
-        // A campaign ends its own rounds.
-        _ if optimizer.in_campaign => return None,
+        // A proposal is in the inbox already, and a campaign ends its own rounds.
+        _ if is_proposed || optimizer.in_campaign => return None,
         Some(mixed) => {
             ("has a mixed result", format!("{} Decide whether the gain is worth the harm.", mixed.text))
         }
