@@ -1,6 +1,6 @@
 //! Pairs the periods of a variant with those of its reference, in the form that the tests need.
 
-use crate::policy::HORIZON;
+use crate::periods::HORIZON;
 use featureops_detection::canary::MetricRule;
 use featureops_proto::v1::{GuardPeriod, GuardRule, GuardSeries};
 

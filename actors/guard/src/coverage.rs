@@ -1,16 +1,14 @@
 //! Tells whether a guardrail has the data to judge a variant.
 
+use crate::Cell;
 use crate::measure::MIN_GROUPS;
+use crate::periods::GRACE_PERIODS;
+use crate::situation::Situation;
+use crate::traffic::Side;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{GuardCoverage, GuardRule};
 
-use crate::Cell;
-use crate::sources::Situation;
-use crate::traffic::Side;
-
-/// Periods without data after which it counts as missing.
-pub const GRACE_PERIODS: i64 = 5;
 /// Events in the window below which a guardrail has too little data, and from which it has enough again.
 const ENOUGH_EVENTS: (f64, f64) = (5.0, 10.0);
 /// Groups of users without which a rate, or a mean, cannot be judged.

@@ -6,7 +6,7 @@
 
 use featureops_proto::v1::GuardPeriod;
 
-use crate::policy::HORIZON;
+use crate::periods::HORIZON;
 
 /// Groups of forecasts by probability.
 pub const BINS: usize = 10;

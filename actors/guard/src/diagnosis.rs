@@ -136,7 +136,7 @@ pub fn shifted_metrics(all: &[Measured], during: &RangeInclusive<i64>) -> Vec<St
         let (before, after) = measured.tested(measured.statistic(&before), &before, &after);
         let overall = measured.overall();
         (z_score(tested_as(&measured.rule), &before, &after) >= 4.0).then(|| rca::Series {
-            name: crate::text::rule(&measured.rule),
+            name: crate::names::rule(&measured.rule),
             service: String::new(),
             normal: overall.range(..during.start()).map(|(_, value)| *value).collect(),
             anomalous: overall.range(during.clone()).map(|(_, value)| *value).collect(),

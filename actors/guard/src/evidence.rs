@@ -1,9 +1,9 @@
 //! Assembles the inputs of the policy from measured series.
 
+use featureops_proto::v1::GuardInputs;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{GuardArm, GuardInputs, GuardSeries};
 
-use crate::Measured;
+pub use crate::retired::comparisons;
 
 /// The first period from which counts of occurrences are comparable, because the variants' shares are known.
 ///
@@ -32,15 +32,4 @@ pub fn count_users(inputs: &mut GuardInputs, all: f64, seen: impl Fn(&str) -> f6
         let seen = seen(&arm.variant).round();
         arm.users = if seen > 0.0 && !has_moved { seen } else { (all * share).round() } as u64;
     }
-}
-
-/// Compares the treatments that are `judged` with control, which is the first arm.
-#[must_use]
-pub fn comparisons(
-    arms: &[GuardArm],
-    measured: &Measured,
-    judged: impl Fn(&GuardArm) -> bool,
-) -> Vec<GuardSeries> {
-    let Some((control, treatments)) = arms.split_first() else { return Vec::new() };
-    treatments.iter().filter(|arm| judged(arm)).filter_map(|arm| measured.compare(control, arm)).collect()
 }

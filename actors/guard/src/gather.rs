@@ -4,7 +4,9 @@ use featureops_proto::v1::{GateSums, GuardDecision, GuardInputs, GuardRule};
 
 use crate::Traffic;
 use crate::gate::{self, Gate};
-use crate::sources::{NO_CONTROL, Observed, Situation, assemble};
+use crate::observed::{NO_CONTROL, Observed};
+use crate::situation::Situation;
+use crate::sources::assemble;
 
 pub struct Gathering<'a> {
     situation: &'a Situation,

@@ -7,7 +7,7 @@ use featureops_proto::v1::{GuardRule, GuardSeries};
 
 use crate::compare::{excess, failure_rate};
 use crate::exact::rate_bound;
-use crate::policy::HORIZON;
+use crate::periods::HORIZON;
 use crate::traffic::{Histogram, Side};
 use crate::{Cell, quantile_of};
 

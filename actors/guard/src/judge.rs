@@ -5,14 +5,17 @@
 
 use featureops_detection::Moments;
 use featureops_detection::canary::{Canary, MetricRule, Settings};
-use featureops_proto::v1::{
-    GuardAction, GuardEvidence, GuardInputs, GuardPeriod, GuardReading, GuardRule, GuardSeries,
-};
+use featureops_proto::v1::{GuardAction, GuardEvidence, GuardInputs, GuardPeriod, GuardReading, GuardSeries};
 use featureops_proto::{timestamp, unix_ms};
 
 use crate::compare::{excess, failure_rate, sign, tested_as, tolerance};
 use crate::crossing::{self, Forecast};
-use crate::{exact, policy, query};
+use crate::harm::{GROSS_MARGIN, has_lasted, is_gross};
+pub use crate::harm::{Harm, Verdict};
+use crate::periods::{BLIP_PERIODS, HORIZON};
+pub use crate::readings::reading;
+use crate::readings::{moments, with_all_traffic};
+use crate::{exact, query};
 
 /// False discovery rates per hour for a rollback and a step down.
 const ALPHAS: [(GuardAction, f64); 2] = [(GuardAction::Rollback, 0.01), (GuardAction::StepDown, 0.05)];
@@ -28,87 +31,12 @@ const SECOND_TEST_COST: f64 = 1.0;
 const TOTAL_FAILURE: (f64, f64) = (4.0, 8.0);
 /// With fewer events per period, means are also compared by a sign test.
 const SPARSE_EVENTS: f64 = 10.0;
-/// A mean that is worse for at most this many periods may only be warming up.
-const BLIP_PERIODS: usize = 3;
-/// A mean this much worse than expected is gross harm.
-const GROSS_MARGIN: f64 = 0.5;
 /// Probabilities of a rising trend crossing the limit: to keep a hold, to hold, and to step down.
 const RISING: (f64, f64, f64) = (0.3, 0.7, 0.95);
 /// The part of the limit that must be used up for a forecast to hold, and to step down.
 const FORECAST_LEVELS: (f64, f64) = (0.3, 0.6);
 /// Large users who keep failing are harm if there are this many, or if chance would hardly put them all in the variant.
 const FAILING_USERS: (u32, f64) = (4, 0.05);
-
-/// One guardrail's evidence against a variant.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Harm {
-    pub reading: GuardReading,
-    /// The strongest action that the evidence supports.
-    pub action: GuardAction,
-    /// Why a person must approve it. Empty if nobody must.
-    pub caveat: String,
-    /// It is so large that smaller steps are pointless.
-    pub gross: bool,
-    /// The limit is not crossed yet.
-    pub is_forecast: bool,
-    pub untrusted: bool,
-}
-
-impl Harm {
-    pub(crate) fn rollback(reading: GuardReading, caveat: &str, untrusted: bool) -> Self {
-        let is_hold = reading.rule.as_ref().is_some_and(|rule| rule.hold_only);
-        let action = if is_hold { GuardAction::Hold } else { GuardAction::Rollback };
-        Self { reading, action, caveat: caveat.to_owned(), gross: true, is_forecast: false, untrusted }
-    }
-}
-
-/// What is known against one variant.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Verdict {
-    /// Strongest first.
-    pub harms: Vec<Harm>,
-    /// Absolute limits that control is beyond as well.
-    pub shared: Vec<GuardReading>,
-    /// The highest probability that a metric is beyond its limit within 15 periods.
-    pub breach_probability: Option<f64>,
-    /// A trend is too weak for a new hold, but strong enough to keep one.
-    pub is_rising: bool,
-}
-
-/// A failure rate 25 points and five times worse than expected, or another metric at least 50% worse.
-pub(crate) fn is_gross(rule: &GuardRule, is_rate: bool, margin: f64, value: f64, expected: f64) -> bool {
-    if !is_rate {
-        return excess(rule, GROSS_MARGIN.max(2.0 * margin), value, expected) > 0.0;
-    }
-    let [failed, usual] = [value, expected].map(|rate| failure_rate(rule, rate));
-    failed - usual >= 0.25 && (failed >= 5.0 * usual || 1.0 - usual >= 5.0 * (1.0 - failed))
-}
-
-/// Whether harm, given per period in units of the limit, is more than a blip or a fading cold start.
-///
-/// `failed` is the failure rate of a rate. `is_prompt` shortens the wait for a mean by one period.
-pub(crate) fn has_lasted(harm: &[f64], failed: Option<f64>, gross: bool, is_prompt: bool) -> bool {
-    let typical = harm.iter().sum::<f64>() / harm.len() as f64;
-    let is_bad = |own: &&f64| **own > (typical / 3.0).max(1.0);
-    let (bad, latest) = (harm.iter().filter(is_bad).count(), harm.last().copied().unwrap_or(0.0));
-    // Evidence from a blip stays in the window long after it.
-    let rest = harm.get(BLIP_PERIODS..).filter(|rest| rest.len() > BLIP_PERIODS);
-    if rest.is_some_and(|rest| rest.iter().sum::<f64>() / (rest.len() as f64) < (typical / 2.0).max(1.0)) {
-        return false;
-    }
-    match failed {
-        Some(failed) => {
-            let needed = if gross { 1 + usize::from(failed < 0.8) } else { 3 };
-            bad >= needed && harm.iter().rev().take(2).any(|own| is_bad(&own))
-        }
-        None => {
-            let is_fading = rest.is_none() && harm.iter().any(|own| *own > 2.0 * latest);
-            bad > BLIP_PERIODS - usize::from(is_prompt) && is_bad(&&latest) && !is_fading
-        }
-    }
-}
 
 fn counts(series: &GuardSeries) -> Option<Vec<exact::Counts>> {
     series.periods.iter().map(|period| period.counts.as_slice().try_into().ok()).collect()
@@ -163,41 +91,10 @@ fn test_means(own: &[&GuardSeries]) -> Vec<(f64, i64)> {
     // In time order, because each metric's noise is also learned from the others.
     observations.sort_by_key(|(_, period)| period.period);
     for (metric, period) in observations {
-        let [control, treated]: [Moments; 2] =
-            [&period.control, &period.treated].map(|sums| policy::moments(sums));
+        let [control, treated]: [Moments; 2] = [&period.control, &period.treated].map(|sums| moments(sums));
         canary.observe(metric, period.period, control, treated);
     }
     canary.findings().map(|finding| (finding.log_e, finding.onset)).collect()
-}
-
-/// A series' values from a period on.
-#[must_use]
-pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
-    let reading = policy::reading(series, from)?;
-    Some(GuardReading { evidence: series.evidence, reference: series.reference.clone(), ..reading })
-}
-
-/// A reading from a period on, with the values of all traffic in place of those that were tested.
-pub(crate) fn with_all_traffic(
-    series: &GuardSeries,
-    reading: GuardReading,
-    from: Option<i64>,
-) -> GuardReading {
-    let row = from.and_then(|from| series.periods.iter().find(|row| row.period >= from));
-    let &[expected, value, events] = row.map_or(&series.whole, |row| &row.whole).as_slice() else {
-        return reading;
-    };
-    let (tested_value, tested_expected) =
-        if series.left_out_users > 0 { (reading.value, reading.expected) } else { (0.0, 0.0) };
-    GuardReading {
-        value,
-        expected,
-        events,
-        left_out_users: series.left_out_users,
-        tested_value,
-        tested_expected,
-        ..reading
-    }
 }
 
 /// Harm that needs no test, from a period on.
@@ -223,7 +120,7 @@ fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> 
     let is_clear = series.failing_users >= FAILING_USERS.0 || series.failing_chance <= FAILING_USERS.1;
     let caveat =
         if is_clear { series.caveat_unless_gross.as_str() } else { "only a few very large users fail" };
-    let onset = series.periods.iter().rev().take(policy::HORIZON as usize).next_back()?.period;
+    let onset = series.periods.iter().rev().take(HORIZON as usize).next_back()?.period;
     plain_harm(inputs, series, onset, caveat).filter(|_| series.failing_users > 1)
 }
 
@@ -247,7 +144,7 @@ fn harm_since(
     let harm: Vec<f64> = match crate::quantile_of(rule) {
         // The share of events beyond the limit, relative to control's share beyond its own quantile.
         Some(q) => {
-            let share = |sums: &[f64]| policy::moments(sums).mean();
+            let share = |sums: &[f64]| moments(sums).mean();
             since.map(|period| share(&period.treated) / share(&period.control).max(q.min(1.0 - q))).collect()
         }
         None => since.map(|period| period.harm).collect(),

@@ -14,19 +14,29 @@ mod exact;
 pub mod gate;
 #[doc(hidden)]
 pub mod gather;
+mod harm;
 mod heavy;
 pub mod judge;
 mod measure;
+mod names;
+mod observed;
+mod periods;
 pub mod policy;
 pub mod protect;
 #[doc(hidden)]
 pub mod query;
+mod readings;
+mod record;
+mod replay;
+mod retired;
 #[doc(hidden)]
 pub mod routes;
+mod seasonal;
 mod shift;
 mod situation;
 pub mod sources;
 pub mod suggest;
+mod summary;
 mod sums;
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use featureops_detection::canary::MetricRule;
+use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{GuardArm, GuardPeriod, GuardRule, GuardSeries};
 
 use crate::Cell;
 
@@ -71,7 +71,7 @@ pub(crate) fn z_score(rule: MetricRule, control: &Cell, treated: &Cell) -> f64 {
 }
 
 impl Measured {
-    fn is_outcome(&self) -> bool {
+    pub(crate) fn is_outcome(&self) -> bool {
         self.rule.source() == Source::Outcomes
     }
 
@@ -177,53 +177,6 @@ impl Measured {
         let below = self.rule.higher_is_better();
         let allowed = threshold + if below { -1.0 } else { 1.0 } * limit(&self.rule) * threshold.abs();
         (control.beyond(threshold, below), treated.beyond(allowed, below))
-    }
-
-    /// The periods in which both arms were measured. `None` if there are none.
-    #[must_use]
-    pub fn compare(&self, control: &GuardArm, arm: &GuardArm) -> Option<GuardSeries> {
-        let [controls, treated] = [control, arm].map(|arm| self.series(&arm.variant, arm.basis_points));
-        let threshold = self.statistic(&Cell::pooled(controls.values()));
-        let reported = if self.rule.per.is_empty() { self.values.get(&arm.variant) } else { Some(&treated) };
-        let [mut all_control, mut all_treated, mut tested_control, mut tested_treated] =
-            <[Cell; 4]>::default();
-        let (mut periods, mut user_z, mut user_z_from, mut events_since) = (Vec::new(), 0.0, 0, 0.0);
-        let numbers = |cell: &Cell| {
-            let moments = cell.moments();
-            vec![moments.n, moments.sum, moments.sum_squares]
-        };
-        for (period, treated) in treated.iter().rev() {
-            let Some(control) = controls.get(period) else { continue };
-            all_control.add(control);
-            all_treated.add(treated);
-            let (control, treated) = self.tested(threshold, control, treated);
-            tested_control.add(&control);
-            tested_treated.add(&treated);
-            events_since += reported.and_then(|series| series.get(period)).map_or(0.0, |cell| cell.events);
-            periods.push(GuardPeriod {
-                period: *period,
-                control: numbers(&control),
-                treated: numbers(&treated),
-                control_since: self.statistic(&all_control),
-                treated_since: self.statistic(&all_treated),
-                events_since,
-                ..GuardPeriod::default()
-            });
-            let z = z_score(tested_as(&self.rule), &tested_control, &tested_treated);
-            if z > user_z {
-                (user_z, user_z_from) = (z, *period);
-            }
-        }
-        periods.reverse();
-        let user_z = self.is_outcome().then_some(user_z);
-        (!periods.is_empty()).then(|| GuardSeries {
-            rule: Some(self.rule.clone()),
-            variant: arm.variant.clone(),
-            periods,
-            user_z,
-            user_z_from,
-            ..GuardSeries::default()
-        })
     }
 
     /// The statistic over all traffic, by period.

@@ -15,10 +15,12 @@ use featureops_proto::v1::{
 };
 use prost::Message as _;
 
-use crate::coverage::GRACE_PERIODS;
-use crate::judge::{Harm, Verdict, judge, with_all_traffic};
-use crate::policy::{self, ENGINE, HORIZON, MAX_FINDINGS};
-use crate::{ALL_TRAFFIC, shift, text, wording};
+use crate::harm::{Harm, Verdict};
+use crate::judge::judge;
+use crate::periods::{GRACE_PERIODS, HORIZON};
+use crate::readings::{reading, with_all_traffic};
+use crate::record::{ENGINE, MAX_FINDINGS, render};
+use crate::{ALL_TRAFFIC, seasonal, shift, text, wording};
 
 /// Name and version in the records.
 pub const POLICY: &str = "guard/2";
@@ -39,7 +41,7 @@ pub struct Assessment {
 }
 
 fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Harm> {
-    let reading = policy::against_baseline(baseline, inputs.period_ms)?;
+    let reading = seasonal::against_baseline(baseline, inputs.period_ms)?;
     let onset_ms = unix_ms(reading.onset_time.as_ref()?);
     let change_ms = inputs.change_ms.max(inputs.progress.as_ref().map_or(0, |progress| progress.reset_ms));
     let blamed =
@@ -99,7 +101,7 @@ impl Assessment {
         let compared = inputs
             .series
             .iter()
-            .filter_map(|series| Some(with_all_traffic(series, crate::judge::reading(series, 0)?, None)));
+            .filter_map(|series| Some(with_all_traffic(series, reading(series, 0)?, None)));
         let calm = compared.chain(inputs.totals.iter().filter_map(|totals| shift::reading(inputs, totals)));
         let shared = self.verdicts.iter().flat_map(|(_, verdict)| &verdict.shared);
         let worse: Vec<_> =
@@ -291,7 +293,7 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
 fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
     let name = if inputs.version >= LATEST_VERSION { LATEST_POLICY } else { POLICY };
     if !guard.findings.is_empty() {
-        return policy::render(inputs, guard, name);
+        return render(inputs, guard, name);
     }
     let is_rollback = guard.action() == GuardAction::Rollback;
     let mut before: Vec<u32> = inputs.arms.iter().map(|arm| arm.basis_points).collect();

@@ -4,8 +4,9 @@ use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardPeriod, GuardRule, GuardSeries};
 
 use crate::compare::excess;
-use crate::coverage::GRACE_PERIODS;
-use crate::sources::{Evidence, NO_CONTROL, Observed, Situation};
+use crate::observed::{Evidence, NO_CONTROL, Observed};
+use crate::periods::GRACE_PERIODS;
+use crate::situation::Situation;
 use crate::{ALL_TRAFFIC, Series};
 
 const FLAG: &str = "{{flag}}";

@@ -7,7 +7,8 @@ use featureops_proto::v1::GuardReading;
 use crate::Cell;
 use crate::compare::{excess, sign};
 use crate::measure::limit;
-use crate::sources::{Observed, Situation};
+use crate::observed::Observed;
+use crate::situation::Situation;
 
 /// The last periods that are looked at, beside the whole window.
 const SPANS: [i64; 3] = [3, 10, 25];

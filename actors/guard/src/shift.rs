@@ -8,10 +8,10 @@ use featureops_proto::timestamp;
 use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardTotals};
 
 use crate::compare::{Distinct, excess, failure_rate, sign, tested_as, tolerance};
-use crate::judge::{Harm, has_lasted, is_gross};
+use crate::harm::{Harm, has_lasted, is_gross};
 use crate::measure::{limit, z_score};
-use crate::policy::HORIZON;
-use crate::sources::{NO_CONTROL, PAST_PERIODS};
+use crate::observed::NO_CONTROL;
+use crate::periods::{HORIZON, PAST_PERIODS};
 use crate::traffic::Side;
 use crate::{Cell, exact, quantile_of};
 

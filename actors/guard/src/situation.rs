@@ -5,8 +5,7 @@ use std::ops::RangeInclusive;
 
 use featureops_proto::v1::GuardArm;
 
-use crate::coverage::GRACE_PERIODS;
-use crate::policy::HORIZON;
+use crate::periods::{GRACE_PERIODS, HORIZON};
 
 /// What a flag serves, and which periods count.
 #[derive(Debug, Clone, Default)]

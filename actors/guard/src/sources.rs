@@ -12,15 +12,16 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardRule, GuardSeries, GuardTotals};
 
 use crate::compare::{at_limit, compare, excess, sign};
-use crate::coverage::{self, Deficit, GRACE_PERIODS, Gap};
+use crate::coverage::{self, Deficit, Gap};
 use crate::measure::limit;
-use crate::policy::HORIZON;
+use crate::observed::NO_CONTROL;
+pub use crate::observed::{Evidence, Observed};
+pub use crate::periods::PAST_PERIODS;
+use crate::periods::{GRACE_PERIODS, HORIZON};
 pub use crate::situation::Situation;
 use crate::traffic::Side;
 use crate::{ALL_TRAFFIC, Cell, Series, Traffic, heavy, quantile_of, query, routes, shift};
 
-/// Periods before the window that show how things were.
-pub const PAST_PERIODS: i64 = 30;
 /// Events that a past needs to count.
 const MIN_PAST_EVENTS: f64 = 30.0;
 /// Added to the limit when a difference predates the flag, because it is only estimated.
@@ -30,64 +31,6 @@ const FAILING_RATE: f64 = 0.25;
 /// Where control is beyond an absolute limit too, a variant may be this much worse than control: higher, or lower.
 const SHARED_BREACH_BASIS_POINTS: (u32, u32) = (10_000, 5_000);
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
-pub(crate) const NO_CONTROL: &str =
-    "no control shows that the flag is the cause, and it has not changed recently";
-
-/// A guardrail's events that name a variant of the flag.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Observed {
-    pub rule: GuardRule,
-    /// From users whom a split assigned.
-    pub split: Traffic,
-    /// From all others, and from users of whom that is not known.
-    pub other: Traffic,
-    /// Earlier periods only show how things were.
-    pub comparable_from: i64,
-}
-
-impl Observed {
-    /// Without events.
-    #[must_use]
-    pub fn new(rule: &GuardRule) -> Self {
-        Self {
-            rule: rule.clone(),
-            split: Traffic::new(rule),
-            other: Traffic::new(rule),
-            comparable_from: i64::MIN,
-        }
-    }
-
-    /// All of its events. `rename` gives the variant that they count for.
-    #[must_use]
-    pub fn merged(&self, rename: impl Fn(&str) -> &str + Copy) -> Traffic {
-        let mut all = Traffic::new(&self.rule);
-        all.merge(&self.split, rename);
-        all.merge(&self.other, rename);
-        all
-    }
-}
-
-/// What the policy needs to know about one guardrail.
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Evidence {
-    pub series: Vec<GuardSeries>,
-    pub totals: Option<GuardTotals>,
-    pub coverage: GuardCoverage,
-}
-
-impl Evidence {
-    /// Marks evidence that anybody could have forged.
-    pub fn distrust(&mut self, caveat: &str) {
-        for series in &mut self.series {
-            (series.caveat, series.untrusted) = (caveat.to_owned(), true);
-        }
-        if let Some(totals) = &mut self.totals {
-            (totals.caveat, totals.untrusted) = (caveat.to_owned(), true);
-        }
-    }
-}
 
 struct Assembler<'a> {
     observed: &'a Observed,

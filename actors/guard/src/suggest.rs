@@ -79,7 +79,7 @@ pub fn with_defaults(mut chosen: Vec<GuardRule>, defaults: Vec<GuardRule>) -> Ve
         let statistic = rule.statistic.starts_with('p').then(|| rule.statistic.clone());
         let is_absolute = rule.bound.is_some() && rule.limit_basis_points == 0;
         (
-            crate::text::rule(&GuardRule { statistic: statistic.unwrap_or_default(), ..rule.clone() }),
+            crate::names::rule(&GuardRule { statistic: statistic.unwrap_or_default(), ..rule.clone() }),
             is_absolute,
         )
     };

@@ -3,9 +3,9 @@
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GateCheck, GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardStage};
 
+use crate::names::{self, digits};
 use crate::quantile_of;
 use crate::suggest::{SERVER_SPANS, seconds_per_unit};
-use crate::text::{self, digits};
 
 fn is_errors(rule: &GuardRule) -> bool {
     rule.metric.ends_with(".error")
@@ -57,7 +57,7 @@ pub fn name(rule: &GuardRule) -> String {
         _ if is_errors(rule) && rule.error_statuses.is_empty() => "errors".to_owned(),
         Some(_) if is_latency(rule) => format!("{} latency", rule.statistic),
         None if is_latency(rule) => "mean latency".to_owned(),
-        _ => return text::rule(rule),
+        _ => return names::rule(rule),
     };
     let service = if rule.service.is_empty() { String::new() } else { format!(" in {}", rule.service) };
     format!("{kind} of {}{service}", subject(rule))
@@ -98,7 +98,7 @@ pub fn finding(reading: &GuardReading) -> String {
         _ if is_errors(&rule) => format!("{value} of {subject} failed"),
         Some(_) if is_latency(&rule) => format!("the {} of {subject} was {value}", rule.statistic),
         None if is_latency(&rule) => format!("{subject} took {value} on average"),
-        _ => format!("{} was {value}", text::rule(&rule)),
+        _ => format!("{} was {value}", names::rule(&rule)),
     };
     let reference = match reading.variant.as_str() {
         _ if reading.evidence() == GuardEvidence::Limit => format!("a limit of {expected}"),

@@ -1,5 +1,7 @@
 //! Test tiers and prerequisites, shared by every crate's tests.
 
+pub mod modules;
+
 use std::fmt::Display;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

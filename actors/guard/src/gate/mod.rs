@@ -10,8 +10,9 @@ use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{GateCheck, GateSums, GuardCoverage, GuardEvidence, GuardInputs, GuardRule};
 
 use crate::compare::sign;
-use crate::coverage::GRACE_PERIODS;
-use crate::sources::{Observed, PAST_PERIODS, Situation};
+use crate::observed::Observed;
+use crate::periods::{GRACE_PERIODS, PAST_PERIODS};
+use crate::situation::Situation;
 use crate::wording;
 
 /// The share up to which a variant may grow unjudged, and up to which it may if it lacks users.

@@ -7,7 +7,8 @@ use featureops_proto::v1::GateSums;
 use featureops_proto::v1::gate_sums::{Series as Pair, Side};
 use featureops_proto::v1::guard_rule::Source;
 
-use crate::sources::{Observed, Situation};
+use crate::observed::Observed;
+use crate::situation::Situation;
 use crate::traffic::{Bin, Histogram};
 use crate::{Cell, Series, Traffic, quantile_of};
 
@@ -88,7 +89,7 @@ pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, peri
                 own / other
             })
         };
-        let key = format!("{variant} {:?} {}", rule.bound, crate::text::rule(rule));
+        let key = format!("{variant} {:?} {}", rule.bound, crate::names::rule(rule));
         if sums.series.len() >= MAX_SERIES && !rule.route.is_empty() && !sums.series.contains_key(&key) {
             continue;
         }

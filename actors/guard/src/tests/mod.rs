@@ -1,6 +1,7 @@
 //! Seeded traffic from returning users, through measurement and policy.
 
 mod cases;
+mod modules;
 mod rates;
 mod rollouts;
 mod scenario;

@@ -1,0 +1,55 @@
+//! The values of a series from some period on.
+
+use featureops_detection::Moments;
+use featureops_proto::v1::{GuardReading, GuardSeries};
+
+pub(crate) fn moments(numbers: &[f64]) -> Moments {
+    match *numbers {
+        [n, sum, sum_squares] => Moments { n, sum, sum_squares },
+        _ => Moments::default(),
+    }
+}
+
+/// The values alone, as `guard/1` records them.
+#[must_use]
+pub fn values(series: &GuardSeries, from: i64) -> Option<GuardReading> {
+    let first = series.periods.iter().find(|period| period.period >= from)?;
+    Some(GuardReading {
+        rule: series.rule.clone(),
+        variant: series.variant.clone(),
+        value: first.treated_since,
+        expected: first.control_since,
+        events: first.events_since,
+        ..GuardReading::default()
+    })
+}
+
+/// A series' values from a period on.
+#[must_use]
+pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
+    let reading = values(series, from)?;
+    Some(GuardReading { evidence: series.evidence, reference: series.reference.clone(), ..reading })
+}
+
+/// A reading from a period on, with the values of all traffic in place of those that were tested.
+pub(crate) fn with_all_traffic(
+    series: &GuardSeries,
+    reading: GuardReading,
+    from: Option<i64>,
+) -> GuardReading {
+    let row = from.and_then(|from| series.periods.iter().find(|row| row.period >= from));
+    let &[expected, value, events] = row.map_or(&series.whole, |row| &row.whole).as_slice() else {
+        return reading;
+    };
+    let (tested_value, tested_expected) =
+        if series.left_out_users > 0 { (reading.value, reading.expected) } else { (0.0, 0.0) };
+    GuardReading {
+        value,
+        expected,
+        events,
+        left_out_users: series.left_out_users,
+        tested_value,
+        tested_expected,
+        ..reading
+    }
+}

@@ -1,0 +1,90 @@
+//! Turns a policy's findings into the record of a decision.
+
+use featureops_detection::canary::next_stage;
+use featureops_proto::v1::{Decision, GuardAction, GuardDecision, GuardInputs, Number, Sentence, decision};
+
+use crate::periods::HORIZON;
+use crate::{text, wording};
+
+pub(crate) const ENGINE: &str = "detection/1";
+pub(crate) const MAX_FINDINGS: usize = 16;
+
+/// The record of a decision that has findings.
+pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str) -> Option<Decision> {
+    let (action, finding) = (guard.action(), guard.findings.first()?.clone());
+    let (mut weights_after, mut moved) = (vec![inputs.arms.first()?.basis_points], 0);
+    let mut shares = (0, 0);
+    for arm in inputs.arms.iter().skip(1) {
+        let is_named = arm.variant == finding.variant;
+        let after = match action {
+            GuardAction::Rollback => 0,
+            GuardAction::RemoveArm if is_named => 0,
+            GuardAction::StepDown if is_named => next_stage(arm.basis_points),
+            _ => arm.basis_points,
+        };
+        weights_after.push(after);
+        moved += arm.basis_points - after;
+        if action != GuardAction::Hold && (is_named || finding.variant.is_empty()) {
+            shares = (arm.basis_points, after);
+            guard.users_protected +=
+                arm.users - arm.users * u64::from(after) / u64::from(arm.basis_points.max(1));
+        }
+    }
+    let control = weights_after.first_mut()?;
+    *control = if action == GuardAction::Rollback { 10_000 } else { (*control + moved).min(10_000) };
+    let number = |name: &str, value: f64| Number { name: name.to_owned(), value: text::digits(value, 10) };
+    let sentence = |text: String, numbers: &[&str]| Sentence {
+        text,
+        numbers: numbers.iter().map(|&name| name.to_owned()).collect(),
+    };
+    let mut statistics = vec![
+        number("value", finding.value),
+        number("expected", finding.expected),
+        number("ln_evidence", finding.log_evidence),
+        number("users_protected", guard.users_protected as f64),
+    ];
+    let observed = match wording::leading(&guard.findings).filter(|_| inputs.version >= 3) {
+        Some(leading) => wording::finding(leading),
+        None => text::finding(&finding),
+    };
+    let step = text::step(action, &finding.variant, shares);
+    let mut narrative = vec![sentence(format!("{observed}."), &["value", "expected", "limit"])];
+    if let Some(probability) = guard.breach_probability.filter(|_| action < GuardAction::RemoveArm) {
+        statistics.push(number("breach_probability", probability));
+        let text =
+            format!("The probability of a breach within {HORIZON} periods is {:.0}%.", probability * 100.0);
+        narrative.push(sentence(text, &["breach_probability"]));
+    }
+    if guard.users_protected > 0 {
+        narrative.push(sentence(
+            format!("This protects about {} recent users.", guard.users_protected),
+            &["users_protected"],
+        ));
+    }
+    if guard.needs_approval {
+        let text = match guard.caveat.as_str() {
+            "" => "The comparison is not randomized, so a person must approve.".to_owned(),
+            caveat => format!("A person must approve, because {caveat}."),
+        };
+        narrative.push(sentence(text, &["ln_evidence"]));
+    }
+    Some(Decision {
+        action: if action == GuardAction::Rollback {
+            decision::Action::Trip
+        } else {
+            decision::Action::Reallocate
+        }
+        .into(),
+        policy: policy.to_owned(),
+        engine: ENGINE.to_owned(),
+        weights_after,
+        traffic_moved_basis_points: moved.min(10_000),
+        statistics,
+        thresholds: vec![number("limit", crate::measure::limit(finding.rule.as_ref()?))],
+        narrative,
+        reason: format!("{step}: {observed}"),
+        variant: finding.variant,
+        guard: Some(GuardDecision { inputs: Some(inputs), ..guard }),
+        ..Decision::default()
+    })
+}
