@@ -34,6 +34,9 @@ PRIMARY = ("bought", "orders", "revenue", "capped", "books", "basket")
 AUTOMATIONS = {
     "guardrail": "--policy fixed --guardrail revenue",
     "bandit": "--policy thompson",
+    "autopilot": "--autopilot",
+    "duration": "--policy fixed --guardrail revenue --duration 7d",
+    "ramp": "--policy ramp --step 50%:1s:2500 --step 80%:1d --guardrail revenue",
 }
 
 
@@ -62,6 +65,10 @@ class Experiment:
         key, (primary, *others) = self.key, self.metrics
         values = " ".join(f"--variant {name}={name}" for name in self.variants)
         node.run(f"flag set {key} --type string {values} --default a --safe a")
+        if "--autopilot" in self.options:
+            by = "--randomize-by accountId" if self.has_accounts else ""
+            node.run(f"experiment run {key} --name {key} --metric {primary} {self.options} {by}")
+            return
         options = [f"--arm {name} --established {name}" for name in self.variants]
         options += [f"--secondary-metric {name}" for name in others]
         options += [self.options, "--randomize-by accountId" if self.has_accounts else ""]
@@ -133,11 +140,11 @@ def generate(seed: int, now: int) -> Experiment:
 def generate_automated(seed: int, now: int) -> Experiment:
     """Regulars enroll first, spend ten times as much, and react against the newcomers. They decide the lift's sign.
 
-    Any four consecutive seeds from a multiple of four have each policy with each sign, and both sources.
+    Any ten consecutive seeds have each policy with each sign, and both sources.
     """
-    rng, (kind, options) = random.Random(seed), list(AUTOMATIONS.items())[seed % 2]
-    sign, source = (1, -1)[seed // 2 % 2], "LEDGER" if (seed + seed // 4) % 4 == 3 else "HISTORY"
-    primary = "bought" if kind == "guardrail" else "revenue"
+    rng, (kind, options) = random.Random(seed), list(AUTOMATIONS.items())[seed % len(AUTOMATIONS)]
+    sign, source = (1, -1)[seed % 2], "LEDGER" if (seed + seed // 4) % 4 == 3 else "HISTORY"
+    primary = "bought" if "--guardrail" in options else "revenue"
     has_accounts = (seed + seed // 16) % 4 == 1
     made = Experiment(f"{kind}-{seed}", ["a", "b"], [primary], "complete", source, has_accounts, options)
     effects = {True: 1 + sign * rng.uniform(0.5, 0.6), False: 1 - sign * rng.uniform(0.2, 0.35)}

@@ -147,6 +147,24 @@ class Identity(NodeTest):
         wait_for("the users after the ship", lambda: counted() == expected)
         self.assertEqual(sum(count for count, _ in counted("--phase 1")), len(users))
 
+    def test_a_holdout_leaves_out_earlier_experiments_and_measures_accounts_from_their_ship(self):
+        node, users = self.node, [f"user-{n}" for n in range(100)]
+        node.start_experiment("--primary-metric orders", "earlier")
+        node.send([exposure(f"early-{n}", "ab"[n % 2], experiment="earlier") for n in range(40)])
+        node.run("experiment stop earlier --ship b")
+        node.run("holdout set quarter --share 30% --everywhere true")
+        query = "holdout query quarter --metric orders"
+        with self.assertRaisesRegex(RuntimeError, "no experiment has run"):
+            node.run(query)
+        node.start_experiment("--primary-metric orders --randomize-by accountId")
+        with self.assertRaisesRegex(RuntimeError, "only from their ship on"):
+            node.run(query)
+        node.run("experiment stop test --ship b")
+        shipped = [user for user in users if node.evaluate(user) == "b"]
+        node.send(events=[event(ORDER, user) for user in shipped[:20]])
+        expected = [(100 - len(shipped), 0), (len(shipped), 20)]
+        wait_for("the users after the ship", lambda: totals(node.read(query)) == expected)
+
     def test_segments_official_libraries(self):
         node, url, errors = self.node, f"http://{self.node.address}", []
         node.run(f"metric set revenue --event '{ORDER}' --value total")

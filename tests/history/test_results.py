@@ -138,6 +138,12 @@ class Agreement(OneNode):
             moves = [own["weightsAfter"] for own in decisions if own["action"] == "REALLOCATE"]
             if "--guardrail" in made.options:
                 self.assertEqual(trips, [] if lift > 0 else ["APPLIED"])
+                if "ramp" in made.options and lift > 0:
+                    self.assertEqual(moves, [[2_000, 8_000]])
+            elif "--autopilot" in made.options:
+                # Control keeps pace with a winner, so only a loser loses users.
+                self.assertEqual(any(treated < control for control, treated in moves), lift < 0, moves)
+                self.assertFalse(lift > 0 and any(own["action"] == "STOP" for own in decisions))
             else:
                 self.assertTrue(moves)
                 self.assertEqual(moves[0][1] > moves[0][0], lift > 0, moves)
@@ -146,11 +152,12 @@ class Agreement(OneNode):
         # The owner has then seen all events, and would have acted on them.
         time.sleep(3)
         assert_agree()
-        node.run(f"experiment stop {made.key}")
+        if node.read(f"experiment get {made.key}")["state"] != "STOPPED":
+            node.run(f"experiment stop {made.key}")
 
     def test_automatic_decisions_agree_with_the_result(self) -> None:
-        for seed in SEEDS:
-            with self.subTest(f"RESULT_SEEDS={seed}..{seed + 1} .ci/checks/history test_results.Agreement"):
+        for seed in range(SEEDS.start * 5 // 2, SEEDS.stop * 5 // 2):
+            with self.subTest(f"RESULT_SEEDS={SEEDS.start}..{SEEDS.stop}, decisions of seed {seed}"):
                 self.check_decisions(generated.generate_automated(seed, int(time.time())))
 
     def test_a_webhook_carries_the_result(self) -> None:

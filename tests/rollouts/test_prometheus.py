@@ -67,9 +67,13 @@ class Queries(WorldTest):
             "stale": ("old", "more than two minutes old"),
             "several": ("errors", "more than one number"),
             "partial": ('sum(errors{job="far"}) or vector(0)', "may be partial"),
-            "invalid": ("sum(", "refused the query"),
         }
         blind = [(self.guarded(name, query), hint) for name, (query, hint) in cases.items()]
+        self.until("the server", lambda: good.rollout()["basisPoints"] == 5_000)
+        good.run("flag create g")
+        for query, code, text in (("sum(", 8, "cannot parse this query"), ("absent_series", 0, "matches no series")):
+            started = good.command(f"rollout start g --guardrail 'errors:max=1%,query={query}'")
+            self.assertEqual((started.returncode, text in started.stderr), (code, True), started.stderr)
         slow = self.guarded("slow", "vector(0)", f"http://{self.own}/slow --header 'X-Key: secret'")
         self.assertNotIn("secret", slow.run("-o json guardrail prometheus"))
         self.until("the second stage", lambda: good.rollout()["basisPoints"] == 5_000)
@@ -78,8 +82,8 @@ class Queries(WorldTest):
             self.until("no data", lambda world=world: world.guard()["state"] == "no_data")
             self.assertEqual((world.rollout()["basisPoints"], world.reductions()), (1_000, []))
         shared = self.guarded("shared", 'vector(0.5) + 0 * scalar(max(errors{variant="{{variant}}"}))')
-        self.until("an incident", lambda: "also crossed without flag f" in str(shared.listed("Incident")))
-        self.assertEqual((shared.rollout()["basisPoints"], shared.reductions()), (1_000, []))
+        self.until("an incident", lambda: "may or may not be the cause" in str(shared.listed("Incident")))
+        self.assertNotIn("trip", shared.flag())
         self.values = {"on": 0.2, "off": 0.011}
         self.until("the rollback", lambda: good.rollout()["state"] == "ROLLED_BACK")
         self.assertIn("errors was 0.2, against a limit of 0.01 (variant 'on')", good.reductions()[0]["reason"])

@@ -15,10 +15,6 @@ def healthy(count, among=20_000):
 
 
 class Guarded(WorldTest):
-    def start(self, world, options="--stage-time 3s --watch 5s"):
-        self.until("telemetry", lambda: "server_spans" in world.run("guardrail defaults"))
-        return world.run(f"rollout start f {options}")
-
     def test_a_good_change_completes_and_its_guardrails_retire(self):
         world = self.world("shop", healthy(200))
         receiver = self.receiver(world, "--event rollout")
@@ -91,7 +87,7 @@ class Guarded(WorldTest):
         hidden = self.audience(
             "hidden", lambda w, is_reached, on: (300 if w.shares["f"] == 1 else 100) if is_reached else 400
         )
-        self.until("the rollback", lambda: hidden.rollout()["state"] == "ROLLED_BACK")
+        self.until("the step back", lambda: "the rollout's users" in str(hidden.reductions()))
         for world in (slower, beta):
             self.until(f"the end of {world.name}", lambda world=world: world.rollout()["state"] == "COMPLETED")
         self.assertIn("send feature_flag.result.reason", unknown.run("rollout status f"))

@@ -42,6 +42,7 @@ class World:
         # Whether a user is in the last rule's audience, what all others get, and whether the hook reports its reason.
         self.is_reached, self.otherwise, self.has_reason = lambda _: True, "off", True
         self.spans, self.requests, self.failures = defaultdict(list), Counter(), Counter()
+        self.version, self.failed_traces = "1", set()
         for key in flags:
             flag = {"name": f"{self.parent}/flags/{key}", **BOOLEAN, "defaultVariant": "off", "safeVariant": "off"}
             self.call("FlagService/SetFlag", flag=flag)
@@ -94,8 +95,13 @@ class World:
     def chance(self, share):
         return self.rng.random() < share
 
-    def request(self, user, failed=False, ms=100, route="GET /page", calls=(), tagged=True, named=True, weight=1):
-        """A server span. Each call, as (milliseconds, failed), is one of a second service, which has its own node."""
+    def request(
+        self, user, failed=False, ms=100, route="GET /page", calls=(), tagged=True, named=True, weight=1, **more
+    ):
+        """A server span. Each call, as (milliseconds, failed), is one of a second service, which has its own node.
+
+        `more` may have its `status`, its `exception` as type and message, and its `service`. A route without a path is a job.
+        """
         trace, root = self.rng.randbytes(16).hex(), self.rng.randbytes(8).hex()
         ms *= self.rng.lognormvariate(0, 0.2)
 
@@ -112,8 +118,14 @@ class World:
             return {"name": "feature_flag.evaluation", "attributes": pairs(labels)}
 
         events = [event(flag) for flag in self.shares if tagged]
-        attributes = pairs({"http.route": route.split()[1]})
-        self.spans["web", 1].append(span(route, ms, failed, spanId=root, events=events, attributes=attributes))
+        if failed and "exception" in more:
+            labels = dict(zip(("exception.type", "exception.message"), more["exception"], strict=True))
+            events.append({"name": "exception", "attributes": pairs(labels)})
+            self.failed_traces.add(trace)
+        labels = {"http.route": route.split()[1]} if "/" in route else {}
+        labels |= {"http.response.status_code": more["status"]} if "status" in more and labels else {}
+        own = span(route, ms, failed, spanId=root, events=events, attributes=pairs(labels), kind=2 if labels else 1)
+        self.spans[more.get("service", "web"), 1].append(own)
         for call in calls:
             child = span("POST /rows", *call, spanId=self.rng.randbytes(8).hex(), parentSpanId=root)
             self.spans["backend", len(self.cluster.nodes)].append(child)
@@ -149,7 +161,8 @@ class World:
         batches = list(self.spans.items())
         self.rng.shuffle(batches)
         for (service, node), spans in batches:
-            resource = {"resource": {"attributes": pairs({"service.name": service})}, "scopeSpans": [{"spans": spans}]}
+            labels = {"service.name": service, "service.version": self.version}
+            resource = {"resource": {"attributes": pairs(labels)}, "scopeSpans": [{"spans": spans}]}
             headers = {"featureops-environment": self.name}
             status, answer = self.cluster.post("/v1/traces", {"resourceSpans": [resource]}, headers, node)
             assert status == 200, answer
@@ -216,6 +229,10 @@ class WorldTest(unittest.TestCase):
             self.assertLess(time.monotonic(), deadline, f"waited for {what}")
             time.sleep(0.5)
         return found
+
+    def start(self, world, options="--stage-time 3s --watch 5s"):
+        self.until("telemetry", lambda: "server_spans" in world.run("guardrail defaults"))
+        return world.run(f"rollout start f {options}")
 
     def receiver(self, world, options=""):
         receiver = self.stack.enter_context(Receiver())

@@ -32,6 +32,7 @@ PRODUCTS = {
 }
 SHIPPING = 6
 CHECKOUTS = Counter("shop_checkouts", "Checkouts by HTTP status", ["code", "feature_flag_address_check"])
+WAREHOUSE_CALLS = Counter("shop_warehouse_calls", "Calls to the warehouse by HTTP status", ["code"])
 
 app = Flask(__name__)
 app.secret_key = os.environ["SHOP_SECRET_KEY"]
@@ -74,6 +75,7 @@ def ask_warehouse(flag: str, path: str, field: str) -> int | None:
     if not warehouse or not flags.get_boolean_value(flag, False, visitor()):
         return None
     response = requests.get(warehouse + path, timeout=5)
+    WAREHOUSE_CALLS.labels(response.status_code).inc()
     return int(response.json()[field]) if response.ok else None
 
 
@@ -105,6 +107,7 @@ def home() -> str:
 def product(item: str) -> str:
     if item not in PRODUCTS:
         abort(404)
+    ask_warehouse("reserve-stock", f"/reserve/{item}", "count")
     countdown = item == "grinder" and flags.get_boolean_value("countdown", False, visitor())
     offer = flags.get_string_value("tea-offer", "plain", visitor()) if item == "tea" else "plain"
     if offer == "sample" or (item == "tea" and flags.get_boolean_value("tea-sample", False, visitor())):

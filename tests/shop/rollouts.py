@@ -1,4 +1,4 @@
-"""Rolls out a good and a bad change of the shop, whose two services export their traces to different nodes."""
+"""Rolls out a bad, a good and an overloading change of the shop, whose two services export to different nodes."""
 
 import argparse
 import time
@@ -7,9 +7,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from deployment import Deployment, deploy, free_addresses
+from guardrails import start_prometheus
 from traffic import Traffic
 
-GOOD, BAD = "show-stock", "delivery-date"
+GOOD, BAD, OVERLOADING = "show-stock", "delivery-date", "reserve-stock"
+# Counts the failures of the last seconds. It is 0 while the shop has not called the warehouse.
+QUERY = 'warehouse:max=20,query=sum(increase(shop_warehouse_calls_total{code="503"}[6s])) or vector(0)'
 TIMEOUT_SECONDS = 600
 
 
@@ -39,19 +42,33 @@ def check(deployment: Deployment) -> None:
         return str(deployment.read(f"rollout status {flag}")["state"])
 
     deployment.run("telemetry configure --period 2s")
-    for flag in (GOOD, BAD, "free-shipping", "address-check", "sign-in-first"):
+    for flag in (GOOD, BAD, OVERLOADING, "free-shipping", "address-check", "sign-in-first"):
         deployment.run(f"flag create {flag}")
     traffic = Traffic(deployment.shop, seed=1, concurrency=1)
     with services(deployment):
         visit_until(traffic, "traces", lambda: "server_spans" in deployment.run("guardrail defaults"))
+        prometheus = next(free_addresses())
+        start_prometheus(deployment, prometheus)
+        deployment.run(f"guardrail prometheus http://{prometheus}")
+        deployment.run(f"guardrail defaults --metric '{QUERY}'")
         for flag, expected in ((BAD, "ROLLED_BACK"), (GOOD, "COMPLETED")):
             print(deployment.run(f"rollout start {flag}"))
             visit_until(traffic, f"the end of {flag}", lambda own=flag: state(own) != "RUNNING")  # type: ignore[misc]
             print(deployment.run(f"rollout status {flag}"))
             assert state(flag) == expected, deployment.run("decision list")
-    (incident,) = (own for own in deployment.read("incident list")["incidents"] if own.get("flag"))
+        deployment.run(f"rollout start {OVERLOADING}")
+
+        def status() -> str:
+            return deployment.run(f"rollout status {OVERLOADING}")
+
+        visit_until(traffic, "a suspect", lambda: "is running" not in (own := status()) and "is stepped" not in own)
+        print(status())
+        assert "is a suspect" in status(), deployment.run("decision list")
+        deployment.run(f"rollout cancel {OVERLOADING}")
+    (incident,) = deployment.read(f"incident list --flag {BAD}")["incidents"]
     print(incident["summary"])
     assert incident["flag"] == BAD and "100% of GET /delivery/<item> failed" in incident["summary"]
+    assert "KeyError" in incident["summary"] and incident["traceIds"]
 
     decisions = deployment.read("decision list")
     deployment.restart_on(1)

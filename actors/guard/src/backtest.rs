@@ -89,10 +89,11 @@ pub(crate) fn play(mut situation: Situation, metrics: &[Observed], periods: i64,
         grows: true,
         automatic: true,
         reach_basis_points: 10_000,
-        version: protect::LATEST_VERSION,
+        version: protect::COURSE_VERSION,
         ..GuardInputs::default()
     };
     let mut backtest = Backtest::default();
+    situation.is_latest = true;
     for period in 0..periods {
         (situation.first, situation.last, situation.period_ms) =
             ((period - window + 1).max(0), period, PERIOD_MS);

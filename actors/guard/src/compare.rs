@@ -58,16 +58,31 @@ fn total(groups: impl Iterator<Item = [f64; 2]>) -> [f64; 2] {
     groups.fold([0.0; 2], |[n, failures], [more, failed]| [n + more, failures + failed])
 }
 
-/// Counts each group's failures once, going back in time. Its other failures are left out of the events too.
+/// Counts each user's failures once, going back in time. Their other failures are left out of the events too.
+///
+/// Only groups of users are known. The more groups have failed, the more users it takes to reach a new one.
 #[derive(Default)]
-pub struct Distinct(Vec<bool>);
+pub struct Distinct {
+    has_failed: Vec<bool>,
+    failed_groups: usize,
+    /// Failures that have not counted.
+    repeats: f64,
+}
 
 impl Distinct {
     pub fn count(&mut self, rule: &GuardRule, cell: &Cell) -> [f64; 2] {
-        self.0.resize(self.0.len().max(cell.clusters.len()), false);
-        total(groups(rule, cell).zip(&mut self.0).map(|([n, failures], has_failed)| {
-            let first = f64::from(failures > 1e-9 && !std::mem::replace(has_failed, true));
-            [n - failures + first, first]
+        let Self { has_failed, failed_groups, repeats } = self;
+        has_failed.resize(has_failed.len().max(cell.clusters.len()), false);
+        let all = has_failed.len() as f64;
+        total(groups(rule, cell).zip(has_failed).map(|([n, failures], has_failed)| {
+            let mut users = 0.0;
+            *repeats += failures;
+            if failures > 1e-9 && !std::mem::replace(has_failed, true) {
+                users = (all / (all - *failed_groups as f64)).min(repeats.max(1.0));
+                *failed_groups += 1;
+            }
+            *repeats -= users;
+            [n - failures + users, users]
         }))
     }
 }

@@ -33,12 +33,14 @@ pub struct Forecast {
     pub rising: f64,
     /// The present harm in units of the limit.
     pub level: f64,
+    /// Its expected growth in a period.
+    pub slope: f64,
 }
 
 /// Age in periods (0 or negative), harm and precision.
 type Point = [f64; 3];
 
-fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(0.0)
 }
@@ -77,6 +79,7 @@ struct Fit {
     probability: f64,
     is_trend: bool,
     level: f64,
+    slope: f64,
 }
 
 fn fits(
@@ -109,6 +112,7 @@ fn fits(
             probability: beyond(shape(HORIZON as f64)).max(beyond(shape(0.0))),
             is_trend: is_trend && effect > 0.0,
             level: level + effect * shape(0.0),
+            slope: if is_trend { effect } else { 0.0 },
         }
     })
 }
@@ -134,10 +138,16 @@ pub fn forecast(periods: &[GuardPeriod]) -> Option<Forecast> {
         sums.probability += weight * fit.probability;
         sums.rising += weight * fit.probability * f64::from(fit.is_trend);
         sums.level += weight * fit.level;
+        sums.slope += weight * fit.slope;
     }
-    let Forecast { probability, rising, level } = sums;
-    Some(Forecast { probability: probability / total, rising: rising / total, level: level / total })
-        .filter(|forecast| (forecast.probability + forecast.level).is_finite())
+    let Forecast { probability, rising, level, slope } = sums;
+    Some(Forecast {
+        probability: probability / total,
+        rising: rising / total,
+        level: level / total,
+        slope: slope / total,
+    })
+    .filter(|forecast| (forecast.probability + forecast.level).is_finite())
 }
 
 /// The group that a forecast belongs to.
@@ -156,6 +166,11 @@ pub fn examples(calibration: &[f64]) -> f64 {
 }
 
 impl Forecast {
+    /// The periods until the trend reaches the limit. `None` if it has reached it, or does not rise.
+    pub(crate) fn periods_left(self) -> Option<f64> {
+        (self.level < 1.0 && self.slope > 0.0).then(|| (1.0 - self.level) / self.slope)
+    }
+
     /// Moves the probability towards the share of similar forecasts that came true.
     #[must_use]
     pub fn calibrated(self, calibration: &[f64]) -> Self {
@@ -206,7 +221,7 @@ mod tests {
 
     #[test]
     fn past_forecasts_correct_new_ones_once_there_are_enough() {
-        let forecast = Forecast { probability: 0.75, rising: 0.75, level: 0.5 };
+        let forecast = Forecast { probability: 0.75, rising: 0.75, level: 0.5, slope: 0.05 };
         let table = |made: f64| [vec![0.0; 14], vec![made, made / 10.0], vec![0.0; 4]].concat();
         assert_eq!(forecast.calibrated(&table(50.0)), forecast);
         assert!((forecast.calibrated(&table(180.0)).rising - 0.165).abs() < 1e-9);

@@ -10,7 +10,8 @@ use featureops_proto::v1::{
     GuardArm, Incident, IncidentLog, IncidentMatch, IncidentSegment, IncidentSuspect,
 };
 
-use crate::measure::{excess, is_breach, tested_as, z_score};
+use crate::compare::{excess, sign};
+use crate::measure::{limit, tested_as, z_score};
 use crate::{ALL_TRAFFIC, Measured};
 
 const MAX_LISTED: usize = 5;
@@ -149,10 +150,9 @@ pub fn shifted_metrics(all: &[Measured], during: &RangeInclusive<i64>) -> Vec<St
         .collect()
 }
 
-/// Whether all traffic is healthy again in the periods `after` an action, and its value there.
+/// Whether all traffic is within its limit in the periods `after` an action, and its value there.
 ///
-/// It is if it has come more than halfway from its level during the incident to `expected`, by more than noise; or if it is
-/// within the limit of `expected` beyond doubt.
+/// `expected` is control's value or an absolute limit. A value beyond the limit is no recovery, however much better it is.
 #[must_use]
 pub fn recovery(
     measured: &Measured,
@@ -163,21 +163,24 @@ pub fn recovery(
     let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
     let [during, after] = [during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
     // A query gives one value a period.
-    if after.events < if rule.query.is_empty() { 30.0 } else { 3.0 } || during.events <= 0.0 {
+    if after.events < if rule.query.is_empty() { 30.0 } else { 3.0 } {
         return (Recovery::Unverified, None);
     }
-    let (worst, value) = (measured.statistic(&during), measured.statistic(&after));
-    let is_closer = excess(rule.higher_is_better(), 0.0, value, (worst + expected) / 2.0) < 0.0;
+    let (value, noise) = (measured.statistic(&after), sign(rule) * 2.0 * after.variance().sqrt());
+    let is_beyond = |value: f64| match rule.bound {
+        Some(bound) => sign(rule) * (value - bound) > 0.0,
+        None => excess(rule, limit(rule), value, expected) > 0.0,
+    };
+    // A few events can be within the limit by chance, so they must also be clearly better than before.
     let (tested_after, tested_during) = measured.tested(value, &after, &during);
     let improved =
         z_score(MetricRule { margin: 0.0, ..tested_as(rule) }, &tested_after, &tested_during) >= 2.0;
-    let noise = if rule.higher_is_better() { -2.0 } else { 2.0 } * after.variance().sqrt();
-    let recovery = if (is_closer && improved) || (noise != 0.0 && !is_breach(rule, value + noise, expected)) {
-        Recovery::Recovered
-    } else if waited >= 5 && !is_closer && is_breach(rule, value - noise, expected) {
-        Recovery::NotRecovered
-    } else {
-        Recovery::Unverified
+    let recovery = match is_beyond(value) {
+        false if improved || (!is_beyond(value + noise) && (noise != 0.0 || waited >= 5)) => {
+            Recovery::Recovered
+        }
+        true if waited >= 5 && is_beyond(value - noise) => Recovery::NotRecovered,
+        _ => Recovery::Unverified,
     };
     (recovery, Some(value))
 }

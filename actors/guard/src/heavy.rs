@@ -1,11 +1,12 @@
 //! What the tests leave out: very large users. Readings include them, and they are checked one by one.
 //!
-//! Four who keep failing in the variant, and none in control, are harm. Two or three usually lead to a proposal, and one
+//! Four who keep failing in the variant, and none in control, are harm. So are slow ones, if control has enough large users
+//! to show that they are not slow anyway. Two or three usually lead to a proposal, and one
 //! holds growth without reducing traffic.
 
 use featureops_proto::v1::{GuardRule, GuardSeries};
 
-use crate::compare::{excess, failure_rate};
+use crate::compare::{excess, failure_rate, sign};
 use crate::exact::rate_bound;
 use crate::periods::HORIZON;
 use crate::traffic::{Histogram, Side};
@@ -13,6 +14,8 @@ use crate::{Cell, quantile_of};
 
 /// A user keeps failing if their rate is above the expected one by this much, at this many standard errors.
 const FAILING: (f64, f64) = (0.1, 3.0);
+/// A user is slow if their mean is worse by this factor, over this many events.
+const SLOW: (f64, f64) = (2.5, 20.0);
 /// Large users put a reading beyond an absolute limit if it exceeds the limit by this share, with this many events.
 const BEYOND_LIMIT: (f64, f64) = (0.2, 30.0);
 
@@ -60,12 +63,34 @@ fn failing(rule: &GuardRule, side: &Side, from: i64, usual: f64) -> Vec<usize> {
     side.heavy.iter().filter(fails).copied().collect()
 }
 
-/// Counts the variant's large users who keep failing. Returns the group of one who alone puts the reading beyond its limit.
+/// The variant's large users whose mean is grossly worse than that of control, and of each large user there.
+fn slow(rule: &GuardRule, [control, treated]: [&Side; 2], from: i64, expected: f64) -> Vec<usize> {
+    let means = |side: &Side| {
+        let pooled = side.whole().pooled(from..);
+        let scale = pooled.events / pooled.total()[0];
+        let mean = |at: &usize| {
+            let [n, sum] = pooled.clusters.get(*at).filter(|[n, _]| n * scale >= SLOW.1)?;
+            Some((*at, sign(rule) * sum / n))
+        };
+        side.heavy.iter().filter_map(mean).collect::<Vec<_>>()
+    };
+    let worst =
+        sign(rule) * means(control).into_iter().map(|(_, mean)| mean).fold(sign(rule) * expected, f64::max);
+    let margin = if rule.higher_is_better() { 1.0 - SLOW.0.recip() } else { SLOW.0 - 1.0 };
+    means(treated)
+        .into_iter()
+        .filter(|(_, mean)| excess(rule, margin, sign(rule) * mean, worst) > 0.0)
+        .map(|(at, _)| at)
+        .collect()
+}
+
+/// Counts the variant's large users who keep failing or, if `checks_means`, are slow. Returns the group of one who alone puts the reading beyond its limit.
 pub fn check(
     series: &mut GuardSeries,
     rule: &GuardRule,
     [control, treated]: [&Side; 2],
     from: i64,
+    checks_means: bool,
 ) -> Option<usize> {
     let from = from.max(series.periods.last()?.period - HORIZON);
     let (_, expected) =
@@ -75,9 +100,12 @@ pub fn check(
         return None;
     }
     let is_rate = !series.periods.first()?.counts.is_empty();
-    let [others, own] = [control, treated].map(|side| {
+    let [others, mut own] = [control, treated].map(|side| {
         if is_rate { failing(rule, side, from, failure_rate(rule, expected)) } else { Vec::new() }
     });
+    if checks_means && !is_rate && quantile_of(rule).is_none() && rule.bound.is_none() {
+        own = slow(rule, [control, treated], from, expected);
+    }
     if own.len() > others.len() {
         let [inside, outside] = [treated, control].map(|side| side.heavy.len() as f64);
         let all_here =

@@ -35,6 +35,8 @@ const SPARSE_EVENTS: f64 = 10.0;
 const RISING: (f64, f64, f64) = (0.3, 0.7, 0.95);
 /// The part of the limit that must be used up for a forecast to hold, and to step down.
 const FORECAST_LEVELS: (f64, f64) = (0.3, 0.6);
+/// The events of the last three periods from which `guard/4` steps down on a forecast.
+const FORECAST_EVENTS: f64 = 200.0;
 /// Large users who keep failing are harm if there are this many, or if chance would hardly put them all in the variant.
 const FAILING_USERS: (u32, f64) = (4, 0.05);
 
@@ -117,9 +119,13 @@ fn plain_harm(inputs: &GuardInputs, series: &GuardSeries, onset: i64, caveat: &s
 
 /// Several large users who keep failing in the variant.
 fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> {
-    let is_clear = series.failing_users >= FAILING_USERS.0 || series.failing_chance <= FAILING_USERS.1;
-    let caveat =
-        if is_clear { series.caveat_unless_gross.as_str() } else { "only a few very large users fail" };
+    // Large users may be slow in any variant, but none simply fails.
+    let is_rate = !series.periods.first()?.counts.is_empty();
+    let is_clear =
+        (is_rate && series.failing_users >= FAILING_USERS.0) || series.failing_chance <= FAILING_USERS.1;
+    let few =
+        if is_rate { "only a few very large users fail" } else { "only a few very large users are slower" };
+    let caveat = if is_clear { series.caveat_unless_gross.as_str() } else { few };
     let onset = series.periods.iter().rev().take(HORIZON as usize).next_back()?.period;
     plain_harm(inputs, series, onset, caveat).filter(|_| series.failing_users > 1)
 }
@@ -182,7 +188,7 @@ fn strongest(
 ) -> Option<Harm> {
     let rule = series.rule.as_ref()?;
     if !rule.query.is_empty() {
-        return plain_harm(inputs, series, query::onset(series)?, "");
+        return plain_harm(inputs, series, query::onset(series, inputs.version)?, "");
     }
     let period_at = |(log_e, at): (f64, usize)| Some((log_e, series.periods.get(at)?.period));
     // Each doubling of the comparisons halves the tail probability allowed to each.
@@ -253,11 +259,19 @@ fn predicted(
     let is_usable =
         !series.gross_only && !series.untrusted && !series.shared_breach && series.unusable.is_empty();
     // A few users can make a trend, and an absolute limit has no control to tell that by.
-    let is_usable = is_usable && (rule.bound.is_some() || series.recent_user_z.is_none_or(|z| z >= USER_Z.0));
+    let is_widespread = rule.bound.is_some() || series.recent_user_z.is_none_or(|z| z >= USER_Z.0);
+    // From `guard/4` on they may still hold growth, which costs little.
+    let is_usable = is_usable && (is_widespread || inputs.version >= 4);
+    let may_step = is_widespread && (inputs.version < 4 || reading.events >= FORECAST_EVENTS);
+    let action = if may_step { action } else { GuardAction::Hold };
+    let crossing_seconds = forecast
+        .periods_left()
+        .filter(|_| inputs.version >= 4)
+        .map(|left| (left * inputs.period_ms as f64 / 1e3).round());
     let onset_time = Some(timestamp((last.period - 2).saturating_mul(inputs.period_ms)));
     let is_enough = series.periods.first()?.events_since >= rule.minimum_events as f64;
     (is_worse && is_usable && is_enough).then(|| Harm {
-        reading: GuardReading { onset_time, ..reading },
+        reading: GuardReading { onset_time, crossing_seconds, ..reading },
         action,
         is_forecast: true,
         ..Harm::default()

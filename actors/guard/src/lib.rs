@@ -5,6 +5,8 @@
 pub mod backtest;
 mod cell;
 mod compare;
+#[doc(hidden)]
+pub mod course;
 mod coverage;
 pub mod crossing;
 pub mod diagnosis;
@@ -19,6 +21,8 @@ mod heavy;
 pub mod judge;
 mod measure;
 mod names;
+#[doc(hidden)]
+pub mod notice;
 mod observed;
 mod periods;
 pub mod policy;
@@ -41,6 +45,8 @@ mod sums;
 #[cfg(test)]
 mod tests;
 pub mod text;
+#[doc(hidden)]
+pub mod totals;
 mod traffic;
 pub mod trend;
 #[doc(hidden)]

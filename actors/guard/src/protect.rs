@@ -1,34 +1,40 @@
 //! Turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
 //!
-//! This is `guard/2`. `guard/3` also reads the gate and advances rollouts; inputs without its fields give the same decisions.
+//! This is `guard/2`. `guard/3` also reads the gate and advances rollouts. `guard/4` also acts on harm that the gate shows,
+//! and follows a rollout's [`crate::course`]. Inputs without their fields give the same decisions.
 //!
 //! A hold lasts at least five periods, and a variant is stepped down at most once in 15. Unless a failure rate is gross, a
 //! rollback follows a step-down by a quarter of a period. Below autonomy A3 nothing is held.
 
 use featureops_detection::canary::next_stage;
-use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::OnMissing;
+use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{
-    Decision, GuardAction, GuardArm, GuardBaseline, GuardCoverage, GuardDecision, GuardEvidence, GuardInputs,
-    GuardProgress, GuardReading, GuardSeries, Sentence, decision,
+    Decision, GateCheck, GuardAction, GuardArm, GuardBaseline, GuardCoverage, GuardDecision, GuardEvidence,
+    GuardInputs, GuardProgress, GuardReading, GuardSeries, GuardStage, Sentence, decision,
 };
+use featureops_proto::{timestamp, unix_ms};
 use prost::Message as _;
 
 use crate::harm::{Harm, Verdict};
 use crate::judge::judge;
 use crate::periods::{GRACE_PERIODS, HORIZON};
 use crate::readings::{reading, with_all_traffic};
-use crate::record::{ENGINE, MAX_FINDINGS, render};
-use crate::{ALL_TRAFFIC, seasonal, shift, text, wording};
+use crate::record::{self, ENGINE, MAX_FINDINGS, render};
+use crate::{ALL_TRAFFIC, course, notice, seasonal, shift, text};
 
 /// Name and version in the records.
 pub const POLICY: &str = "guard/2";
+/// The policy of feature level 6, and its inputs' version.
 #[doc(hidden)]
 pub const LATEST_POLICY: &str = "guard/3";
-/// Its inputs' version.
 #[doc(hidden)]
 pub const LATEST_VERSION: u32 = 3;
+/// The same from feature level 7 on.
+pub(crate) const COURSE_POLICY: &str = "guard/4";
+#[doc(hidden)]
+pub const COURSE_VERSION: u32 = 4;
 /// A record keeps at most this many series, of at most this size together.
 const MAX_SERIES: (usize, usize) = (24, 600 << 10);
 
@@ -60,12 +66,43 @@ fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
         && harm(reading) <= 2.0 * harm(rejected)
 }
 
+/// Gross harm in a variant's sums since its start. They were looked at many times, so it only steps down.
+fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
+    let onset_ms = inputs.change_ms.max(inputs.log_time_ms - 4 * HORIZON * inputs.period_ms);
+    let GateCheck { rule, variant, value, expected, events, .. } = check.clone();
+    let (evidence, onset_time) = (GuardEvidence::Split.into(), Some(timestamp(onset_ms)));
+    let reading = GuardReading {
+        rule,
+        variant,
+        value,
+        expected,
+        events,
+        evidence,
+        onset_time,
+        ..GuardReading::default()
+    };
+    let harm = Harm::rollback(reading, "", false);
+    Harm { action: harm.action.min(GuardAction::StepDown), ..harm }
+}
+
 /// Judges each variant, and all traffic.
 #[must_use]
 pub fn assess(inputs: &GuardInputs) -> Assessment {
-    let variants = inputs.arms.iter().skip(1).map(|arm| (arm.variant.clone(), judge(inputs, &arm.variant)));
+    let variants = inputs.arms.iter().skip(1).map(|arm| {
+        let mut verdict = judge(inputs, &arm.variant);
+        let shown = inputs.gate.iter().filter(|own| own.harmful && own.variant == arm.variant);
+        verdict.harms.extend(shown.map(|check| of_gate(inputs, check)));
+        (arm.variant.clone(), verdict)
+    });
     let mut all = judge(inputs, ALL_TRAFFIC);
-    all.harms.extend(inputs.totals.iter().filter_map(|totals| shift::find(inputs, totals)));
+    // A rollout's second comparison covers all totals but counts, which have a caveat.
+    let totals = inputs.totals.iter().filter(|own| course::of(inputs).is_none() || !own.caveat.is_empty());
+    all.harms.extend(totals.filter_map(|totals| shift::find(inputs, totals)));
+    let held = inputs
+        .totals_checks
+        .iter()
+        .filter(|own| own.outcome() == Outcome::Breached && course::only_holds(own));
+    all.harms.extend(held.filter_map(|own| Some(Harm::rollback(own.reading.clone()?, "", false))));
     all.harms.extend(inputs.baselines.iter().filter_map(|baseline| against_baseline(inputs, baseline)));
     all.harms.sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
     let mut verdicts: Vec<_> = variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect();
@@ -80,6 +117,13 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
 impl Assessment {
     fn harms(&self) -> impl Iterator<Item = &Harm> {
         self.verdicts.iter().flat_map(|(_, verdict)| &verdict.harms)
+    }
+
+    /// Whether a trend may soon cross a limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_rising(&self) -> bool {
+        self.verdicts.iter().any(|(_, verdict)| verdict.is_rising)
     }
 
     /// The highest probability that a metric is beyond its limit within 15 periods.
@@ -184,6 +228,10 @@ fn of_harm(verdict: &Verdict, lead: &Harm, action: GuardAction) -> GuardDecision
     }
 }
 
+fn undoes(inputs: &GuardInputs) -> bool {
+    inputs.stage.as_ref().is_some_and(|stage| stage.undo_basis_points.is_some())
+}
+
 /// The strongest reduction of traffic. One that needs no approval comes first.
 fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision> {
     let arm_of = |variant: &str| inputs.arms.iter().skip(1).find(|arm| arm.variant == variant);
@@ -197,7 +245,9 @@ fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision
     });
     let (action, verdict, harm) =
         all.min_by_key(|(action, _, harm)| std::cmp::Reverse((harm.caveat.is_empty(), *action)))?;
-    Some(of_harm(verdict, harm, action))
+    let is_own = |stage: &GuardStage| [ALL_TRAFFIC, &stage.variant].contains(&harm.reading.variant.as_str());
+    let undo = action == GuardAction::Rollback && undoes(inputs) && inputs.stage.as_ref().is_some_and(is_own);
+    Some(GuardDecision { undo, ..of_harm(verdict, harm, action) })
 }
 
 /// Whether the guard stops growth until it, or a person, decides otherwise.
@@ -236,7 +286,9 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
         && blind.is_none()
         && !inputs.proposal_pending
         && !inputs.coverage.iter().any(is_waiting)
-        && assessment.verdicts.iter().all(|(_, verdict)| !verdict.is_rising);
+        && !assessment.is_rising()
+        // A release would only be followed by the next hold.
+        && (course::of(inputs).is_none() || inputs.coverage.iter().all(|own| own.problem() != Problem::Unproven));
     let is_due = (progress.held_ms != 0 || !progress.paused_ramps.is_empty())
         && progress.action() <= GuardAction::Hold
         && inputs.log_time_ms - progress.held_ms >= GRACE_PERIODS * inputs.period_ms;
@@ -267,8 +319,9 @@ pub fn harm(assessment: &Assessment) -> Option<&GuardReading> {
 fn advance(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step> {
     let stage = inputs.stage.as_ref().filter(|own| !own.waits && own.due_ms <= inputs.log_time_ms)?;
     let is_held = inputs.progress.as_ref().is_some_and(is_held) || inputs.proposal_pending;
-    (!is_held && obstacle(inputs).is_none() && harm(assessment).is_none()).then(|| {
-        (GuardDecision { advance: true, ..GuardDecision::default() }, wording::advance(stage, inputs))
+    let is_calm = course::may_advance(inputs) && !(stage.course.is_some() && assessment.is_rising());
+    (!is_held && is_calm && obstacle(inputs).is_none() && harm(assessment).is_none()).then(|| {
+        (GuardDecision { advance: true, ..GuardDecision::default() }, notice::advance(stage, inputs))
     })
 }
 
@@ -277,22 +330,34 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     let opted_in = |coverage: &&GuardCoverage| {
         coverage.problem() == Problem::NoData && on_missing(coverage) == OnMissing::RollBack
     };
-    let missing = || Some(without_findings(GuardAction::Rollback, inputs.coverage.iter().find(opted_in)?));
+    let missing = || {
+        let (guard, reason) = without_findings(GuardAction::Rollback, inputs.coverage.iter().find(opted_in)?);
+        Some((GuardDecision { undo: undoes(inputs), ..guard }, reason))
+    };
     let reduction = reduce(inputs, assessment).map(|guard| (guard, String::new())).or_else(missing);
     let is_final = inputs.automatic && reduction.as_ref().is_some_and(|(guard, _)| !guard.needs_approval);
     let is_proposed = reduction.is_some();
     let next = hold_or_release(inputs, assessment)
         .filter(|(guard, _)| if guard.release { !is_proposed } else { !is_final });
-    let mut steps: Vec<Step> = reduction.into_iter().chain(next).collect();
+    let step_back = course::step_back(inputs, &assessment.shared_breaches()).filter(|_| !is_final);
+    let mut steps: Vec<Step> =
+        step_back.map(|guard| (guard, String::new())).into_iter().chain(reduction).chain(next).collect();
     if steps.is_empty() {
-        steps.extend(advance(inputs, assessment));
+        let turn = || Some((course::turn(inputs, harm(assessment))?, String::new()));
+        steps.extend(advance(inputs, assessment).or_else(turn));
     }
     steps
 }
 
 fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
-    let name = if inputs.version >= LATEST_VERSION { LATEST_POLICY } else { POLICY };
-    if !guard.findings.is_empty() {
+    let name = match inputs.version {
+        COURSE_VERSION.. => COURSE_POLICY,
+        LATEST_VERSION => LATEST_POLICY,
+        _ => POLICY,
+    };
+    if guard.turn != 0 {
+        return record::of_turn(inputs, guard, name);
+    } else if !guard.findings.is_empty() {
         return render(inputs, guard, name);
     }
     let is_rollback = guard.action() == GuardAction::Rollback;
@@ -316,7 +381,16 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
         } else {
             grown
         },
-        weights_after: if is_rollback { after.collect() } else { before },
+        weights_after: match inputs
+            .stage
+            .as_ref()
+            .and_then(|own| own.undo_basis_points)
+            .filter(|_| guard.undo)
+        {
+            Some(share) => record::at_share(&inputs, share),
+            None if is_rollback => after.collect(),
+            None => before,
+        },
         narrative: vec![Sentence { text: format!("{reason}."), numbers: Vec::new() }],
         reason,
         guard: Some(GuardDecision { inputs: Some(inputs), ..guard }),
@@ -324,8 +398,8 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
     })
 }
 
-fn kind(guard: &GuardDecision) -> (i32, bool, bool) {
-    (guard.action, guard.release, guard.advance)
+fn kind(guard: &GuardDecision) -> (i32, bool, bool, i32) {
+    (guard.action, guard.release, guard.advance, guard.turn)
 }
 
 /// The decision of one kind that the inputs call for.
@@ -375,6 +449,10 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         rejected: inputs.rejected.clone(),
         gate: inputs.gate.iter().take(MAX_FINDINGS).cloned().collect(),
         stage: inputs.stage.clone(),
+        totals_checks: inputs.totals_checks.iter().take(MAX_FINDINGS).cloned().collect(),
+        scope: inputs.scope.clone(),
+        new_service: inputs.new_service.clone(),
+        new_version: inputs.new_version.clone(),
         ..*inputs
     }
 }
@@ -392,7 +470,7 @@ pub fn decide(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Decision> {
             let inputs = trimmed(inputs, &guard, true);
             let step = steps(&inputs, &assess(&inputs))
                 .into_iter()
-                .find(|(own, _)| own.action < guard.action && !own.release)?;
+                .find(|(own, _)| own.action < guard.action && !own.release && !own.advance)?;
             record(inputs, step).filter(|_| !is_hold && reason.is_empty())
         };
         again(true).or_else(|| again(false)).or_else(weaker)

@@ -1,11 +1,12 @@
-//! Guardrails on a query, which gives one number a period. A limit counts as crossed after three such numbers in a row.
+//! Guardrails on a query, which gives one number a period. A limit counts as crossed after three such numbers in a row,
+//! or six in the window.
 
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardPeriod, GuardRule, GuardSeries};
 
 use crate::compare::excess;
 use crate::observed::{Evidence, NO_CONTROL, Observed};
-use crate::periods::GRACE_PERIODS;
+use crate::periods::{GRACE_PERIODS, HORIZON};
 use crate::situation::Situation;
 use crate::{ALL_TRAFFIC, Series};
 
@@ -29,11 +30,15 @@ pub fn filled(rule: &GuardRule, flag: &str, variant: &str) -> String {
     rule.query.replace(FLAG, &quoted(flag)).replace(VARIANT, &quoted(variant))
 }
 
-/// The period from which the last values have all crossed the limit, if there are enough of them.
-pub(crate) fn onset(series: &GuardSeries) -> Option<i64> {
+/// The period from which the last values have all crossed the limit, if there are enough of them. From `guard/4` on, twice
+/// as many also count if good values lie between them.
+pub(crate) fn onset(series: &GuardSeries, version: u32) -> Option<i64> {
     let needed = (series.rule.as_ref()?.minimum_events as usize).max(IN_A_ROW);
-    let crossed = series.periods.iter().rev().take_while(|row| row.harm > 1.0);
-    crossed.enumerate().last().filter(|(at, _)| at + 1 >= needed).map(|(_, row)| row.period)
+    let (is_crossed, rows) = (|row: &&GuardPeriod| row.harm > 1.0, || series.periods.iter().rev());
+    let in_a_row = rows().take_while(is_crossed).enumerate().last()?;
+    let repeated =
+        rows().filter(is_crossed).enumerate().last().filter(|(at, _)| version >= 4 && at + 1 >= 2 * needed);
+    Some(in_a_row).filter(|(at, _)| at + 1 >= needed).or(repeated).map(|(_, row)| row.period)
 }
 
 fn series(rule: &GuardRule, bound: f64, variant: &str, values: &Series, first: i64) -> GuardSeries {
@@ -82,7 +87,8 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
             bound,
             variant,
             own,
-            situation.first + i64::from(rule.warm_up_seconds) * 1_000 / situation.period_ms.max(1),
+            (situation.first + i64::from(rule.warm_up_seconds) * 1_000 / situation.period_ms.max(1))
+                .max(situation.totals_from),
         );
         series.shared_breach = control.or_else(before).is_some_and(|value| {
             let margin = if rule.higher_is_better() { 0.5 } else { 1.0 };
@@ -107,15 +113,21 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
             ALL_TRAFFIC => "its query has no recent value".to_owned(),
             variant => format!("its query has no recent value for variant '{variant}'"),
         };
-    } else if found.series.len() < judged.len()
-        || found
-            .series
-            .iter()
-            .any(|series| series.periods.last().is_some_and(|row| row.harm > 1.0) && onset(series).is_none())
+    } else if found.series.len() < judged.len() || found.series.iter().any(|own| is_unsettled(own, situation))
     {
-        // Nothing grows between the first value beyond the limit and the third.
         found.coverage.set_problem(Problem::WarmingUp);
-        found.coverage.detail = "its last value is beyond the limit, or does not count yet".to_owned();
+        let which = if situation.is_latest { "a recent value" } else { "its last value" };
+        found.coverage.detail = format!("{which} is beyond the limit, or does not count yet");
     }
     found
+}
+
+/// Nothing grows between the first value beyond the limit and an action. From `guard/4` on, a stage also ends only after
+/// 15 periods within the limit, and a watch only if its whole window was.
+fn is_unsettled(series: &GuardSeries, situation: &Situation) -> bool {
+    if !situation.is_latest {
+        return series.periods.last().is_some_and(|row| row.harm > 1.0) && onset(series, 0).is_none();
+    }
+    let first = if situation.is_watched() { situation.grown } else { situation.last - HORIZON + 1 };
+    series.periods.iter().any(|row| row.period >= first && row.harm > 1.0)
 }

@@ -28,7 +28,12 @@ pub fn values(series: &GuardSeries, from: i64) -> Option<GuardReading> {
 #[must_use]
 pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
     let reading = values(series, from)?;
-    Some(GuardReading { evidence: series.evidence, reference: series.reference.clone(), ..reading })
+    Some(GuardReading {
+        evidence: series.evidence,
+        reference: series.reference.clone(),
+        is_count: series.is_count,
+        ..reading
+    })
 }
 
 /// A reading from a period on, with the values of all traffic in place of those that were tested.

@@ -1,10 +1,12 @@
 //! Turns a policy's findings into the record of a decision.
 
 use featureops_detection::canary::next_stage;
-use featureops_proto::v1::{Decision, GuardAction, GuardDecision, GuardInputs, Number, Sentence, decision};
+use featureops_proto::v1::{
+    Decision, GuardAction, GuardArm, GuardDecision, GuardInputs, Number, Sentence, decision,
+};
 
 use crate::periods::HORIZON;
-use crate::{text, wording};
+use crate::{course, notice, text, wording};
 
 pub(crate) const ENGINE: &str = "detection/1";
 pub(crate) const MAX_FINDINGS: usize = 16;
@@ -17,7 +19,13 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
     for arm in inputs.arms.iter().skip(1) {
         let is_named = arm.variant == finding.variant;
         let after = match action {
-            GuardAction::Rollback => 0,
+            GuardAction::Rollback => match inputs.stage.as_ref().filter(|_| guard.undo) {
+                Some(stage) if stage.variant == arm.variant => {
+                    stage.undo_basis_points().min(arm.basis_points)
+                }
+                Some(_) => arm.basis_points,
+                None => 0,
+            },
             GuardAction::RemoveArm if is_named => 0,
             GuardAction::StepDown if is_named => next_stage(arm.basis_points),
             _ => arm.basis_points,
@@ -31,7 +39,8 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
         }
     }
     let control = weights_after.first_mut()?;
-    *control = if action == GuardAction::Rollback { 10_000 } else { (*control + moved).min(10_000) };
+    *control =
+        if action == GuardAction::Rollback && !guard.undo { 10_000 } else { (*control + moved).min(10_000) };
     let number = |name: &str, value: f64| Number { name: name.to_owned(), value: text::digits(value, 10) };
     let sentence = |text: String, numbers: &[&str]| Sentence {
         text,
@@ -47,7 +56,8 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
         Some(leading) => wording::finding(leading),
         None => text::finding(&finding),
     };
-    let step = text::step(action, &finding.variant, shares);
+    let step =
+        if guard.undo { "Undo the rollout".to_owned() } else { text::step(action, &finding.variant, shares) };
     let mut narrative = vec![sentence(format!("{observed}."), &["value", "expected", "limit"])];
     if let Some(probability) = guard.breach_probability.filter(|_| action < GuardAction::RemoveArm) {
         statistics.push(number("breach_probability", probability));
@@ -84,6 +94,37 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
         narrative,
         reason: format!("{step}: {observed}"),
         variant: finding.variant,
+        guard: Some(GuardDecision { inputs: Some(inputs), ..guard }),
+        ..Decision::default()
+    })
+}
+
+/// The arms' shares once the rollout's variant has this one.
+pub(crate) fn at_share(inputs: &GuardInputs, share: u32) -> Vec<u32> {
+    let is_own = |variant: &str| inputs.stage.as_ref().is_some_and(|stage| stage.variant == variant);
+    let of_arm = |(at, arm): (usize, &GuardArm)| match at {
+        0 => 10_000_u32.saturating_sub(share),
+        _ if is_own(&arm.variant) => share,
+        _ => arm.basis_points,
+    };
+    inputs.arms.iter().enumerate().map(of_arm).collect()
+}
+
+/// The record of a turn in a rollout's course.
+pub(crate) fn of_turn(inputs: GuardInputs, guard: GuardDecision, policy: &str) -> Option<Decision> {
+    let stage = inputs.stage.as_ref()?;
+    let share = guard.breach.as_ref().map_or(stage.basis_points, |breach| course::lower_share(stage, breach));
+    let (reason, consequence) = notice::turn(stage, &inputs, &guard, share);
+    Some(Decision {
+        action: decision::Action::Reallocate.into(),
+        policy: policy.to_owned(),
+        engine: ENGINE.to_owned(),
+        weights_after: at_share(&inputs, share),
+        traffic_moved_basis_points: stage.basis_points.saturating_sub(share),
+        narrative: [format!("{reason}."), consequence.to_owned()]
+            .map(|text| Sentence { text, numbers: Vec::new() })
+            .into(),
+        reason,
         guard: Some(GuardDecision { inputs: Some(inputs), ..guard }),
         ..Decision::default()
     })

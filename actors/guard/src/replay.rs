@@ -24,7 +24,13 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
         }
         _ => false,
     };
-    stands && !guard.release && !guard.advance && old.action >= guard.action && earlier.variant == new.variant
+    let only_notes = guard.turn != 0 && guard.breach.is_none();
+    stands
+        && !only_notes
+        && !guard.release
+        && !guard.advance
+        && old.action >= guard.action
+        && earlier.variant == new.variant
 }
 
 /// Recomputes a decision. What the state machine added is taken from the record.
@@ -32,7 +38,8 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
 /// # Errors
 /// This build lacks the policy, or the record no longer holds its evidence.
 pub fn replay(recorded: &Decision) -> Result<Decision, String> {
-    if ![POLICY, protect::POLICY, protect::LATEST_POLICY].contains(&recorded.policy.as_str())
+    if ![POLICY, protect::POLICY, protect::LATEST_POLICY, protect::COURSE_POLICY]
+        .contains(&recorded.policy.as_str())
         || recorded.engine != ENGINE
     {
         return Err(format!("this build has no policy {} on engine {}", recorded.policy, recorded.engine));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use featureops_proto::v1::GuardArm;
+use featureops_proto::v1::{GuardArm, RolloutCourse};
 
 use crate::periods::{GRACE_PERIODS, HORIZON};
 
@@ -43,9 +43,27 @@ pub struct Situation {
     pub is_legacy: bool,
     /// The flag has a rollout. The users of its other rules are no control for that.
     pub is_rollout: bool,
+    /// The evidence is for `guard/4`, from feature level 7 on.
+    pub is_latest: bool,
+    /// The first period after a rollout's last breach.
+    pub(crate) totals_from: i64,
 }
 
 impl Situation {
+    /// Leaves out the periods that a rollout's course has ended. Call it once the window is set.
+    #[doc(hidden)]
+    pub fn follow(&mut self, course: &RolloutCourse) {
+        let [totals, control] =
+            [course.totals_ms, course.control_ms].map(|time_ms| time_ms / self.period_ms.max(1));
+        self.totals_from = totals;
+        if course.control_ms > 0 {
+            // An outage in the periods without a control would be blamed on the variant.
+            self.first = self.first.max(control + 1);
+            (self.steady_from, self.expected_from) =
+                (self.steady_from.max(control + 1), self.expected_from.max(control + 1));
+        }
+    }
+
     pub(crate) fn place(&self, variant: &str) -> usize {
         self.arms.iter().position(|arm| arm.variant == variant).unwrap_or(usize::MAX)
     }

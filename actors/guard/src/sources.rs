@@ -30,6 +30,7 @@ const PAST_MARGIN: f64 = 0.25;
 const FAILING_RATE: f64 = 0.25;
 /// Where control is beyond an absolute limit too, a variant may be this much worse than control: higher, or lower.
 const SHARED_BREACH_BASIS_POINTS: (u32, u32) = (10_000, 5_000);
+const SMALL_SHARE: u32 = 500;
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
 
 struct Assembler<'a> {
@@ -126,6 +127,7 @@ impl Assembler<'_> {
         let mut series = compare(self.rule, sides, first, margin, is_rate)?;
         if self.is_count {
             self.count_occurrences(&mut series, variant);
+            series.is_count = self.situation.is_latest;
         } else if !self.situation.is_legacy {
             heavy::add_whole(&mut series, self.rule, sides, first);
         }
@@ -135,7 +137,9 @@ impl Assembler<'_> {
 
     fn check_heavy_users(&self, series: &mut GuardSeries, sides: [&Side; 2]) {
         let is_checked = !(self.is_count || self.situation.is_legacy);
-        if let Some(group) = is_checked.then(|| heavy::check(series, self.rule, sides, self.first)).flatten()
+        if let Some(group) = is_checked
+            .then(|| heavy::check(series, self.rule, sides, self.first, self.situation.is_latest))
+            .flatten()
         {
             self.dominant.set(Some((series.variant.clone(), group)));
         }
@@ -238,7 +242,11 @@ impl Assembler<'_> {
         let Some(deficit) =
             Deficit::of(variant, peers, sides, situation, situation.first).filter(|_| !is_weighted)
         else {
-            return recent;
+            // A small share may simply lack the large users, and a rollout's next stage tells.
+            let is_small = situation.is_latest
+                && situation.is_rollout
+                && situation.share(variant, i64::MAX) <= SMALL_SHARE;
+            return recent.filter(|_| !(is_weighted && is_small));
         };
         // Events may also have stopped only now, which the whole window hides.
         let has_stopped = || coverage::has_dropped(variant, sides, situation);
@@ -418,6 +426,17 @@ fn remark(observed: &Observed, found: &Evidence, situation: &Situation, is_tagge
     }
 }
 
+/// A reading of a rate that is no share of its events.
+fn impossible_share(rule: &GuardRule, all: &[GuardSeries]) -> Option<f64> {
+    let firsts = all
+        .iter()
+        .filter(|own| !own.is_count && crate::wording::is_share(rule))
+        .filter_map(|own| own.periods.first());
+    firsts
+        .flat_map(|row| [row.treated_since, row.control_since])
+        .find(|value| !(-1e-6..=1.0 + 1e-6).contains(value))
+}
+
 /// The comparisons of one route, if it looks worse. Its lack of data is no problem, and it needs a control or a limit.
 fn of_route(assembler: &Assembler<'_>) -> Evidence {
     let (Assembler { observed, situation, .. }, mut found) = (assembler, Evidence::default());
@@ -430,6 +449,7 @@ fn of_route(assembler: &Assembler<'_>) -> Evidence {
                 &side(variant),
                 &side(situation.control()),
             )),
+            None if situation.is_latest && situation.served.len() < 2 => {}
             None => drop(assembler.judge(variant, &mut found.series)),
         }
     }
@@ -546,6 +566,14 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
         && split.bins.len() + other.bins.len() == 0
     {
         "its events have no histogram buckets; guard the mean instead".clone_into(&mut detail);
+    }
+    if let Some(value) =
+        impossible_share(rule, &found.series).filter(|_| situation.is_latest && situation.is_rollout)
+    {
+        let percent = crate::names::digits(100.0 * value, 3);
+        let fix = "report 1 for a failure and 0 for a success, or guard its mean";
+        (problem, detail) =
+            (Problem::NoData, format!("its rate reads {percent}%, which no share of events can; {fix}"));
     }
     let dominant = dominant.take().filter(|_| matches!(problem, Problem::Unspecified | Problem::Thin));
     if let Some((variant, _)) = &dominant {

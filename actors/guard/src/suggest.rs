@@ -1,10 +1,14 @@
 //! Proposes guardrails from the names of the series that carry a flag, and knows the units of common ones.
 
 use featureops_proto::v1::GuardRule;
-use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::guard_rule::{OnMissing, Source};
 
 /// The series over all server spans, whatever their names.
 pub(crate) const SERVER_SPANS: &str = "server_spans.";
+/// The statuses of requests that were refused.
+pub(crate) const REFUSALS: &str = "4xx";
+/// The rise in their share that is tolerated.
+pub(crate) const REFUSAL_POINTS: f64 = 0.02;
 /// Guardrails of each kind that are proposed.
 const MAX_OF_KIND: usize = 3;
 const LATENCY_LIMIT_BASIS_POINTS: u32 = 2_000;
@@ -69,6 +73,38 @@ pub fn requests() -> Vec<GuardRule> {
     ]
     .map(rule)
     .into()
+}
+
+/// For each guardrail on errors, one that holds a rollout on a large rise in refusals. Requests may have no status.
+#[doc(hidden)]
+#[must_use]
+pub fn refusals(rules: &[GuardRule]) -> Vec<GuardRule> {
+    let reads_errors = |rule: &&GuardRule| {
+        let is_plain = rule.error_statuses.is_empty() && rule.per.is_empty() && rule.query.is_empty();
+        is_plain
+            && rule.bound.is_none()
+            && rule.source() == Source::Telemetry
+            && rule.metric.ends_with(".error")
+    };
+    let refusals = |rule: &GuardRule| GuardRule {
+        error_statuses: vec![REFUSALS.to_owned()],
+        limit_basis_points: 5_000,
+        minimum_change: REFUSAL_POINTS,
+        hold_only: true,
+        on_missing: OnMissing::Ignore.into(),
+        ..rule.clone()
+    };
+    rules.iter().filter(reads_errors).map(refusals).collect()
+}
+
+/// Whether each service's totals hold what the rule reads.
+#[doc(hidden)]
+#[must_use]
+pub fn is_kept_by_service(rule: &GuardRule) -> bool {
+    let is_plain = rule.filters.is_empty() && rule.per.is_empty() && rule.source() == Source::Telemetry;
+    is_plain
+        && rule.metric.starts_with(SERVER_SPANS)
+        && (rule.error_statuses.is_empty() || rule.error_statuses == [REFUSALS])
 }
 
 /// The chosen guardrails, then the defaults that they do not replace. A relative limit replaces one on the same statistic.

@@ -1,9 +1,17 @@
 //! An incident's summary and next steps, rendered from its other fields.
 
+use featureops_proto::unix_ms;
 use featureops_proto::v1::incident::{Recovery, State};
-use featureops_proto::v1::{GuardAction, GuardEvidence, Incident, IncidentSegment};
+use featureops_proto::v1::{
+    GuardAction, GuardEvidence, GuardTurn, Incident, IncidentAction, IncidentEvent, IncidentSegment,
+};
 
+use crate::compare::sign;
 use crate::text::action;
+use crate::wording;
+
+/// A deploy counts as just before the onset from this long before it, until this long after its estimate.
+const DEPLOY_MS: (i64, i64) = (15 * 60_000, 60_000);
 
 #[must_use]
 pub fn segment(segment: &IncidentSegment) -> String {
@@ -14,14 +22,65 @@ fn id(name: &str) -> &str {
     name.rsplit('/').next().unwrap_or_default()
 }
 
-fn last_applied(incident: &Incident) -> Option<GuardAction> {
-    incident.actions.iter().rfind(|action| action.status == "applied").map(|action| action.action())
+fn last_applied(incident: &Incident) -> Option<&IncidentAction> {
+    incident.actions.iter().rfind(|action| action.status == "applied")
+}
+
+/// The latest deploy just before the onset.
+fn deploy(incident: &Incident) -> Option<&IncidentEvent> {
+    let onset_ms = unix_ms(incident.onset_time.as_ref()?);
+    let is_close = |time| (onset_ms - DEPLOY_MS.0..=onset_ms + DEPLOY_MS.1).contains(&unix_ms(time));
+    incident.related.iter().rfind(|event| event.kind == "deploy" && event.time.as_ref().is_some_and(is_close))
+}
+
+/// The first sentence of an incident that a turn in a rollout's course has opened.
+fn of_turn(incident: &Incident) -> Option<String> {
+    let (flag, last) = (&incident.flag, incident.actions.last()?);
+    let finding = incident.findings.first().map(wording::finding).unwrap_or_default();
+    match last.turn() {
+        GuardTurn::StepBack => Some(format!(
+            "Totals got worse during the rollout of {flag}, which may or may not be the cause: {finding}"
+        )),
+        GuardTurn::Suspect => Some(format!(
+            "The rollout of {flag} is a suspect, because totals got worse during it twice: {finding}"
+        )),
+        GuardTurn::Overdue => Some(format!("Flag {flag} needs a person. {}", last.reason)),
+        GuardTurn::Unspecified | GuardTurn::Retry | GuardTurn::Restart => None,
+    }
+}
+
+fn done(action: &IncidentAction) -> &'static str {
+    match (action.action(), action.turn()) {
+        (_, GuardTurn::StepBack) => "The rollout was stepped back, and tries again once they are normal",
+        (_, GuardTurn::Suspect) => "It stays stepped back until a person acts",
+        (GuardAction::Rollback, _) if action.undo => "The rollout was undone",
+        (GuardAction::Rollback, _) => "The flag was rolled back",
+        (GuardAction::RemoveArm, _) => "The variant was removed",
+        (GuardAction::StepDown, _) => "The flag was stepped down",
+        (GuardAction::Hold | GuardAction::Unspecified, _) => "The rollout keeps its share",
+    }
+}
+
+fn recovery(incident: &Incident) -> Option<String> {
+    let finding = wording::leading(&incident.findings).cloned().unwrap_or_default();
+    let value = incident.value_after.unwrap_or_default();
+    let (after, sign) = (wording::reading_amount(&finding, value), finding.rule.as_ref().map_or(1.0, sign));
+    let is_better = sign * (value - finding.value.midpoint(finding.expected)) < 0.0;
+    match incident.recovery() {
+        Recovery::Recovered => Some(format!("The metric has recovered to {after}")),
+        Recovery::NotRecovered if is_better => {
+            Some(format!("The metric is better, but still beyond its limit at {after}"))
+        }
+        Recovery::NotRecovered => Some(format!("The metric has not recovered and is at {after}")),
+        Recovery::Unverified => Some("Recovery is not verified yet".to_owned()),
+        Recovery::Unspecified => None,
+    }
 }
 
 /// Writes an incident's summary and next actions from its other fields.
 pub fn describe(incident: &mut Incident) {
-    let (flag, finding) = (&incident.flag, crate::wording::finding);
-    let mut parts = vec![match crate::wording::leading(&incident.findings) {
+    let (flag, finding) = (&incident.flag, wording::finding);
+    let cause = || match wording::leading(&incident.findings) {
         Some(first) if flag.is_empty() && !incident.actions.is_empty() => {
             format!(
                 "No flag is singled out, because none has a control or a change of its own to compare with: {}",
@@ -53,22 +112,26 @@ pub fn describe(incident: &mut Incident) {
             "Flag {flag} was reported as harmful: {}",
             incident.actions.first().map_or("", |first| &first.reason)
         ),
-    }];
+    };
+    let mut parts = vec![of_turn(incident).unwrap_or_else(cause)];
+    parts.extend(
+        incident
+            .exceptions
+            .first()
+            .map(|own| format!("The exception that grew most is \"{}\"", own.template)),
+    );
+    parts.extend(
+        deploy(incident).map(|own| format!("A deploy came just before the onset: {}", own.description)),
+    );
     if !incident.segments.is_empty() {
         parts.push(format!(
             "It is concentrated in {}",
             incident.segments.iter().map(segment).collect::<Vec<_>>().join(", ")
         ));
     }
-    parts.extend(
-        incident.logs.first().map(|log| format!("The log line that grew most is \"{}\"", log.template)),
-    );
-    if let Some(action) = last_applied(incident) {
-        let done = match action {
-            GuardAction::Rollback => "The flag was rolled back",
-            GuardAction::RemoveArm => "The variant was removed",
-            _ => "The flag was stepped down",
-        };
+    let log = incident.logs.first().filter(|_| incident.exceptions.is_empty());
+    parts.extend(log.map(|log| format!("The log line that grew most is \"{}\"", log.template)));
+    if let Some(done) = last_applied(incident).map(done) {
         parts.push(match incident.users_protected {
             0 => done.to_owned(),
             users => format!("{done}, which protects about {users} users"),
@@ -76,15 +139,8 @@ pub fn describe(incident: &mut Incident) {
     } else if incident.actions.iter().any(|action| action.status == "proposed") {
         parts.push("No traffic was moved; a proposal waits for a person".to_owned());
     }
-    let rule =
-        crate::wording::leading(&incident.findings).and_then(|own| own.rule.clone()).unwrap_or_default();
-    let after = crate::wording::amount(&rule, incident.value_after.unwrap_or_default());
-    parts.extend(match incident.recovery() {
-        Recovery::Recovered => Some(format!("The metric has recovered to {after}")),
-        Recovery::NotRecovered => Some(format!("The metric has not recovered and is at {after}")),
-        Recovery::Unverified => Some("Recovery is not verified yet".to_owned()),
-        Recovery::Unspecified => None,
-    });
+    parts.extend(recovery(incident));
+    parts.extend(incident.trace_ids.first().map(|id| format!("One failed trace is {id}")));
     incident.summary = parts.join(". ") + ".";
     incident.next_actions =
         if incident.state() == State::Resolved { Vec::new() } else { next_actions(incident) };
@@ -132,8 +188,16 @@ pub fn next_steps(incident: &Incident) -> Vec<Step> {
             on_decision(format!("Review the proposal to {}", action(own.action())), "approve", &own.decision)
         })
         .collect();
-    if flag.is_empty() || incident.recovery() == Recovery::NotRecovered {
-        let changes = incident.related.iter().filter(|event| event.kind != "alert").take(3);
+    let (deploy, turn) =
+        (deploy(incident), incident.actions.last().map(IncidentAction::turn).unwrap_or_default());
+    next.extend(deploy.map(|event| advice(format!("Check this deploy: {}", event.description))));
+    if !incident.trace_ids.is_empty() {
+        next.push(advice(format!("Open a failed trace: {}", incident.trace_ids.join(", "))));
+    }
+    let is_shared = flag.is_empty() || matches!(turn, GuardTurn::StepBack | GuardTurn::Suspect);
+    if is_shared || incident.recovery() == Recovery::NotRecovered {
+        let changes =
+            incident.related.iter().filter(|event| event.kind != "alert" && Some(*event) != deploy).take(3);
         next.extend(changes.map(|event| advice(format!("Check this change: {}", event.description))));
         next.push(advice("Check the infrastructure and dependencies that all variants share".to_owned()));
     }
@@ -144,7 +208,14 @@ pub fn next_steps(incident: &Incident) -> Vec<Step> {
     next.extend(past.map(|past| {
         advice(format!("Try what resolved incident {}: {}", id(&past.incident), past.resolution))
     }));
-    next.extend(match incident.actions.iter().rfind(|action| action.status == "applied") {
+    next.extend(match last_applied(incident) {
+        Some(last) if last.turn() == GuardTurn::Suspect => Some(on_flag(
+            "After the fix, or if the flag is not the cause, resume the rollout",
+            format!("rollout resume {flag}"),
+        )),
+        Some(last) if last.turn != 0 || last.action() == GuardAction::Hold => {
+            Some(on_flag("See what the rollout waits for", format!("rollout status {flag}")))
+        }
         Some(last) if last.action() == GuardAction::Rollback => {
             Some(on_flag("After the fix, resume the flag", format!("resume {flag} --reason TEXT")))
         }

@@ -1,5 +1,6 @@
 //! A guardrail's stored events, and the part of them that forms one side of a comparison.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
@@ -25,6 +26,15 @@ impl Bin {
     #[must_use]
     pub const fn new(lower: f64, upper: f64, count: f64) -> Self {
         Self { lower, upper, count }
+    }
+
+    pub(crate) fn from_triples(numbers: &[f64]) -> Vec<Self> {
+        numbers
+            .as_chunks::<3>()
+            .0
+            .iter()
+            .map(|&[lower, upper, count]| Self::new(lower, upper, count))
+            .collect()
     }
 }
 
@@ -77,6 +87,11 @@ impl Histogram {
 
     pub fn bins(&self) -> &[Bin] {
         &self.0
+    }
+
+    /// Each bin's lower bound, upper bound and count, as they are stored.
+    pub fn triples(&self) -> Vec<f64> {
+        self.0.iter().flat_map(|bin| [bin.lower, bin.upper, bin.count]).collect()
     }
 
     pub fn quantile(&self, q: f64) -> f64 {
@@ -136,6 +151,15 @@ impl Traffic {
         for (variant, periods) in &other.bins {
             let own = bins.entry(rename(variant).to_owned()).or_default();
             periods.iter().for_each(|(period, more)| own.entry(*period).or_default().extend(more));
+        }
+    }
+
+    /// A variant's events, as ratios if the rule has a denominator.
+    pub(crate) fn cells(&self, variant: &str) -> Cow<'_, Series> {
+        match self.measured.values.get(variant).filter(|_| self.measured.rule.per.is_empty()) {
+            Some(cells) => Cow::Borrowed(cells),
+            None if self.measured.rule.per.is_empty() => Cow::default(),
+            None => Cow::Owned(self.measured.series(variant, 10_000)),
         }
     }
 

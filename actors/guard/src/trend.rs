@@ -4,6 +4,9 @@ use featureops_proto::timestamp;
 use featureops_proto::v1::guard_trend::Point;
 use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardPeriod, GuardSeries, GuardTrend};
 
+use crate::crossing;
+use crate::periods::HORIZON;
+
 const MAX_TRENDS: usize = 8;
 
 #[must_use]
@@ -18,6 +21,11 @@ pub fn trends(inputs: &GuardInputs) -> Vec<GuardTrend> {
             .iter()
             .map(|period| Point { time: time(period.period), ..point(series, period) })
             .collect(),
+        forecast: forecast(series)
+            .into_iter()
+            .flatten()
+            .map(|(period, point)| Point { time: time(period), ..point })
+            .collect(),
     });
     let totals = inputs.totals.iter().map(|totals| {
         let limit = totals.rule.as_ref().and_then(|rule| rule.bound);
@@ -31,9 +39,28 @@ pub fn trends(inputs: &GuardInputs) -> Vec<GuardTrend> {
             rule: totals.rule.clone(),
             variant: String::new(),
             points: totals.periods.iter().zip(&totals.values).map(point).collect(),
+            forecast: Vec::new(),
         }
     });
     compared.chain(totals).filter(|trend| !trend.points.is_empty()).take(MAX_TRENDS).collect()
+}
+
+/// The expected values from the last period on. Control and the limit stay at their recent means.
+fn forecast(series: &GuardSeries) -> Option<impl Iterator<Item = (i64, Point)>> {
+    let (found, last) = (crossing::forecast(&series.periods)?, series.periods.last()?.period);
+    let recent = series.periods.iter().rev().take(HORIZON as usize).map(|period| point(series, period));
+    let pairs: Vec<[f64; 2]> =
+        recent.filter_map(|own| Some([own.expected.unwrap_or(0.0), own.limit?])).collect();
+    let [zero, limit] =
+        pairs.iter().fold([0.0; 2], |[a, b], [c, d]| [a + c, b + d]).map(|sum| sum / pairs.len() as f64);
+    // An absolute lower limit is measured from a value that the chart does not have.
+    let is_drawn = limit.is_finite()
+        && series.rule.as_ref().is_some_and(|rule| rule.bound.is_none() || !rule.higher_is_better());
+    let ahead = move |ahead: i64| {
+        let value = zero + (limit - zero) * (found.level + found.slope * ahead as f64);
+        (last + ahead, Point { time: None, value: Some(value), expected: None, limit: Some(limit) })
+    };
+    is_drawn.then(|| (0..=HORIZON).map(ahead))
 }
 
 fn point(series: &GuardSeries, period: &GuardPeriod) -> Point {

@@ -1,17 +1,25 @@
 //! Readings in the words of those who run a service: "45% of GET /cart failed, against 0%".
 
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{GateCheck, GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardStage};
+use featureops_proto::v1::{GateCheck, GuardEvidence, GuardReading, GuardRule};
 
 use crate::names::{self, digits};
 use crate::quantile_of;
-use crate::suggest::{SERVER_SPANS, seconds_per_unit};
+use crate::suggest::{REFUSAL_POINTS, REFUSALS, SERVER_SPANS, seconds_per_unit};
 
 fn is_errors(rule: &GuardRule) -> bool {
     rule.metric.ends_with(".error")
         && rule.per.is_empty()
         && rule.query.is_empty()
         && !rule.higher_is_better()
+}
+
+/// Whether it is the default guardrail on refusals. Other rules on statuses keep the words of their recorded decisions.
+fn is_refusals(rule: &GuardRule) -> bool {
+    is_errors(rule)
+        && rule.error_statuses == [REFUSALS]
+        && rule.hold_only
+        && rule.minimum_change == REFUSAL_POINTS
 }
 
 /// Whether the rule's values are shares of its events, and so read as percentages.
@@ -29,6 +37,15 @@ pub fn amount(rule: &GuardRule, value: f64) -> String {
         Some(seconds) if seconds.abs() < 1.0 => format!("{} ms", digits(1e3 * seconds, 3)),
         Some(seconds) => format!("{} s", digits(seconds, 3)),
         None => digits(value, 3),
+    }
+}
+
+/// One of a reading's values with its unit.
+#[must_use]
+pub fn reading_amount(reading: &GuardReading, value: f64) -> String {
+    match &reading.rule {
+        Some(rule) if !reading.is_count => amount(rule, value),
+        _ => format!("{} a period", digits(value, 3)),
     }
 }
 
@@ -55,6 +72,7 @@ fn is_latency(rule: &GuardRule) -> bool {
 pub fn name(rule: &GuardRule) -> String {
     let kind = match quantile_of(rule) {
         _ if is_errors(rule) && rule.error_statuses.is_empty() => "errors".to_owned(),
+        _ if is_refusals(rule) => "refusals".to_owned(),
         Some(_) if is_latency(rule) => format!("{} latency", rule.statistic),
         None if is_latency(rule) => "mean latency".to_owned(),
         _ => return names::rule(rule),
@@ -93,8 +111,10 @@ pub fn left_out(reading: &GuardReading) -> Option<String> {
 pub fn finding(reading: &GuardReading) -> String {
     let rule = reading.rule.clone().unwrap_or_default();
     let (value, expected, subject) =
-        (amount(&rule, reading.value), amount(&rule, reading.expected), subject(&rule));
+        (reading_amount(reading, reading.value), reading_amount(reading, reading.expected), subject(&rule));
     let observed = match quantile_of(&rule) {
+        _ if reading.is_count => format!("{} occurred {value}, scaled to all traffic", rule.metric),
+        _ if is_refusals(&rule) => format!("{value} of {subject} were refused"),
         _ if is_errors(&rule) => format!("{value} of {subject} failed"),
         Some(_) if is_latency(&rule) => format!("the {} of {subject} was {value}", rule.statistic),
         None if is_latency(&rule) => format!("{subject} took {value} on average"),
@@ -106,17 +126,24 @@ pub fn finding(reading: &GuardReading) -> String {
         _ if reading.reference.is_empty() => format!("{expected} for control"),
         _ => format!("{expected} for {}", reading.reference),
     };
-    let whose = if reading.variant.is_empty() {
-        "all traffic".to_owned()
-    } else {
-        format!("variant '{}'", reading.variant)
+    let whose = match (reading.variant.as_str(), reading.reference.as_str()) {
+        ("", "") => "all traffic".to_owned(),
+        ("", users) => users.to_owned(),
+        (variant, _) => format!("variant '{variant}'"),
     };
+    let forecast = reading.crossing_seconds.map(|seconds| match (seconds / 60.0).round() {
+        minutes if minutes >= 2.0 => {
+            format!(", and at this trend it will cross its limit in about {minutes} minutes")
+        }
+        _ => ", and at this trend it will cross its limit within about a minute".to_owned(),
+    });
     let service = (!rule.service.is_empty()).then(|| format!(", service {}", rule.service));
     let left_out = left_out(reading).map(|text| format!("; {text}"));
     format!(
-        "{observed}, against {reference} ({whose}{}{})",
+        "{observed}, against {reference} ({whose}{}{}){}",
         service.unwrap_or_default(),
-        left_out.unwrap_or_default()
+        left_out.unwrap_or_default(),
+        forecast.unwrap_or_default()
     )
 }
 
@@ -137,6 +164,11 @@ pub fn unproven(check: &GateCheck) -> String {
             "too few users send the events of variant '{variant}' to exclude gross harm; check them, and go on by hand"
         ),
         _ if events <= 0.0 => format!("variant '{variant}' has no events yet"),
+        (Some(worst), None) if (worst - check.limit) * (check.limit - check.expected) < 0.0 => {
+            format!(
+                "variant '{variant}' has {value} against {expected}, which is beyond its limit if it lasts"
+            )
+        }
         (_, None) => format!(
             "variant '{variant}' has {value} against {expected}, and gross harm begins at {limit}; fix that, or go on by hand"
         ),
@@ -145,20 +177,5 @@ pub fn unproven(check: &GateCheck) -> String {
             amount(&rule, worst)
         ),
         (None, _) => format!("the {events:.0} events of variant '{variant}' are too few to exclude {limit}"),
-    }
-}
-
-pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {
-    let [from, to] = [stage.basis_points, stage.next_basis_points].map(|share| f64::from(share) / 100.0);
-    let reason = match stage.next_basis_points {
-        _ if inputs.comparisons == 0 => "its time has passed",
-        0 => "its watch period has passed without harm",
-        _ if inputs.gate.is_empty() => "its time has passed without harm",
-        _ if inputs.gate.iter().all(|check| check.passed) => "the data exclude gross harm",
-        _ => "no harm shows, and this share is too small to tell more",
-    };
-    match stage.next_basis_points {
-        0 => format!("Complete the rollout at {from}%: {reason}"),
-        _ => format!("Advance the rollout from {from}% to {to}%: {reason}"),
     }
 }

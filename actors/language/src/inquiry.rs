@@ -250,6 +250,19 @@ impl Parser {
             && !about.has("ask_removal")
             && !about.has("ask_safe_variant")
             && !about.has("advice");
+        // "Why did payment errors rise?" names no flag, and its words choose the incident.
+        let asks_symptom = about.has("ask_symptom")
+            && about.flags.is_empty()
+            && !about.has_user()
+            && !about.has("ask_tests");
+        if asks_symptom && !asks_changes {
+            let mut step = valued(Verb::Incidents, "");
+            let topic = about.tokens.iter().filter(|token| {
+                token.is_open() && !token.is("answers_any") && !token.is("ask_cause") && !token.is("ask_rise")
+            });
+            step.intent.query = topic.cloned().collect::<Vec<_>>().text();
+            return dated(vec![step]);
+        }
         if (about.has("ask_incidents") && (!lists_flags || about.has("ask_incident_noun")) && !asks_changes)
             || (asks_harm && !about.has_user() && !about.has("ask_changes"))
             || (asks_cause && (about.has("ask_kill") || about.flags.iter().all(is_killed)))

@@ -6,16 +6,18 @@
 use featureops_proto::internal::flag::{boolean_variant, serving};
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
-use featureops_proto::log::{PutRecord, ResolveDecision, change_campaign};
+use featureops_proto::log::{ChangeRollout, PutRecord, ResolveDecision, change_campaign};
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
-use featureops_proto::v1::{ChangePolicy, Flag, Guard};
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{ChangePolicy, Flag, Guard, Principal};
 use prost::Message as _;
 
 use crate::State;
 use crate::apply::described;
 use crate::changes::{STRICT_LEVEL, is_end, part};
 use crate::oversight::default_levels;
+use crate::state::key;
 use crate::store::Resource as _;
 
 impl State {
@@ -28,6 +30,21 @@ impl State {
         let resource = described(command).1;
         let (environment, id) = (part(&resource, 1), part(&resource, 3));
         self.requires_approval(environment) && self.can_raise_exposure(command, environment, id)
+    }
+
+    /// The same for one caller. Ending a rollout's guardrails early takes the right to remove guardrails, or an approval.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_approval_for(&self, who: &Principal, command: &C) -> bool {
+        let ends_guardrails = |change: &ChangeRollout| {
+            let flag = key(part(&change.name, 1), part(&change.name, 3));
+            change.action() == RolloutAction::Keep
+                && self.feature_level() >= crate::rollouts::COURSE_LEVEL
+                && self.requires_approval(&flag.0)
+                && self.rollout(&flag.0, &flag.1).is_some_and(|own| !own.guardrails.is_empty())
+                && !self.may(who, Role::Operate, &flag)
+        };
+        self.needs_approval(command) || matches!(command, C::ChangeRollout(change) if ends_guardrails(change))
     }
 
     fn can_raise_exposure(&self, command: &C, environment: &str, id: &str) -> bool {

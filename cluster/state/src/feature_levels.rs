@@ -76,7 +76,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 7] = [
         7,
         "guardrails, ramps and bandits of new experiments use the result's estimator; the margin for late conversions follows \
          the data; the autopilot and campaigns keep control level with the leader and drop hopeless variants; experiments can \
-         have a duration, and end without a winner",
+         have a duration, and end without a winner; rollouts also compare totals with a baseline, have a deadline, and can be \
+         undone alone; their guardrails' metrics take the role operate to edit",
     ),
 ];
 
@@ -94,6 +95,11 @@ fn needed(kind: &C) -> u32 {
             AUTOPILOT_LEVEL
         }
         C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => crate::results::LEVEL,
+        C::StartRollout(start)
+            if start.rollout.iter().any(|own| own.on_harm != 0 || own.deadline_seconds != 0) =>
+        {
+            crate::rollouts::COURSE_LEVEL
+        }
         C::StartRollout(_) | C::ChangeRollout(_) => crate::rollouts::LEVEL,
         C::SetMetric(set) if set.metric.iter().any(|metric| metric.cap_quantile != 0.0) => {
             crate::results::LEVEL

@@ -4,6 +4,7 @@ mod growth;
 mod logic;
 mod plan;
 pub(crate) mod ramps;
+mod readers;
 pub mod rules;
 pub mod series;
 #[doc(hidden)]
@@ -34,8 +35,11 @@ pub const LEVEL: u32 = 4;
 /// The feature level of evidence without a split, holds that end by themselves, and reserved series.
 pub const EVIDENCE_LEVEL: u32 = 5;
 /// The policies whose holds last until their owner releases them, with their feature levels.
-const RELEASING_POLICIES: [(&str, u32); 2] =
-    [("guard/2", EVIDENCE_LEVEL), ("guard/3", crate::rollouts::LEVEL)];
+const RELEASING_POLICIES: [(&str, u32); 3] = [
+    ("guard/2", EVIDENCE_LEVEL),
+    ("guard/3", crate::rollouts::LEVEL),
+    ("guard/4", crate::rollouts::COURSE_LEVEL),
+];
 /// Flags with guardrails of their own. From [`EVIDENCE_LEVEL`] on, archived ones do not count.
 const MAX_GUARDS: usize = 1_000;
 /// Users are hashed into this many groups. The spread between groups gives a variance that allows for repeated events.

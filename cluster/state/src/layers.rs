@@ -242,6 +242,8 @@ fn holdout_message(
         etag: holdout_etag(record),
         experiments: held.map(|e| experiment_name(e)).collect(),
         held_variants: variants.unwrap_or_default(),
+        everywhere_time: (record.everywhere_ms != 0)
+            .then(|| featureops_proto::timestamp(record.everywhere_ms)),
         ..definition
     }
 }

@@ -73,6 +73,8 @@ pub mod results;
 pub mod rollouts;
 mod schedules;
 mod segments;
+#[doc(hidden)]
+pub mod services;
 mod shares;
 mod snapshot;
 mod stages;

@@ -117,6 +117,24 @@ pub fn schedule(record: &ExperimentRecord) -> (i64, i64) {
     (phase_start_ms(record).saturating_add(duration_ms), (duration_ms / 7).max(MIN_CONFIRMATION_MS))
 }
 
+/// The treatments without a weight, which the balanced allocation leaves out of a new phase. With none left, all get a new chance.
+fn left_out_arms(record: &ExperimentRecord) -> Vec<u32> {
+    let Some(definition) = record.definition.as_ref().filter(|own| crate::policies::is_balanced(own)) else {
+        return Vec::new();
+    };
+    let has_holdout = record.optimizer.as_ref().is_some_and(|own| own.holdout);
+    let treatments = definition.arms.len().saturating_sub(1 + usize::from(has_holdout));
+    let weights = crate::allocation::weights_of(&record.runs, definition.arms.len());
+    let arms: Vec<u32> = (0..)
+        .zip(weights)
+        .skip(1)
+        .take(treatments)
+        .filter(|(_, weight)| *weight == 0)
+        .map(|(arm, _)| arm)
+        .collect();
+    if arms.len() < treatments { arms } else { Vec::new() }
+}
+
 impl State {
     /// A new definition as the cluster's level stores it. Older builds drop the new fields, so below the level this one does too.
     pub(crate) fn definition_at_level(&self, given: &Experiment) -> Result<Experiment, Refusal> {
@@ -231,11 +249,12 @@ impl State {
         }
         let (now_ms, minute) = (self.clock.now_ms(), self.clock.minute());
         let Some(record) = self.experiment_mut(number) else { return };
+        let without_users = left_out_arms(record);
         let Some(optimizer) = &mut record.optimizer else { return };
         optimizer.last_reallocation_ms = now_ms;
         optimizer.confirmation = None;
         if matches!(cause, Cause::Person | Cause::Generation) {
-            optimizer.policy_state.iter_mut().for_each(|state| state.dropped_arms.clear());
+            optimizer.policy_state.iter_mut().for_each(|state| state.dropped_arms.clone_from(&without_users));
         }
         match cause {
             Cause::Policy => {}

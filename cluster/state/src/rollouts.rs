@@ -3,7 +3,7 @@
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::rollout::{Stage, State as Phase};
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, GuardStage, Rollout, Rule, Split, WeightedVariant};
+use featureops_proto::v1::{Flag, GuardStage, OnHarm, Rollout, Rule, Split, WeightedVariant};
 use featureops_proto::{ErrorCode, check_id, unix_ms};
 
 use crate::State;
@@ -14,6 +14,10 @@ use crate::state::key;
 
 /// The feature level of rollouts, the gate, and guardrails by route or on a query.
 pub const LEVEL: u32 = 6;
+/// The feature level of a rollout's course: its second comparison, its deadline, and a rollback that undoes only it.
+#[doc(hidden)]
+pub const COURSE_LEVEL: u32 = 7;
+const DEFAULT_DEADLINE_SECONDS: u32 = 86_400;
 pub const COLLECTION: &str = "rollouts";
 /// In basis points.
 pub const DEFAULT_STAGES: [u32; 5] = [100, 500, 2_500, 5_000, BUCKETS];
@@ -46,6 +50,11 @@ pub fn name(environment: &str, flag: &str) -> String {
 /// The rollout that has not ended.
 pub(crate) fn active(record: &FlagRecord) -> Option<&Rollout> {
     record.rollout.as_ref().filter(|rollout| rollout.end_time.is_none())
+}
+
+/// Whether a guardrail has undone the flag's rollout, and no person has resumed it.
+pub(crate) fn is_undone(record: &FlagRecord) -> bool {
+    active(record).is_some_and(|rollout| rollout.undone.is_some())
 }
 
 /// The first stage above the present share.
@@ -147,7 +156,7 @@ impl State {
         let withholds =
             |rule: &&Rule| !matches!(&rule.serve, Some(Serve::Variant(own)) if *own == rollout.variant);
         rollout.earlier_rules = earlier.filter(withholds).map(|rule| rule.id.clone()).collect();
-        if rollout.end_time.is_none() && record.trip.is_some() {
+        if rollout.end_time.is_none() && (record.trip.is_some() || rollout.undone.is_some()) {
             rollout.set_state(Phase::RolledBack);
         }
         Some(rollout)
@@ -160,20 +169,32 @@ impl State {
         at_share(&self.flag(environment, flag)?, rollout, rollout.stages.last()?.basis_points).ok()
     }
 
-    /// Where the flag's rollout stands, until it has ended.
+    /// Where the flag's rollout stands, until it has ended or is undone.
     #[must_use]
     pub fn rollout_stage(&self, environment: &str, flag: &str) -> Option<GuardStage> {
-        let rollout = active(self.flag_record(environment, flag)?)?;
+        let rollout = active(self.flag_record(environment, flag)?).filter(|own| own.undone.is_none())?;
         let reached = rollout.stages.iter().rfind(|stage| stage.basis_points <= rollout.basis_points);
         let seconds = reached.or(rollout.stages.first()).map_or(0, |stage| stage.seconds);
+        let is_stopped = rollout.state() == Phase::Paused || self.frozen_until(environment).is_some();
+        let deadline =
+            Some(rollout.deadline_seconds).filter(|own| *own > 0).unwrap_or(DEFAULT_DEADLINE_SECONDS);
+        let course = rollout.course.as_ref();
+        let shares = std::iter::once(rollout.start_basis_points)
+            .chain(rollout.stages.iter().map(|stage| stage.basis_points));
         Some(GuardStage {
             variant: rollout.variant.clone(),
             basis_points: rollout.basis_points,
             next_basis_points: next_stage(rollout).map_or(0, |stage| stage.basis_points),
             due_ms: rollout.stage_time.as_ref().map_or(0, unix_ms) + i64::from(seconds) * 1_000,
-            waits: rollout.state() == Phase::Paused
-                || self.frozen_until(environment).is_some()
-                || self.guard_hold_ms(&key(environment, flag)) != 0,
+            waits: is_stopped || self.guard_hold_ms(&key(environment, flag)) != 0,
+            course: course.cloned(),
+            lower_basis_points: shares
+                .filter(|share| course.is_some() && *share < rollout.basis_points)
+                .collect(),
+            undo_basis_points: (rollout.on_harm() == OnHarm::Undo).then_some(rollout.start_basis_points),
+            deadline_ms: course
+                .filter(|_| !is_stopped)
+                .map_or(0, |own| own.reached_ms + (i64::from(seconds) + i64::from(deadline)) * 1_000),
         })
     }
 

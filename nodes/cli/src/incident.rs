@@ -160,6 +160,10 @@ fn describe(page: &mut Page, incident: &v1::Incident) {
             text::digits(segment.expected, 3)
         )
     });
+    section(page, "Exceptions that grew", &incident.exceptions, |own| {
+        format!("{} ({:.0} times, expected {:.0})", own.template, own.count, own.expected)
+    });
+    section(page, "Failed traces", &incident.trace_ids, String::clone);
     section(page, "Logs that grew", &incident.logs, |log| {
         format!("{} ({:.0} lines, expected {:.0})", log.template, log.count, log.expected)
     });

@@ -40,6 +40,7 @@ macro_rules! listings {
 listings!(
     ListAuditResponse.records: AuditRecord,
     ListGuardsResponse.guards: Guard,
+    ListRolloutsResponse.rollouts: Rollout,
     ListIncidentsResponse.incidents: Incident,
     ListCampaignsResponse.campaigns: Campaign,
     ListDecisionsResponse.decisions: Decision,

@@ -1,40 +1,81 @@
-//! `rollout start|status|pause|resume|advance|cancel`: releases a flag in stages.
+//! `rollout start|status|list|pause|resume|advance|cancel`: releases a flag in stages.
+
+mod show;
+mod wait;
 
 use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
-use featureops_guard::{text, wording};
+use featureops_proto::Collection;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action;
-use featureops_proto::v1::rollout::{Stage, State};
-use featureops_proto::v1::rollout_status::Wait;
-use featureops_proto::v1::{self, ChangeRequest, Rollout};
-use featureops_proto::{Collection, unix_ms};
+use featureops_proto::v1::rollout::Stage;
+use featureops_proto::v1::{self, ChangeRequest, OnHarm, Rollout};
 use featureops_state::rollouts::DEFAULT_STAGES;
 use featureops_text::internal::review::{parse_stages, stages};
-use featureops_text::span::span_text;
-use featureops_text::words;
 
+use self::show::{describe, guardrails, on_harm, served};
 use crate::change;
 use crate::failure::{Exit, Failure, present};
 use crate::guardrail::{self, RuleArg, parse_rule};
-use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, key_of, word_of};
+use crate::listing::{MAX_LISTED, listed};
+use crate::page::Tone;
+use crate::render::key_of;
 use crate::session::{Session, WriteArgs, progress, rehearsed};
 use crate::telemetry::parse_seconds;
+
+/// What a rollback does.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum OnHarmArg {
+    /// Everyone gets the flag's safe variant.
+    Trip,
+    /// The rollout returns to its starting share. Other rules stay.
+    Undo,
+}
+
+impl OnHarmArg {
+    pub fn number(given: Option<Self>) -> i32 {
+        match given {
+            None => OnHarm::Unspecified,
+            Some(Self::Trip) => OnHarm::Trip,
+            Some(Self::Undo) => OnHarm::Undo,
+        }
+        .into()
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub enum RolloutCommand {
     /// Serve a variant to a growing share of users. It completes, or is rolled back, by itself.
     Start(StartArgs),
     /// Show a rollout's stage, its evidence and what it waits for.
-    #[command(alias = "show", alias = "get")]
+    #[command(
+        alias = "show",
+        alias = "get",
+        after_help = "Example:
+  featureops rollout status checkout --wait --wait-at-most 6h
+
+With --wait, the exit code is 0 if it has completed, 4 if it was rolled back or cancelled, and 7 if it waits for a person,
+is overdue, or is still running at the time limit."
+    )]
     Status {
         /// The flag's key.
         flag: String,
+        /// Wait until it has ended, or needs a person.
+        #[arg(long)]
+        wait: bool,
+        /// Give up after this time. The rollout goes on.
+        #[arg(long, value_name = "SPAN", value_parser = parse_seconds, requires = "wait")]
+        wait_at_most: Option<u32>,
+    },
+    /// List the rollouts that have not ended.
+    List {
+        /// Also each flag's last rollout if it has ended.
+        #[arg(long)]
+        all: bool,
     },
     /// Keep the present share. The guardrails stay.
     Pause(ChangeArgs),
-    /// Go on after a pause.
+    /// Go on after a pause, or try again after a step back.
     Resume(ChangeArgs),
     /// Go to the next stage now, whatever the evidence.
     Advance(ChangeArgs),
@@ -50,7 +91,7 @@ pub enum RolloutCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  featureops rollout start checkout
+  featureops rollout start checkout --on-harm undo
   featureops rollout start checkout --for 'country = \"DE\"' --stages 5,25:2h,100 --guardrail refund
   featureops rollout start banner --by-time --stage-time 1d
 
@@ -83,6 +124,12 @@ pub struct StartArgs {
     /// How long the last stage is watched [default: 1h].
     #[arg(long, value_name = "SPAN", value_parser = parse_seconds)]
     watch: Option<u32>,
+    /// What a rollback does [default: the environment's, or else trip].
+    #[arg(long, value_name = "WHAT")]
+    on_harm: Option<OnHarmArg>,
+    /// How long it may wait beyond a stage's time before an incident opens [default: 1d].
+    #[arg(long, value_name = "SPAN", value_parser = parse_seconds)]
+    deadline: Option<u32>,
     /// Use only the guardrails that are named.
     #[arg(long)]
     no_default_guardrails: bool,
@@ -107,7 +154,11 @@ pub struct ChangeArgs {
 pub async fn run(session: &Session, command: RolloutCommand) -> Result<(), Failure> {
     let (args, action) = match command {
         RolloutCommand::Start(args) => return start(session, args).await,
-        RolloutCommand::Status { flag } => return status(session, &flag).await,
+        RolloutCommand::Status { flag, wait: true, wait_at_most } => {
+            return wait::run(session, &flag, wait_at_most).await;
+        }
+        RolloutCommand::Status { flag, .. } => return status(session, &flag).await,
+        RolloutCommand::List { all } => return list(session, all).await,
         RolloutCommand::Pause(args) => (args, Action::Pause),
         RolloutCommand::Resume(args) => (args, Action::Resume),
         RolloutCommand::Advance(args) => (args, Action::Advance),
@@ -122,7 +173,7 @@ pub async fn run(session: &Session, command: RolloutCommand) -> Result<(), Failu
         basis_points: (action == Action::Advance).then_some(seen.basis_points),
         ..Default::default()
     };
-    if matches!(action, Action::Advance | Action::Cancel)
+    if matches!(action, Action::Advance | Action::Cancel | Action::Keep)
         || args.write.dry_run
         || session.client.recording().is_some()
     {
@@ -158,6 +209,20 @@ async fn status(session: &Session, flag: &str) -> Result<(), Failure> {
     session.show(&rollout, |page| describe(page, &rollout))
 }
 
+async fn list(session: &Session, show_ended: bool) -> Result<(), Failure> {
+    let all: v1::ListRolloutsResponse = listed(MAX_LISTED, 500, async |page_size, page_token| {
+        session
+            .client
+            .read(
+                v1::ListRolloutsRequest { parent: session.parent(), page_size, page_token, show_ended },
+                unary,
+            )
+            .await
+    })
+    .await?;
+    session.show(&all, |page| show::list(page, &all.rollouts))
+}
+
 fn planned(args: &StartArgs) -> Result<Vec<Stage>, Failure> {
     let mut stages = match &args.stages {
         Some(text) => parse_stages(text).map_err(|error| Failure::usage(format!("--stages: {error}")))?,
@@ -179,6 +244,8 @@ async fn start(session: &Session, args: StartArgs) -> Result<(), Failure> {
         guardrails: guardrail::resolved(session, args.guardrail).await?,
         no_default_guardrails: args.no_default_guardrails,
         by_time: args.by_time,
+        on_harm: OnHarmArg::number(args.on_harm),
+        deadline_seconds: args.deadline.unwrap_or(0),
         ..Rollout::default()
     };
     let request = v1::StartRolloutRequest { rollout: Some(rollout), ..Default::default() };
@@ -214,7 +281,11 @@ async fn submit(
     session.show(&rollout, |page| {
         let flag = key_of(&rollout.name);
         page.line(Tone::Good, format!("started the rollout of {flag}: {}", served(&rollout)));
-        page.facts([("stages", stages(&rollout.stages)), ("guardrails", guardrails(&rollout))]);
+        page.facts([
+            ("stages", stages(&rollout.stages)),
+            ("guardrails", guardrails(&rollout)),
+            ("on harm", on_harm(&rollout)),
+        ]);
         page.line(Tone::Plain, format!("Follow it with: featureops rollout status {flag}"));
     })?;
     change
@@ -223,116 +294,4 @@ async fn submit(
         .flat_map(|review| &review.warnings)
         .for_each(|warning| progress(&format!("warning: {warning}")));
     Ok(())
-}
-
-fn served(rollout: &Rollout) -> String {
-    let audience = if rollout.conditions.is_empty() {
-        String::new()
-    } else {
-        format!(" where {}", words::conditions(&rollout.conditions))
-    };
-    let apart = match rollout.earlier_rules.as_slice() {
-        [] => String::new(),
-        rules => format!(", apart from those of {}", rules.join(", ")),
-    };
-    format!("{} for {} of users{audience}{apart}", rollout.variant, words::basis_points(rollout.basis_points))
-}
-
-fn guardrails(rollout: &Rollout) -> String {
-    let describe = |rule: &v1::GuardRule| {
-        format!(
-            "{}{} ({})",
-            wording::name(rule),
-            if rule.by_route { " and of each route" } else { "" },
-            text::limit(rule)
-        )
-    };
-    match rollout.guardrails.iter().map(describe).collect::<Vec<_>>().join("; ") {
-        text if !text.is_empty() => text,
-        _ if rollout.status.as_ref().is_some_and(|status| status.guard.is_some()) => {
-            "those of the flag".to_owned()
-        }
-        _ => "none; it advances by time alone".to_owned(),
-    }
-}
-
-fn checks(page: &mut Page, checks: &[v1::GateCheck]) {
-    let row = |check: &v1::GateCheck| {
-        let rule = check.rule.clone().unwrap_or_default();
-        let amount = |value: f64| Cell::number(wording::amount(&rule, value));
-        let known = |value: Option<f64>| {
-            value.filter(|_| check.events > 0.0).map_or_else(|| Cell::number(""), amount)
-        };
-        let (verdict, tone) =
-            if check.passed { ("excluded", Tone::Good) } else { ("not excluded", Tone::Warn) };
-        vec![
-            Cell::new(wording::name(&rule)),
-            Cell::number(count_text(check.events.round() as u64)),
-            known(Some(check.value)),
-            amount(check.expected),
-            known(check.worst),
-            amount(check.limit),
-            Cell::new(verdict).tone(tone),
-        ]
-    };
-    if !checks.is_empty() {
-        page.heading("Evidence since the start");
-        page.table(
-            &["MEASURE", "EVENTS", "VARIANT", "CONTROL", "AT WORST", "GROSS HARM", ""],
-            checks.iter().map(row).collect(),
-            "",
-        );
-    }
-}
-
-fn describe(page: &mut Page, rollout: &Rollout) {
-    let (flag, state) =
-        (key_of(&rollout.name), word_of(rollout.state().as_str_name(), "").replace(['-', '_'], " "));
-    match rollout.state() {
-        State::RolledBack => page.line(
-            Tone::Bad,
-            format!("the rollout of {flag} was rolled back at {}", words::basis_points(rollout.basis_points)),
-        ),
-        State::Cancelled => page.line(
-            Tone::Warn,
-            format!(
-                "the rollout of {flag} ended at {}: {}",
-                words::basis_points(rollout.basis_points),
-                rollout.note
-            ),
-        ),
-        State::Paused => {
-            page.line(Tone::Warn, format!("the rollout of {flag} is {state}: {}", served(rollout)))
-        }
-        _ => page.line(Tone::Good, format!("the rollout of {flag} is {state}: {}", served(rollout))),
-    }
-    let status = rollout.status.clone().unwrap_or_default();
-    let expected = status.expected_time.zip(rollout.stage_time).map(|(end, start)| {
-        format!("{}, after {}", words::time(Some(&end)), span_text((unix_ms(&end) - unix_ms(&start)) / 1_000))
-    });
-    let time =
-        |time: Option<prost_types::Timestamp>| time.map(|time| words::time(Some(&time))).unwrap_or_default();
-    let command = match (rollout.state(), status.wait()) {
-        (State::RolledBack, _) => format!("featureops resume {flag} --reason TEXT"),
-        (State::Paused, _) => format!("featureops rollout resume {flag}"),
-        (_, Wait::Evidence | Wait::Person | Wait::Guardrail) => format!("featureops rollout advance {flag}"),
-        (_, Wait::Time | Wait::Freeze | Wait::Unspecified) => String::new(),
-    };
-    page.facts([
-        ("next", status.next_step),
-        ("by hand", command),
-        ("stage ends", expected.unwrap_or_default()),
-        ("stages", stages(&rollout.stages)),
-        ("control", rollout.control.clone()),
-        ("guardrails", guardrails(rollout)),
-        ("started", time(rollout.start_time)),
-        ("ended", time(rollout.end_time)),
-    ]);
-    let Some(guard) = status.guard else { return };
-    checks(page, &guard.gate);
-    let harmed: Vec<_> = guard.readings.iter().filter(|reading| reading.onset_time.is_some()).collect();
-    harmed.iter().for_each(|reading| page.line(Tone::Bad, wording::finding(reading)));
-    if guard.gate.is_empty() && harmed.is_empty() {
-        guardrail::readings(page, "Readings", &guard.readings);
-    }
 }

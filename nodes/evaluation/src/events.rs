@@ -153,6 +153,13 @@ impl EventReader {
         !self.has_definition
     }
 
+    /// Whether an event converts whatever its value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counts_any_event(&self) -> bool {
+        self.kind == MetricKind::Proportion && self.value_property.is_empty()
+    }
+
     #[must_use]
     pub fn read(&self, source: Source, own: Option<f64>, properties: Properties<'_, '_>) -> Reading {
         if !self.filter.holds_with(properties, own) {

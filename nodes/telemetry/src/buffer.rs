@@ -106,6 +106,10 @@ impl Buffer {
         (self.now_ms, self.period_ms) = (now_ms, period_ms);
     }
 
+    pub fn period_of(&self, time_ms: i64) -> i64 {
+        time_ms / self.period_ms.max(1)
+    }
+
     /// Whether the member has or gets one of its group's slots.
     pub fn admit(&mut self, group: [&str; 3], member: u64, limit: usize) -> bool {
         let members = self.slots.entry(hash(&group)).or_default();

@@ -12,6 +12,7 @@ use featureops_state::telemetry::ALL_TRAFFIC;
 
 use crate::buffer::{self, Buffer};
 use crate::large_users::BATCH;
+use crate::services::Failure;
 use crate::session::Dropped;
 use crate::{Bucket, Measurement, Value, hash};
 
@@ -41,7 +42,7 @@ pub struct Part<'a> {
     pub value: Option<Value<'a>>,
     /// The watches whose filters it passes, with its value for each.
     pub watched: Vec<(Arc<Watch>, Value<'a>)>,
-    /// Set for a server span's part in `server_spans`. Its request has the totals, and the sums of watches without filters.
+    /// Set for the part of a server's or a job's span in `server_spans`. A request has the totals, and the sums of watches without filters.
     pub route: Option<[String; 2]>,
 }
 
@@ -55,6 +56,7 @@ pub struct Point<'a> {
     pub parts: Vec<Part<'a>>,
     /// For a log line: its template, and whether it is an error.
     pub log: Option<(String, bool)>,
+    pub failure: Option<Failure>,
 }
 
 /// What a write does.
@@ -205,6 +207,9 @@ impl Buffer {
         let (time_ms, mut result) = (point.time_ms, Ok(()));
         if let Some((template, is_error)) = &point.log {
             self.record_log(environment, &variants, time_ms, template, *is_error);
+        }
+        if let Some(failure) = &point.failure {
+            self.record_failure(environment, &variants, time_ms, failure);
         }
         for Part { metric, value, watched, route } in &point.parts {
             if watched.iter().any(|(_, value)| !value.is_valid()) {

@@ -9,6 +9,7 @@ mod large_users;
 mod otlp;
 mod prometheus;
 mod sampling;
+mod services;
 mod session;
 mod status;
 mod streams;
@@ -26,6 +27,8 @@ pub use buffer::{KINDS, Pending};
 #[doc(hidden)]
 pub use guarded::DETAILED_KINDS;
 pub use guarded::GUARDED_KINDS;
+#[doc(hidden)]
+pub use services::SERVICE_KINDS;
 pub use session::{Catalog, Receipt, Scope};
 pub use wire::{Compression, Error, Format, MAX_REQUEST_BYTES, Signal};
 
@@ -137,6 +140,13 @@ impl Collector {
     #[must_use]
     pub fn drain_detailed(&self) -> [Vec<Pending>; 3] {
         self.buffer.lock().drain(DETAILED_KINDS)
+    }
+
+    /// Takes the sums by service, the exceptions and the failed traces, in the order of [`SERVICE_KINDS`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drain_services(&self) -> [Vec<Pending>; 4] {
+        self.buffer.lock().drain(SERVICE_KINDS)
     }
 
     /// Counts points that were lost after they had been accepted.

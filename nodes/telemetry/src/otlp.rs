@@ -205,6 +205,8 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
             let events: Vec<_> =
                 events.take(MAX_FLAG_EVENTS).map(|event| attributes(&event.attributes, None)).collect();
             let own = attributes(&span.attributes, Some(&resource));
+            let exception = span.events.iter().rfind(|event| event.name == "exception");
+            let exception = exception.map(|event| attributes(&event.attributes, None));
             let data = match span.end_time_unix_nano.checked_sub(span.start_time_unix_nano) {
                 Some(duration_ns) if span.start_time_unix_nano != 0 => Data::Span {
                     id: hash(&(&span.trace_id, &span.span_id)),
@@ -216,6 +218,7 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
                     duration_ms: duration_ns as f64 / 1e6,
                     failed: span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error),
                     events: &events,
+                    exception: exception.as_ref(),
                 },
                 _ => Data::Unusable(Dropped::Invalid),
             };

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use crate::attributes::Attributes;
 use crate::buffer::Buffer;
 use crate::guarded::{Part, Point, Tag, Write, is_unfiltered};
+use crate::services::{Failure, MAX_SERVICE_BYTES};
 use crate::streams::{Reading, Streams};
 use crate::traces::{Request, Trace, Traced, Traces};
 use crate::{Value, clip, hash, status};
@@ -19,7 +20,6 @@ const MAX_LATE_MS: i64 = 10 * 60_000;
 const MAX_EARLY_MS: i64 = 60_000;
 pub const MAX_FLAGS: usize = 128;
 const MAX_NAME_BYTES: usize = 160;
-const MAX_SERVICE_BYTES: usize = 64;
 
 /// The flags and environments that the sender may report on.
 pub trait Catalog {
@@ -124,6 +124,7 @@ pub enum Data<'a> {
         duration_ms: f64,
         failed: bool,
         events: &'a [Attributes<'a>],
+        exception: Option<&'a Attributes<'a>>,
     },
     Log {
         id: u64,
@@ -427,6 +428,7 @@ impl<'a> Session<'a> {
             segment: Vec::new(),
             parts: Vec::new(),
             log: None,
+            failure: None,
         };
         for (metric, value) in [REQUEST_DURATION, REQUEST_ERRORS].into_iter().zip(values) {
             let mut part = self.part(environment, metric.to_owned(), value, true, attributes);
@@ -435,6 +437,24 @@ impl<'a> Session<'a> {
             request.parts.push(part);
         }
         request
+    }
+
+    /// A root span that is no request counts like a route. It stays out of the requests' totals, which a long job would dominate.
+    fn add_job(
+        &mut self,
+        environment: &str,
+        name: &str,
+        attributes: &Attributes<'_>,
+        values: [Value<'static>; 2],
+        point: &mut Point<'static>,
+    ) {
+        for (metric, value) in [REQUEST_DURATION, REQUEST_ERRORS].into_iter().zip(values) {
+            let mut part = self.part(environment, metric.to_owned(), value, false, attributes);
+            part.watched.retain(|(watch, _)| is_unfiltered(watch));
+            point.parts.extend(
+                (!part.watched.is_empty()).then(|| Part { route: Some(route(name, attributes)), ..part }),
+            );
+        }
     }
 
     fn note_user(&mut self, environment: &str, tags: &[Tag], user: &str, time_ms: i64) {
@@ -479,10 +499,18 @@ impl<'a> Session<'a> {
         let names = self.scope.segment_attributes.iter();
         let segment =
             names.filter_map(|name| Some((name.clone(), attributes.get(name)?.to_owned()))).collect();
-        let mut point = Point { time_ms, weight: 1.0, segment, parts: Vec::new(), log: None };
+        let mut point = Point { time_ms, weight: 1.0, segment, parts: Vec::new(), log: None, failure: None };
         let (value, requests) = match &mut data {
             &mut Data::Span {
-                trace, is_request, is_server, is_root, weight, duration_ms, failed, ..
+                trace,
+                is_request,
+                is_server,
+                is_root,
+                weight,
+                duration_ms,
+                failed,
+                exception,
+                ..
             } => {
                 let failed = failed || status::failure(attributes) == Some(true);
                 let values = [Value::One(duration_ms), failures(1.0, failed)];
@@ -496,6 +524,17 @@ impl<'a> Session<'a> {
                         attributes,
                     ));
                 }
+                point.failure = failed.then(|| Failure::new(trace, exception));
+                if is_request {
+                    self.buffer.lock().record_service(
+                        environment,
+                        attributes,
+                        (time_ms, weight),
+                        (duration_ms, failed),
+                    );
+                } else if is_root {
+                    self.add_job(environment, name, attributes, values, &mut point);
+                }
                 let request = is_request.then(|| Request {
                     point: self.request(environment, name, attributes, values, &mut point),
                     rank: (is_server, duration_ms),
@@ -505,7 +544,13 @@ impl<'a> Session<'a> {
                 self.write_traced(
                     environment,
                     trace,
-                    Traced { point, request, tags, user, inherits: is_request || is_root },
+                    Traced {
+                        point,
+                        request,
+                        tags,
+                        user,
+                        inherits: is_request || is_root || (failed && exception.is_some()),
+                    },
                 )?;
                 return if has_room { Ok(()) } else { Err(Dropped::OverLimit) };
             }

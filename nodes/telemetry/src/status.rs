@@ -21,42 +21,45 @@ const GRPC: [&str; 6] = [
     "grpc_status_code",
     "grpc_response_status",
 ];
-/// By number, each with whether OpenTelemetry's conventions count it as the server's fault.
-const GRPC_CODES: [(&str, bool); 17] = [
-    ("ok", false),
-    ("cancelled", false),
-    ("unknown", true),
-    ("invalidargument", false),
-    ("deadlineexceeded", true),
-    ("notfound", false),
-    ("alreadyexists", false),
-    ("permissiondenied", false),
-    ("resourceexhausted", false),
-    ("failedprecondition", false),
-    ("aborted", false),
-    ("outofrange", false),
-    ("unimplemented", true),
-    ("internal", true),
-    ("unavailable", true),
-    ("dataloss", true),
-    ("unauthenticated", false),
+/// By number, each with its HTTP status. OpenTelemetry's conventions count exactly those with 5xx as the server's fault.
+const GRPC_CODES: [(&str, &str); 17] = [
+    ("ok", "200"),
+    ("cancelled", "499"),
+    ("unknown", "500"),
+    ("invalidargument", "400"),
+    ("deadlineexceeded", "504"),
+    ("notfound", "404"),
+    ("alreadyexists", "409"),
+    ("permissiondenied", "403"),
+    ("resourceexhausted", "429"),
+    ("failedprecondition", "400"),
+    ("aborted", "409"),
+    ("outofrange", "400"),
+    ("unimplemented", "501"),
+    ("internal", "500"),
+    ("unavailable", "503"),
+    ("dataloss", "500"),
+    ("unauthenticated", "401"),
 ];
 /// Metrics whose convention is that every failure has `error.type`, so that its absence means success.
 const ERROR_TYPE_FAMILIES: [&str; 5] =
     ["db.client.operation", "messaging.", "gen_ai.", "http.client.request", "dns.lookup"];
 
-/// The HTTP status, or its class as in `5xx`.
+/// The HTTP status, or its class as in `5xx`. Without one, that of a gRPC status.
 pub fn http(attributes: &Attributes<'_>) -> Option<String> {
     let is_status = |status: &&str| matches!(status.as_bytes(), [b'1'..=b'5', _, _]);
     let status = HTTP.iter().filter_map(|name| attributes.get(name)).find(is_status);
-    status.map(str::to_owned).or_else(|| Some(format!("{}xx", attributes.first(&HTTP_CLASS)?.get(..1)?)))
+    let status =
+        status.map(str::to_owned).or_else(|| Some(format!("{}xx", attributes.first(&HTTP_CLASS)?.get(..1)?)));
+    status.or_else(|| Some(grpc(attributes)?.to_owned()))
 }
 
-fn grpc(attributes: &Attributes<'_>) -> Option<bool> {
+/// The HTTP status that a gRPC status stands for.
+fn grpc(attributes: &Attributes<'_>) -> Option<&'static str> {
     let status = attributes.first(&GRPC)?;
     let name = status.to_ascii_lowercase().replace('_', "").replace("canceled", "cancelled");
     let by_number = status.parse::<usize>().ok().and_then(|number| GRPC_CODES.get(number));
-    by_number.or_else(|| GRPC_CODES.iter().find(|(known, _)| *known == name)).map(|(_, is_fault)| *is_fault)
+    by_number.or_else(|| GRPC_CODES.iter().find(|(known, _)| *known == name)).map(|(_, status)| *status)
 }
 
 /// The verdict of a collector's span metrics, or of Linkerd.
@@ -73,8 +76,11 @@ fn classified(attributes: &Attributes<'_>) -> Option<bool> {
 /// Whether any known status is a server error. `None` without one.
 pub fn failure(attributes: &Attributes<'_>) -> Option<bool> {
     // A mesh reports a failed gRPC call with the HTTP status 200.
-    let verdicts =
-        [http(attributes).map(|status| status.starts_with('5')), grpc(attributes), classified(attributes)];
+    let verdicts = [
+        http(attributes).map(|status| status.starts_with('5')),
+        grpc(attributes).map(|status| status.starts_with('5')),
+        classified(attributes),
+    ];
     verdicts.into_iter().flatten().max()
 }
 

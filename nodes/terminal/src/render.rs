@@ -76,6 +76,7 @@ named!(
     ListGuardsResponse,
     GuardSettings,
     Rollout,
+    ListRolloutsResponse,
     DeleteGuardResponse,
     Incident,
     IncidentEvent,

@@ -8,7 +8,7 @@ use featureops_proto::v1::{GateCheck, GuardRule};
 
 use super::sums::bins;
 use crate::compare::{failure_rate, sign, tolerance};
-use crate::exact::rate_bound;
+use crate::exact::{log_evidence, rate_bound};
 use crate::measure::{MIN_GROUPS, limit};
 use crate::traffic::{Histogram, share_beyond};
 use crate::{Cell, quantile_of};
@@ -29,6 +29,14 @@ const DOMINANT: (f64, f64) = (0.5, 50.0);
 const ROUTE_RATE: (f64, f64) = (0.8, 3.0);
 /// A side has stopped using a route if it has less than this share of the other's events, of which there are this many.
 const UNUSED: (f64, f64) = (0.1, 30.0);
+/// The log evidence that shows a grossly worse rate: over all requests, and on one of many routes.
+const HARM_EVIDENCE: (f64, f64) = (5.0, 8.0);
+/// The standard errors that show another grossly worse metric, and that show it across users.
+const HARM_Z: (f64, f64) = (3.5, 2.0);
+/// A rarer route is gated from this many events on, while it has this part of gross harm.
+const RARE_ROUTE: (f64, f64) = (80.0, 0.8);
+/// The failures, and the standard errors across users, from which a doubled failure rate does not pass.
+const DOUBLED: (f64, f64) = (6.0, 2.0);
 /// The search for the events that passing takes ends at this multiple.
 const MAX_GROWTH: f64 = 1e4;
 
@@ -131,6 +139,7 @@ pub fn check(
     periods: f64,
     minutes: f64,
     share: f64,
+    is_latest: bool,
 ) -> Option<GateCheck> {
     let (rule, sides) = (pair.rule.as_ref()?, [pair.control.as_ref()?, pair.treated.as_ref()?]);
     let ([mut control, treated], is_route) = (sides.map(Summary::of), !rule.route.is_empty());
@@ -193,10 +202,34 @@ pub fn check(
     let (worst, is_excluded) = test.bound(treated.events, 1.0, Z);
     let is_proven =
         matches!(test.bound(treated.events, 1.0, -Z), (Some(_), false)) && treated.cell.events >= 3.0;
+    let harm = sign(rule) * (check.value - check.expected);
+    let gross_part = harm / (sign(rule) * (check.limit - check.expected));
+    let tolerated = tolerance(rule, limit(rule), check.expected);
+    let is_shown = || match test {
+        Test::Share { value, usual, compared, .. } if compared > 0.0 => {
+            let table = [compared, compared * usual, treated.events, treated.events * value];
+            log_evidence(table, |rate| rate + tolerated, 1.0)
+                >= if is_route { HARM_EVIDENCE.1 } else { HARM_EVIDENCE.0 }
+        }
+        _ => {
+            matches!(test.bound(treated.events, 1.0, -HARM_Z.0), (Some(_), false))
+                && compared >= MIN_EVENTS.max(treated.events / 2.0)
+        }
+    };
+    let is_widespread = quantile_of(rule).is_some() || harm - tolerated > clustered(1.0) * HARM_Z.1 / Z;
+    check.harmful = is_latest && gross_part > 1.0 && is_widespread && is_shown();
+    // Gross harm that comes in bursts shows only as a failure rate that has doubled.
+    let has_doubled = is_latest
+        && matches!(test, Test::Share { value, usual, compared, .. } if compared > 0.0
+            && harm > tolerated.max(usual)
+            && value * treated.events >= DOUBLED.0
+            && harm > clustered(1.0) * DOUBLED.1 / Z);
+    let is_doubtful =
+        has_doubled || (is_latest && treated.cell.events >= RARE_ROUTE.0 && gross_part >= RARE_ROUTE.1);
     let elapsed = periods * minutes;
-    if is_route
-        && requests < (ROUTE_RATE.0 * elapsed).max(elapsed - ROUTE_RATE.1 * elapsed.sqrt())
-        && !is_proven
+    let is_rare = requests < (ROUTE_RATE.0 * elapsed).max(elapsed - ROUTE_RATE.1 * elapsed.sqrt());
+    // A guardrail that only holds does not make every route prove itself.
+    if is_route && (is_rare || (is_latest && rule.hold_only)) && !(is_proven || is_doubtful || check.harmful)
     {
         return None;
     }
@@ -218,12 +251,12 @@ pub fn check(
         check.few_users =
             lacks_users || !check.dominant_variant.is_empty() || (is_excluded && !holds_for_others);
     }
-    check.passed = is_excluded && !check.few_users && compared > 0.0;
+    check.passed = is_excluded && !has_doubled && !check.few_users && compared > 0.0;
     let mut growths = std::iter::successors(Some(1.0), |growth| Some(growth * 1.15))
         .take_while(|growth| *growth < MAX_GROWTH);
     let growth = growths
         .find(|growth| test.bound(treated.events, *growth, Z).1)
-        .filter(|_| !check.few_users && !is_proven);
+        .filter(|_| !check.few_users && !is_proven && !has_doubled);
     let arrivals = requests / periods * share;
     check.periods_needed = growth
         .filter(|_| arrivals > 0.0)

@@ -73,11 +73,12 @@ impl Gate {
                 self.all.periods.into(),
                 minutes,
                 share,
+                situation.is_latest,
             )
             .filter(|_| is_split(&pair.variant))
         };
         let mut checks: Vec<GateCheck> = pairs().filter_map(check).collect();
-        let key = |own: &GateCheck| (own.passed, !own.few_users, own.passed && is_route(own));
+        let key = |own: &GateCheck| (own.passed, !own.harmful, !own.few_users, own.passed && is_route(own));
         let wait = |own: &GateCheck| own.periods_needed.unwrap_or(f64::MAX);
         checks.sort_by(|a, b| key(a).cmp(&key(b)).then(wait(b).total_cmp(&wait(a))));
         checks
@@ -86,6 +87,13 @@ impl Gate {
 
 fn is_route(check: &GateCheck) -> bool {
     check.rule.as_ref().is_some_and(|rule| !rule.route.is_empty())
+}
+
+/// Whether the variant's value so far is grossly worse, which may still be chance.
+#[must_use]
+pub fn looks_gross(check: &GateCheck) -> bool {
+    check.events > 0.0
+        && check.rule.as_ref().is_some_and(|rule| sign(rule) * (check.value - check.limit) > 0.0)
 }
 
 fn matters(rule: Option<&GuardRule>) -> bool {
@@ -112,9 +120,6 @@ pub fn require_variants(all: &mut [GuardCoverage], situation: &Situation) {
 pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
     let open =
         || inputs.gate.iter().filter(|own| !own.passed && (own.events > 0.0 || matters(own.rule.as_ref())));
-    let looks_gross = |own: &GateCheck| {
-        own.events > 0.0 && own.rule.as_ref().is_some_and(|rule| sign(rule) * (own.value - own.limit) > 0.0)
-    };
     let needs_users =
         open().any(|own| own.few_users) && !open().any(|own| looks_gross(own) && !is_route(own));
     let is_failing = |own: &&GateCheck| {
@@ -135,7 +140,8 @@ pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
     let gated = failing.or(open().next()).filter(|_| is_blocked).map(|check| {
         let problem = match check.periods_needed {
             _ if !check.dominant_variant.is_empty() => Problem::DominantUser,
-            None if check.few_users || looks_gross(check) => Problem::Undecided,
+            // From `guard/4` on, more data either shows the harm or excludes it.
+            None if check.few_users || (looks_gross(check) && inputs.version < 4) => Problem::Undecided,
             _ => Problem::Unproven,
         };
         GuardCoverage {

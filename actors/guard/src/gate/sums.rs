@@ -1,6 +1,5 @@
 //! A growing variant's sums since its start, beside those of control.
 
-use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
 use featureops_proto::v1::GateSums;
@@ -10,13 +9,13 @@ use featureops_proto::v1::guard_rule::Source;
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::traffic::{Bin, Histogram};
-use crate::{Cell, Series, Traffic, quantile_of};
+use crate::{Cell, Traffic, quantile_of};
 
 /// Bounds the stored record. Further routes are still judged for harm.
 const MAX_SERIES: usize = 600;
 
 pub fn bins(side: &Side) -> Vec<Bin> {
-    side.bins.as_chunks::<3>().0.iter().map(|&[lower, upper, count]| Bin::new(lower, upper, count)).collect()
+    Bin::from_triples(&side.bins)
 }
 
 /// Events without users count for all groups alike.
@@ -38,13 +37,6 @@ fn add_cell(side: &mut Side, cell: &Cell, weight: f64) {
     side.spread += (weight * n).powi(2) / cell.events;
 }
 
-fn cells<'a>(traffic: &'a Traffic, variant: &str) -> Cow<'a, Series> {
-    match traffic.measured.values.get(variant).filter(|_| traffic.measured.rule.per.is_empty()) {
-        Some(cells) => Cow::Borrowed(cells),
-        None => Cow::Owned(traffic.measured.series(variant, 10_000)),
-    }
-}
-
 fn add_side(
     side: &mut Side,
     traffic: &Traffic,
@@ -54,14 +46,14 @@ fn add_side(
 ) {
     let (mut histogram, by_period) = (Histogram::of(&bins(side)), traffic.bins.get(variant));
     for (period, cell) in
-        cells(traffic, variant).range(periods).filter(|(_, cell)| cell.events > 0.0 && cell.total()[0] > 0.0)
+        traffic.cells(variant).range(periods).filter(|(_, cell)| cell.events > 0.0 && cell.total()[0] > 0.0)
     {
         let Some(weight) = weight(*period) else { continue };
         add_cell(side, cell, weight);
         let bins = by_period.and_then(|all| all.get(period)).into_iter().flatten();
         histogram.add(&Vec::from_iter(bins.map(|bin| Bin::new(bin.lower, bin.upper, weight * bin.count))));
     }
-    side.bins = histogram.bins().iter().flat_map(|bin| [bin.lower, bin.upper, bin.count]).collect();
+    side.bins = histogram.triples();
 }
 
 /// Adds one guardrail's or route's events of some periods, for each variant that a split compares with control.

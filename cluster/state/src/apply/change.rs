@@ -66,7 +66,9 @@ fn check_text(text: &str, field: &str) -> Result<(), Refusal> {
 impl State {
     /// Refuses a command that must come as a change request.
     pub(super) fn check_approval(&self, ctx: &Context, command: &C) -> Result<(), Refusal> {
-        if ctx.principal.kind() == principal::Kind::System || !self.needs_approval(command) {
+        if ctx.principal.kind() == principal::Kind::System
+            || !self.needs_approval_for(&ctx.principal, command)
+        {
             return Ok(());
         }
         let message = format!(
@@ -131,7 +133,10 @@ impl State {
             record.steps.iter().map(|step| decode(step, environment)).collect::<Result<Vec<_>, _>>()?;
         let needs_approval = given.request_approval
             || given.apply_time.is_some() && self.requires_approval(environment)
-            || entries.iter().flat_map(|entry| &entry.command).any(|command| self.needs_approval(command));
+            || entries
+                .iter()
+                .flat_map(|entry| &entry.command)
+                .any(|command| self.needs_approval_for(&ctx.principal, command));
         if needs_approval && given.reason.trim().is_empty() {
             return refuse(
                 ErrorCode::InvalidArgument,

@@ -394,7 +394,13 @@ impl State {
         self.supersede_except(ctx, flag, 0, effects);
     }
 
-    fn supersede_except(&mut self, ctx: &Context, flag: &Key, except: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn supersede_except(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        except: u64,
+        effects: &mut Vec<Effect>,
+    ) {
         for number in self.decisions.proposed(flag) {
             if number != except {
                 self.resolve(ctx, number, Status::Superseded, "", effects);

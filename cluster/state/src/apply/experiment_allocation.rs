@@ -21,7 +21,11 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         ctx.require_human("setting an allocation by hand")?;
         let number = self.named_experiment(&c.name)?;
-        let flag = self.in_phase(number, &c.name, &c.etag, &[Phase::Running, Phase::Paused])?;
+        // A harmful variant can be taken out before the flag is resumed.
+        let may_be_tripped = self.feature_level() >= crate::AUTOPILOT_LEVEL && !c.new_users_only;
+        let phases =
+            [Phase::Running, Phase::Paused].into_iter().chain(may_be_tripped.then_some(Phase::Tripped));
+        let flag = self.in_phase(number, &c.name, &c.etag, &phases.collect::<Vec<_>>())?;
         let Some(record) = self.experiments.get(&number) else {
             return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
         };

@@ -39,6 +39,8 @@ enum Hold {
     /// With the ramps that it pauses.
     Begins(Vec<Rule>),
     Ends,
+    /// The decision is about a rollout's course, which has a state of its own.
+    Course,
 }
 
 fn stale<T>(decision: &Decision, message: &str) -> Result<T, Refusal> {
@@ -77,6 +79,10 @@ impl State {
         let status = match plan.autonomy {
             // The owner only undoes its own hold.
             _ if matches!(step.hold, Hold::Ends) => Status::Applied,
+            // These move no traffic.
+            _ if matches!(step.hold, Hold::Course) && step.action == GuardAction::Unspecified => {
+                Status::Applied
+            }
             AutonomyLevel::Unspecified | AutonomyLevel::A0Off => {
                 return refuse(
                     ErrorCode::AutonomyTooLow,
@@ -148,7 +154,13 @@ impl State {
         {
             return stale(decision, "the flag changed after the owner looked");
         }
-        if plan.tripped || stage.waits || stage.due_ms > ctx.now_ms || decision.encoded_len() > MAX_BYTES {
+        let is_stepped_back = stage.course.as_ref().is_some_and(|course| course.breach.is_some());
+        if plan.tripped
+            || stage.waits
+            || is_stepped_back
+            || stage.due_ms > ctx.now_ms
+            || decision.encoded_len() > MAX_BYTES
+        {
             return stale(decision, "the rollout may not advance now");
         }
         let step = self.check_advance(flag)?;
@@ -173,6 +185,10 @@ impl State {
         }
         let version =
             self.advance_rollout(ctx, flag, step, &Name::format(&flag.0, Collection::Decisions, number));
+        let rollout = self.flag_mut(flag).and_then(|record| record.rollout.as_mut());
+        if let Some(completed) = rollout.filter(|own| own.course.is_some() && own.end_time.is_some()) {
+            completed.note.clone_from(&decision.reason);
+        }
         if let Some(decision) = self.decisions.get_mut(number) {
             decision.flag_version_after = version;
         }
@@ -190,6 +206,10 @@ impl State {
         }
         let action = decision.guard.as_ref().map(GuardDecision::action).unwrap_or_default();
         let mut weights: Vec<u32> = plan.arms.iter().map(|arm| arm.basis_points).collect();
+        if self.is_about_course(decision) {
+            let definition = self.check_course(flag, decision)?;
+            return Ok((plan, Step { action, weights, definition, hold: Hold::Course }));
+        }
         let is_release = decision.guard.as_ref().is_some_and(|guard| guard.release);
         if self.releases_holds(&decision.policy) && action <= GuardAction::Hold {
             let (progress, mut changed, now_ms) = (&plan.progress, current.clone(), self.log_time_ms());
@@ -243,6 +263,11 @@ impl State {
     ) {
         let Some((flag, decision)) = self.decisions.get(number) else { return };
         let (flag, name, variant) = (flag.clone(), decision.name.clone(), decision.variant.clone());
+        match step.hold {
+            Hold::Course => return self.take_course(ctx, number, step.definition, effects),
+            Hold::Ends => self.restart_watch(ctx.now_ms, &flag),
+            Hold::Unchanged | Hold::Begins(_) => {}
+        }
         let hold_ms = if step.action == GuardAction::Hold {
             HOLD_PERIODS * self.telemetry_period_ms()
         } else {
@@ -253,7 +278,7 @@ impl State {
         progress.action = progress.action.max(step.action.into());
         progress.hold_until_ms = progress.hold_until_ms.max(ctx.now_ms.saturating_add(hold_ms));
         match step.hold {
-            Hold::Unchanged => {}
+            Hold::Unchanged | Hold::Course => {}
             Hold::Begins(ramps) => {
                 (progress.held_ms, progress.hold_until_ms) =
                     (ctx.now_ms, ctx.now_ms.saturating_add(UNTIL_RELEASED_MS));
@@ -376,6 +401,9 @@ impl State {
             self.define(flag, Some(Flag { rules, ..current.clone() }));
             self.follow_rule(flag);
             change = Change::Revert;
+        }
+        if self.is_about_course(decision) {
+            self.overrule_course(ctx.now_ms, flag);
         }
         if decision.guard.as_ref().is_some_and(|guard| guard.advance) {
             self.pause_rollout(flag, format!("{} reverted a stage", ctx.principal.id));

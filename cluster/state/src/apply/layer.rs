@@ -113,6 +113,11 @@ impl State {
             }),
             version: held.as_ref().map_or(0, |held| held.version) + 1,
             position: ctx.position,
+            everywhere_ms: match &held {
+                _ if !given.everywhere || self.feature_level() < crate::AUTOPILOT_LEVEL => 0,
+                Some(held) if before.everywhere => held.everywhere_ms,
+                _ => ctx.now_ms,
+            },
         };
         let (version, etag) = (record.version, holdout_etag(&record));
         self.before.push(Before::Holdout(id.clone(), held));

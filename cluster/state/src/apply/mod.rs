@@ -8,6 +8,7 @@ mod campaign;
 mod campaign_round;
 mod change;
 mod clock;
+mod course;
 mod decision;
 mod decision_review;
 mod draft;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   start ──> RUNNING <──> PAUSED ──> COMPLETED   after the last stage
-//!                │ trip       │  └──> CANCELLED   on request, or by an edit of its rule
+//!                │ rollback   │  └──> CANCELLED   on request, or by an edit of its rule
 //!                └─> resume: the first stage
 //! ```
 
@@ -10,10 +10,11 @@ use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::log::{ChangeRollout, Refusal, SetFlag, StartRollout};
 use featureops_proto::v1::change_rollout_request::Action;
 use featureops_proto::v1::rollout::State as Phase;
-use featureops_proto::v1::{Flag, Rollout};
+use featureops_proto::v1::{Flag, OnHarm, Rollout};
 use featureops_proto::{ErrorCode, timestamp};
 use prost::Message as _;
 
+use super::course::new_course;
 use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
 use crate::State;
 use crate::allocation::BUCKETS;
@@ -66,12 +67,12 @@ impl State {
         self.live_flag(&flag_name(&key(environment, flag)))
     }
 
-    fn active_rollout(&self, flag: &Key) -> Option<(&Rollout, &Flag)> {
+    pub(super) fn active_rollout(&self, flag: &Key) -> Option<(&Rollout, &Flag)> {
         let record = self.flags.get(flag)?;
         active(record).zip(record.definition.as_ref())
     }
 
-    fn rollout_mut(&mut self, flag: &Key) -> Option<&mut Rollout> {
+    pub(super) fn rollout_mut(&mut self, flag: &Key) -> Option<&mut Rollout> {
         self.active_rollout(flag)?;
         self.flag_mut(flag)?.rollout.as_mut()
     }
@@ -117,6 +118,14 @@ impl State {
             return refuse(ErrorCode::InvalidArgument, "rollout.variant", &given.variant, message);
         }
         check_plan(&given)?;
+        if OnHarm::try_from(given.on_harm).is_err() {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "rollout.on_harm",
+                given.on_harm,
+                "use TRIP or UNDO, or leave it out",
+            );
+        }
         check_rules(self, &flag.0, "rollout.guardrails", &given.guardrails)?;
         let basis_points = given.stages.first().map_or(0, |stage| stage.basis_points);
         if served_share(&first, &given) != Some(basis_points) {
@@ -136,6 +145,7 @@ impl State {
         let (name, now) = (given.name.clone(), Some(timestamp(ctx.now_ms)));
         let stages: Vec<String> = given.stages.iter().map(|stage| percent(stage.basis_points)).collect();
         let detail = format!("{} in stages of {}", given.variant, stages.join(", "));
+        let course = (self.feature_level() >= rollouts::COURSE_LEVEL).then(|| new_course(ctx.now_ms));
         if let Some(record) = self.flag_mut(&flag) {
             record.rollout = Some(Rollout {
                 state: Phase::Running.into(),
@@ -148,6 +158,8 @@ impl State {
                 status: None,
                 earlier_rules: Vec::new(),
                 before: Some(before),
+                course,
+                undone: None,
                 ..given
             });
         }
@@ -180,6 +192,7 @@ impl State {
         if let Some(rollout) = self.rollout_mut(flag) {
             rollout.stage_time = Some(timestamp(ctx.now_ms));
         }
+        self.note_share_reached(ctx.now_ms, flag);
         self.change_flag(ctx, flag, Change::Set, decision)
     }
 
@@ -230,7 +243,9 @@ impl State {
         let first = |(rollout, definition): (&Rollout, &Flag)| {
             at_share(definition, rollout, rollout.stages.first()?.basis_points).ok()
         };
-        if let Some(definition) = self.active_rollout(flag).and_then(first) {
+        let found = self.active_rollout(flag).filter(|(rollout, _)| rollout.undone.is_none());
+        if let Some(definition) = found.and_then(first) {
+            self.restart_course(ctx.now_ms, flag);
             self.advance_rollout(ctx, flag, Advance { definition: Some(definition) }, decision);
         }
     }
@@ -262,7 +277,7 @@ impl State {
             return wrong(format!("is at {} by now; look at its rollout again", percent(before)));
         }
         if matches!(action, Action::Resume | Action::Advance)
-            && self.flags.get(&flag).is_some_and(|own| own.trip.is_some())
+            && (rollout.undone.is_some() || self.flags.get(&flag).is_some_and(|own| own.trip.is_some()))
         {
             return wrong(format!(
                 "is rolled back; 'featureops resume {} --reason TEXT' starts again from the first stage",
@@ -296,12 +311,14 @@ impl State {
                 if let Some(rollout) = self.rollout_mut(&flag) {
                     (rollout.state, rollout.note) = (Phase::Running.into(), String::new());
                 }
+                self.overrule_course(ctx.now_ms, &flag);
             }
             Action::Advance => {
                 let step = self.check_advance(&flag)?;
                 let reached =
                     next_stage(rollout).map_or("complete".to_owned(), |next| percent(next.basis_points));
                 detail = format!("{reached}: {detail}");
+                self.overrule_course(ctx.now_ms, &flag);
                 self.advance_rollout(ctx, &flag, step, "");
                 self.overrule(ctx, &flag, effects);
             }

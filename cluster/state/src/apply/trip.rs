@@ -215,10 +215,14 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
         let Some(record) = self.flags.get(key) else { return Ok(()) };
-        if record.trip.is_none() {
-            return refuse(ErrorCode::WrongState, "name", flag_name(key), "the flag is not tripped");
-        }
         let number = record.experiment;
+        // A trip on top of an undone rollout ends first, and leaves that undone.
+        if record.trip.is_none() {
+            if !crate::rollouts::is_undone(record) {
+                return refuse(ErrorCode::WrongState, "name", flag_name(key), "the flag is not tripped");
+            }
+            self.rollout_mut(key).into_iter().for_each(|rollout| rollout.undone = None);
+        }
         if self.experiments.get(&number).is_some_and(|e| e.state() == Phase::Tripped) {
             self.open_generation(ctx, number, super::phase::Opening::Resume)?;
             if let Some(experiment) = self.experiment_mut(number) {

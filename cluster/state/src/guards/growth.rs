@@ -55,7 +55,9 @@ impl State {
             return definition.ramp_steps.iter().map(|step| step.basis_points).find(|share| *share > now);
         }
         let (record, now_ms) = (self.flag_record(&plan.environment, &plan.flag)?, self.log_time_ms());
-        let of_rollout = active(record).map(|own| next_stage(own).map_or(0, |next| next.basis_points));
+        let of_rollout = active(record)
+            .filter(|own| own.undone.is_none())
+            .map(|own| next_stage(own).map_or(0, |next| next.basis_points));
         let soon_ms = now_ms + AHEAD_PERIODS * self.telemetry_period_ms();
         let flag =
             ramps::resumed(record.definition.as_ref()?, plan.control(), &plan.progress.paused_ramps, now_ms);

@@ -246,7 +246,10 @@ impl State {
         let definition = record.definition.as_ref()?;
         let guard = self.stored::<Guard>(environment, flag).map(|stored| stored.value).unwrap_or_default();
         let progress = record.guard.clone().unwrap_or_default();
-        let rollout = active(record);
+        // After an undo, the flag's own guardrails go on. Without any, the rollout's stay only to measure the recovery.
+        let is_undone = crate::rollouts::is_undone(record);
+        let rollout = active(record).filter(|_| !is_undone || guard.rules.is_empty());
+        let tripped = record.trip.is_some() || (is_undone && rollout.is_some());
         let mut plan = GuardPlan {
             environment: environment.to_owned(),
             flag: flag.to_owned(),
@@ -256,8 +259,8 @@ impl State {
             reset_ms: progress.reset_ms,
             progress,
             autonomy: self.effective_level(&key(environment, flag), ActionClass::Trip),
-            tripped: record.trip.is_some(),
-            active: record.trip.is_none() && !definition.disabled,
+            tripped,
+            active: !tripped && !definition.disabled,
             grows: rollout.is_some() || self.schedules.pending_of(&key(environment, flag)) > 0,
             targeted: !definition.prerequisites.is_empty(),
             ..GuardPlan::default()
@@ -347,7 +350,9 @@ impl State {
             .filter(|_| flag.rules.iter().all(|rule| !rule.conditions.is_empty()));
         let is_served = |variant: &&String| {
             let names = |serve: &Serve| matches!(serve, Serve::Variant(served) if served == *variant);
-            !flag.targeting.is_empty()
+            // A rollout that has stepped back to 0% is still judged.
+            rollout.is_some_and(|own| own.course.is_some() && own.variant == **variant)
+                || !flag.targeting.is_empty()
                 || default == Some(*variant)
                 || flag.rules.iter().filter_map(|rule| rule.serve.as_ref()).any(names)
                 || splits.iter().any(|weights| shares::share(weights, variant) > 0)

@@ -9,6 +9,7 @@ use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, Guard, GuardRule, Metric, ScheduledChange};
 
 use super::EVIDENCE_LEVEL;
+use super::readers::Reader;
 use crate::State;
 use crate::apply::{Context, refuse};
 use crate::state::{Key, key};
@@ -171,13 +172,18 @@ impl State {
         guard
     }
 
-    fn require_operator(&self, ctx: &Context, flag: &Key, field: &str, what: &str) -> Result<(), Refusal> {
+    fn require_operator(
+        &self,
+        ctx: &Context,
+        (flag, owner): (&Key, &str),
+        field: &str,
+        what: &str,
+    ) -> Result<(), Refusal> {
         if ctx.is_human() && self.may(&ctx.principal, Role::Operate, flag) {
             return Ok(());
         }
         let message = format!(
-            "the guardrails of flag {} depend on {what}; changing it takes a person with the role operate",
-            flag.1
+            "the guardrails of {owner} depend on {what}; changing it takes a person with the role operate"
         );
         refuse(ErrorCode::NotPermitted, field, ctx.caller(), message)
     }
@@ -196,29 +202,21 @@ impl State {
             rule.source() != Source::Telemetry
                 && [&rule.metric, &resolved.metric, &resolved.per].contains(&name)
         };
-        for guard in
-            self.stored_in::<Guard>(environment, "").filter(|guard| guard.value.rules.iter().any(reads))
-        {
-            if self.flag_record(environment, &guard.id).is_none_or(|flag| flag.archived) {
-                continue;
-            }
+        let readers = self.metric_readers(environment, name).into_iter();
+        for Reader { flag, owner, rules } in readers.filter(|own| own.rules.iter().any(reads)) {
             if old.is_none()
-                && guard
-                    .value
-                    .rules
-                    .iter()
-                    .any(|rule| rule.metric == *name && rule.source() == Source::Unspecified)
+                && rules.iter().any(|rule| rule.metric == *name && rule.source() == Source::Unspecified)
             {
                 let message = format!(
                     "flag {0} guards telemetry of this name, and would read outcomes instead; choose another name, or first run \
                      'featureops guardrail set {0} --metric {name}:telemetry'",
-                    guard.id
+                    flag
                 );
                 return refuse(ErrorCode::WrongState, "metric", &new.name, message);
             }
             self.require_operator(
                 ctx,
-                &key(environment, &guard.id),
+                (&key(environment, &flag), &owner),
                 "metric",
                 "this metric's kind and direction",
             )?;
@@ -257,7 +255,12 @@ impl State {
         if control(old) == control(new) {
             Ok(())
         } else {
-            self.require_operator(ctx, id, "flag.safe_variant", "its safe variant")
+            self.require_operator(
+                ctx,
+                (id, &format!("flag {}", id.1)),
+                "flag.safe_variant",
+                "its safe variant",
+            )
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also the sums of the gate.
+//! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also a rollout's stored sums.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{ExperimentGuard, GateSums, GuardRule, GuardSettings};
+use featureops_proto::v1::{ExperimentGuard, GateSums, GuardRule, GuardSettings, OnHarm, RolloutBaseline};
 
 use super::{check_rules, rules};
 use crate::State;
@@ -73,7 +73,8 @@ impl Resource for GuardSettings {
 
     fn audited(&self) -> Vec<String> {
         let defaults = self.defaults.iter().flat_map(|own| &own.rules).map(rules::option_text);
-        defaults.chain(self.prometheus.iter().map(|_| "a Prometheus server".to_owned())).collect()
+        let undo = (self.on_harm() == OnHarm::Undo).then(|| "a rollback undoes only the rollout".to_owned());
+        defaults.chain(self.prometheus.iter().map(|_| "a Prometheus server".to_owned())).chain(undo).collect()
     }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
@@ -135,6 +136,15 @@ impl Resource for GateSums {
     const MAX_BYTES: usize = 1 << 20;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
     const RETENTION_MS: Option<i64> = Some(DAY_MS);
+}
+
+impl Resource for RolloutBaseline {
+    const COLLECTION: &'static str = "rollout-baselines";
+    const LEVEL: u32 = crate::rollouts::COURSE_LEVEL;
+    const MAX_RECORDS: usize = 2_000;
+    const MAX_BYTES: usize = 1 << 20;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const RETENTION_MS: Option<i64> = Some(2 * DAY_MS);
 }
 
 impl State {

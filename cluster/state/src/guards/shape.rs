@@ -28,7 +28,8 @@ pub struct GuardShape {
     pub grown_ms: i64,
     /// From when data can be expected: since these variants, guardrails and owner have been in place.
     pub expected_ms: i64,
-    /// From when the gate sums: since these variants have been served, or a person last took over.
+    /// From when the gate sums: since these variants have been served, a person last took over, or a service
+    /// had a new version.
     pub since_ms: i64,
 }
 
@@ -141,6 +142,8 @@ impl State {
         shape.expected_ms =
             [shape.since_ms, created_ms, claimed_ms].into_iter().fold(shape.expected_ms, i64::max);
         let rollout = self.flag_record(environment, key).and_then(|record| record.rollout.as_ref());
+        let course = rollout.filter(|own| own.end_time.is_none()).and_then(|own| own.course.as_ref());
+        shape.since_ms = shape.since_ms.max(course.map_or(0, |own| own.evidence_ms));
         shape.grown_ms =
             shape.grown_ms.max(rollout.and_then(|own| own.stage_time.as_ref()).map_or(0, unix_ms));
         shape

@@ -128,6 +128,14 @@ impl Watches {
         self.by_metric.contains_key(&(true, metric.to_owned()))
     }
 
+    /// Whether the metric's outcomes are guarded as failures, and not as conversions or attempts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counts_failures(&self, metric: &str) -> bool {
+        let mut watches = self.by_metric.get(&(true, metric.to_owned())).into_iter().flatten();
+        watches.any(|watch| watch.rule.metric == metric && !watch.rule.higher_is_better())
+    }
+
     /// The watches of a metric, one for each choice of its events.
     #[must_use]
     pub fn of(&self, source: Source, metric: &str) -> Vec<Arc<Watch>> {

@@ -38,6 +38,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::GuardSettings>(),
     RecordKind::of::<featureops_proto::v1::ExperimentGuard>(),
     RecordKind::of::<featureops_proto::v1::GateSums>(),
+    RecordKind::of::<featureops_proto::v1::RolloutBaseline>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]
@@ -70,6 +71,10 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::learning::FREQUENT_KEYS,
     &crate::guards::series::LARGE_USERS,
     &crate::guards::series::ROUTES,
+    &crate::services::SERVICES,
+    &crate::services::SERVICE_DAYS,
+    &crate::services::EXCEPTIONS,
+    &crate::services::FAILED_TRACES,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

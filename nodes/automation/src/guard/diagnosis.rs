@@ -14,6 +14,8 @@ use featureops_proto::v1::{
     GuardAction, GuardArm, GuardReading, GuardRule, Incident, IncidentEvent, IncidentLog, IncidentSegment,
 };
 use featureops_proto::{ALARM_POLICY, Collection, Name, timestamp};
+use featureops_state::services::{EXCEPTIONS, FAILED_TRACES};
+use featureops_state::store::AggregateKind;
 use featureops_state::{State, guards, telemetry};
 
 use super::read::Window;
@@ -22,6 +24,9 @@ use super::routes::MAX_OTHER_FLAGS;
 use crate::learning::millis;
 
 const MAX_RELATED: usize = 12;
+const MAX_TRACES: usize = 3;
+/// The periods after a rollback for which recovery is checked closely, and at all.
+const RECOVERY_PERIODS: (i64, i64) = (60, 360);
 /// How long before the onset a change counts as related.
 const RELATED_MS: i64 = 30 * 60_000;
 
@@ -37,6 +42,22 @@ impl Side<'_> {
     /// Traffic in periods, counted from the first period with data.
     fn exposure(&self, first: i64) -> f64 {
         self.share * (self.periods.end() - first.max(*self.periods.start()) + 1) as f64
+    }
+
+    /// The period, last label and count of its points in an aggregate by flag and variant.
+    fn points<'s>(
+        &self,
+        state: &'s State,
+        window: &Window<'_>,
+        kind: &AggregateKind,
+    ) -> Vec<(i64, &'s str, f64)> {
+        let points = state
+            .aggregates(kind, &[window.environment, self.flag, self.variant], window.since_ms())
+            .into_iter();
+        let all = points.filter_map(|own| {
+            Some((own.start_ms / window.period_ms, own.labels.last()?.as_str(), *own.values.first()?))
+        });
+        all.filter(|(period, ..)| self.periods.contains(period)).collect()
     }
 }
 
@@ -88,17 +109,18 @@ fn segments(state: &State, window: &Window<'_>, rule: &GuardRule, sides: &Sides<
     found
 }
 
-fn logs(state: &State, window: &Window<'_>, sides: &Sides<'_>) -> Vec<IncidentLog> {
+/// The templates of a kind that grew: log lines or exceptions.
+fn grown(state: &State, window: &Window<'_>, kind: &AggregateKind, sides: &Sides<'_>) -> Vec<IncidentLog> {
     let (mut counts, mut first) = (BTreeMap::<String, [f64; 2]>::new(), i64::MAX);
     for (side, is_affected) in sides.iter().zip([false, true]) {
-        let points = state.log_points(&[window.environment, side.flag, side.variant], window.since_ms());
-        for point in points.iter().filter(|point| side.periods.contains(&(point.start_ms / window.period_ms)))
-        {
-            first = first.min(point.start_ms / window.period_ms);
-            let [reference, affected] = counts.entry(point.template.to_owned()).or_default();
-            *(if is_affected { affected } else { reference }) += point.count;
+        for (period, template, count) in side.points(state, window, kind) {
+            first = first.min(period);
+            let [reference, affected] = counts.entry(template.to_owned()).or_default();
+            *(if is_affected { affected } else { reference }) += count;
         }
     }
+    // Exceptions may be absent while all is well, so their first period does not tell when data began.
+    let first = if kind.name == EXCEPTIONS.name { window.first } else { first };
     diagnosis::grown_logs(counts, sides.each_ref().map(|side| side.exposure(first.min(*side.periods.end()))))
 }
 
@@ -268,14 +290,33 @@ fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut In
         periods,
         share: 1.0,
     });
-    (incident.segments, incident.logs) = (Vec::new(), Vec::new());
+    (incident.segments, incident.logs, incident.exceptions, incident.trace_ids) = Default::default();
     // Data that is not tagged with the flag can still be compared with the time before the onset.
     for sides in by_variant.iter().chain([&by_time]) {
         if let Some(rule) = rule.as_ref().filter(|_| incident.segments.is_empty()) {
             incident.segments = replica.read(|state| segments(state, window, rule, sides));
         }
         if incident.logs.is_empty() {
-            incident.logs = replica.read(|state| logs(state, window, sides));
+            incident.logs = replica.read(|state| grown(state, window, &telemetry::LOGS, sides));
+        }
+        if incident.exceptions.is_empty() {
+            incident.exceptions = replica.read(|state| grown(state, window, &EXCEPTIONS, sides));
+        }
+        // Failed traces say nothing about latency.
+        if incident.trace_ids.is_empty()
+            && rule.iter().any(|own| own.metric.ends_with(".error") && own.error_statuses.is_empty())
+        {
+            let [_, affected] = sides;
+            let newest = |state: &State| {
+                affected
+                    .points(state, window, &FAILED_TRACES)
+                    .iter()
+                    .rev()
+                    .take(MAX_TRACES)
+                    .map(|(_, id, _)| (*id).to_owned())
+                    .collect()
+            };
+            incident.trace_ids = replica.read(newest);
         }
     }
     let plan =
@@ -321,18 +362,25 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
         .filter(|last| last.action() > GuardAction::StepDown)
         .map(|last| millis(last.time) / period_ms);
     if let Some(ended) =
-        ended.filter(|ended| now - ended <= 4 * HORIZON && incident.recovery() != Recovery::Recovered)
+        ended.filter(|ended| now - ended <= RECOVERY_PERIODS.1 && incident.recovery() != Recovery::Recovered)
         && let Some(finding) = wording::leading(&incident.findings)
         && let Some(rule) = &finding.rule
     {
         let after = (ended + 1).max(window.complete() - HORIZON)..=window.complete();
+        let is_late = now - ended > RECOVERY_PERIODS.0;
+        window.first = if is_late { *after.start() } else { window.first };
         let (recovery, value) = diagnosis::recovery(
             &judged(&window, &incident.flag, finding, rule, ended).unwrap_or_default(),
             finding.expected,
             during,
             after,
         );
-        (incident.recovery, incident.value_after) = (recovery.into(), value);
+        // Each new value is a write to the log, so later only a large change counts.
+        let has_moved =
+            value.zip(incident.value_after).is_none_or(|(new, old)| (new - old).abs() > 0.25 * old.abs());
+        if !is_late || has_moved || recovery != incident.recovery() {
+            (incident.recovery, incident.value_after) = (recovery.into(), value);
+        }
     }
     text::describe(&mut incident);
     incident

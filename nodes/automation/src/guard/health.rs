@@ -181,7 +181,12 @@ pub(super) async fn save(core: &Core, plan: &GuardPlan, coverage: &[GuardCoverag
     let kinds =
         |all: &[GuardCoverage]| all.iter().map(|own| (own.rule.clone(), own.problem)).collect::<Vec<_>>();
     let is_waiting = |old: &GuardCoverage| {
-        coverage.iter().any(|new| new.rule == old.rule && new.problem() == Problem::Waiting)
+        // The gate may go back and forth between needing users and needing events. That is announced once.
+        let is_unproven =
+            |new: &GuardCoverage| old.problem() == Problem::Undecided && new.problem() == Problem::Unproven;
+        coverage
+            .iter()
+            .any(|new| (new.rule == old.rule && new.problem() == Problem::Waiting) || is_unproven(new))
     };
     let command = match core.replica.read(|state| state.stored::<GuardHealth>(environment, flag)) {
         None if problems.is_empty() => return Ok(()),

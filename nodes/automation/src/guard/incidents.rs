@@ -12,16 +12,16 @@ use featureops_guard::policy::HORIZON;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::incident::{Recovery, State as Phase};
 use featureops_proto::v1::{
-    Decision, GuardAction, GuardEvidence, GuardReading, Incident, IncidentAction, IncidentEvent,
+    Decision, GuardAction, GuardEvidence, GuardReading, GuardTurn, Incident, IncidentAction, IncidentEvent,
 };
 use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
-use featureops_state::guards::LEVEL;
+use featureops_state::guards::{GuardPlan, LEVEL};
 use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_state::store::{ABSENT, Stored, put_record, record_name};
 use tonic::Status;
 
-use super::{TASK, compute, diagnosis, reversals};
+use super::{TASK, compute, diagnosis, interruptions, reversals};
 use crate::learning::{millis, record_id};
 
 /// Onsets this many periods apart belong to one incident.
@@ -63,14 +63,16 @@ fn action_of(decision: &Decision) -> IncidentAction {
         time: decision.resolve_time.filter(|_| is_applied).or(decision.time),
         reason: decision.reason.chars().take(500).collect(),
         users_protected: decision.guard.as_ref().map_or(0, |guard| guard.users_protected),
+        turn: decision.guard.as_ref().map_or(0, |guard| guard.turn),
+        undo: decision.guard.as_ref().is_some_and(|guard| guard.undo),
     }
 }
 
-/// Whether a decision is only proposed, on evidence that compares no variants. Several flags then see the same cause.
+/// Whether a decision is a first step back, or only proposed, on evidence that compares no variants. Several flags then see the same cause.
 fn is_uncontrolled(decision: &Decision) -> bool {
     decision.guard.as_ref().is_some_and(|guard| {
         let is_total = guard.findings.first().is_some_and(|first| first.evidence() == GuardEvidence::Totals);
-        is_unattributed(guard) || (guard.needs_approval && is_total)
+        is_unattributed(guard) || guard.turn() == GuardTurn::StepBack || (guard.needs_approval && is_total)
     })
 }
 
@@ -200,7 +202,17 @@ pub async fn note_alert(core: &Core, environment: &str, description: String) {
 
 fn opens_incident(decision: &Decision) -> bool {
     decision.action() == Action::Trip
+        || interruptions::opens_incident(decision)
         || decision.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold)
+}
+
+/// The number of an open incident about a flag that was opened after a time.
+pub(super) fn open_about(state: &State, plan: &GuardPlan, since_ms: i64) -> Option<u64> {
+    let is_about = |own: &Stored<Incident>| {
+        (own.environment == plan.environment && own.create_ms > since_ms && own.value.state() == Phase::Open)
+            && [&own.value.flag, &own.value.detected_by].contains(&&plan.flag)
+    };
+    state.incidents_since(since_ms).find(is_about)?.id.parse().ok()
 }
 
 /// Log times up to which this node has read the decisions, and at which it next updates the open incidents.
@@ -225,6 +237,14 @@ async fn sweep(core: &Arc<Core>, progress: &mut Progress) -> Result<(), Status> 
         if let Some(stored) = core.replica.read(|state| with_decision(state, &name)) {
             Box::pin(update(core, stored)).await?;
         }
+    }
+    for own in core.replica.read(|state| interruptions::ended(state, progress.read_ms)) {
+        Box::pin(store::propose(
+            &core.replica,
+            TASK,
+            put_record(&own.environment, &own.id, &own.value, &own.etag),
+        ))
+        .await?;
     }
     progress.read_ms = now_ms;
     if now_ms >= progress.update_ms {

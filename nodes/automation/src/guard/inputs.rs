@@ -8,13 +8,14 @@ use featureops_guard::gather::Gathering;
 use featureops_guard::policy::HORIZON;
 use featureops_guard::protect::{self, Assessment};
 use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situation};
+use featureops_guard::totals::Comparison;
 use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AutonomyLevel, GuardAction, GuardArm, GuardBaseline, GuardHealth, GuardInputs, GuardRule,
 };
-use featureops_proto::v1::{Decision, GateSums, GuardReading};
+use featureops_proto::v1::{Decision, GateSums, GuardReading, RolloutBaseline};
 use featureops_state::guards::series::FROM_SPANS;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
 use featureops_state::learning::HOUR_MS;
@@ -22,7 +23,7 @@ use featureops_state::{State, rollouts};
 
 use super::read::Window;
 use super::reserved::Senders;
-use super::{forecasts, health};
+use super::{forecasts, health, incidents};
 use crate::learning::millis;
 
 /// A flag's newest decisions that are looked at.
@@ -181,7 +182,17 @@ fn evidence_of(
     rule: &GuardRule,
 ) -> (Vec<Evidence>, Observed) {
     let assemble = |senders: Senders| {
-        let (observed, is_current) = window.observe(&plan.flag, rule, shape.all_split, senders);
+        let (mut observed, mut is_current) = window.observe(&plan.flag, rule, shape.all_split, senders);
+        // A flag that is read only in jobs has no requests, so its jobs stand for them.
+        if situation.is_latest
+            && !(observed.split.has_events(i64::MIN) || observed.other.has_events(i64::MIN))
+        {
+            for job in window.observe_routes(&plan.flag, rule) {
+                observed.split.merge(&job.split, |variant| variant);
+                observed.other.merge(&job.other, |variant| variant);
+                is_current = true;
+            }
+        }
         let is_total_current = std::cell::Cell::new(is_current);
         let all = || {
             let (all, is_current) = window.observe(ALL_TRAFFIC, rule, false, senders);
@@ -216,6 +227,33 @@ pub struct Assessed {
     pub assessment: Assessment,
     /// What the gate's record should hold, if it is to be written.
     pub gate: Option<GateSums>,
+    /// The same for a rollout's baseline.
+    pub baseline: Option<RolloutBaseline>,
+}
+
+/// Whether `guard/4` decides. A rollout or an experiment that started below its feature level keeps its rules.
+fn is_latest(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> bool {
+    state.feature_level() >= rollouts::COURSE_LEVEL
+        && inputs.stage.as_ref().is_none_or(|stage| stage.course.is_some())
+        && state
+            .experiment_by_number(plan.experiment)
+            .is_none_or(|own| own.rules_version == state.rules_version())
+}
+
+/// Adds what keeps a rollout from going on, apart from its metrics.
+fn add_surroundings(window: &Window<'_>, plan: &GuardPlan, inputs: &mut GuardInputs) {
+    let Some((stage, course)) = inputs.stage.as_ref().and_then(|stage| Some((stage, stage.course.as_ref()?)))
+    else {
+        return;
+    };
+    let mut services = inputs.scope.iter().flat_map(|scope| &scope.services);
+    let new = services
+        .find_map(|service| Some((service.clone(), window.new_version(service, course.evidence_ms)?)));
+    let is_due = stage.due_ms <= inputs.log_time_ms;
+    let incident = is_due
+        .then(|| window.core.replica.read(|state| incidents::open_about(state, plan, course.overruled_ms)));
+    (inputs.new_service, inputs.new_version) = new.unwrap_or_default();
+    inputs.open_incident = incident.flatten().unwrap_or(0);
 }
 
 /// Data is not expected from before `resumed_ms`.
@@ -240,10 +278,18 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
         inputs.stage = state.rollout_stage(&plan.environment, &plan.flag);
         let next = state.guard_next_share(plan);
         let mut situation = situation(state, &window, plan, &shape, inputs.change_ms, next.is_some());
-        situation.is_rollout = inputs.stage.is_some();
+        (situation.is_rollout, situation.is_latest) =
+            (inputs.stage.is_some(), is_latest(state, plan, &inputs));
+        inputs.stage.iter().flat_map(|stage| &stage.course).for_each(|course| situation.follow(course));
         (shape, situation, next)
     });
-    inputs.version = if situation.is_legacy { 0 } else { protect::LATEST_VERSION };
+    inputs.version = match (situation.is_legacy, situation.is_latest) {
+        (true, _) => 0,
+        (false, false) => protect::LATEST_VERSION,
+        (false, true) => protect::COURSE_VERSION,
+    };
+    let stored = || Some(core.replica.read(|state| state.stored(&plan.environment, &plan.flag))?.value);
+    let mut totals = Comparison::new(&inputs, &situation, stored).filter(|_| !rules.is_empty());
     let stored = || Some(core.replica.read(|state| state.stored(&plan.environment, &plan.flag))?.value);
     let mut gathering = Gathering::new(&situation, next, shape.since_ms, stored);
     (inputs.grown_ms, inputs.reach_basis_points) = (shape.grown_ms, shape.reach_basis_points);
@@ -260,10 +306,13 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
         inputs.coverage.extend(coverage);
         for observed in std::iter::once(observed).chain(read.observe_routes(&plan.flag, rule)) {
             gathering.add(&mut inputs, &observed);
+            totals.iter_mut().for_each(|totals| totals.add(&observed));
         }
     }
     health::excuse(plan, &mut inputs.coverage);
     let gate = gathering.finish(&mut inputs, &rules);
+    let baseline = totals.and_then(|totals| totals.finish(&mut inputs, &rules, &window));
+    add_surroundings(&window, plan, &mut inputs);
     for coverage in
         inputs.coverage.iter_mut().filter(|own| matches!(own.problem(), Problem::NoData | Problem::Waiting))
     {
@@ -275,7 +324,8 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
         inputs.totals.iter().any(|totals| totals.rule == *rule)
             && rule.as_ref().is_some_and(|rule| featureops_guard::quantile_of(rule).is_none())
     };
-    let is_clean = situation.explained.iter().all(|periods| *periods.end() < window.first);
+    let is_clean =
+        inputs.scope.is_none() && situation.explained.iter().all(|periods| *periods.end() < window.first);
     baselines.retain(|baseline| is_clean && is_uncontrolled(&baseline.rule));
     inputs.baselines = baselines;
     let assessment = protect::assess(&inputs);
@@ -285,8 +335,8 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
         .filter(|(variant, _)| variant == ALL_TRAFFIC)
         .flat_map(|(_, verdict)| &verdict.harms);
     let Some(onset_ms) = shifts.map(|harm| millis(harm.reading.onset_time)).min() else {
-        return Assessed { inputs, assessment, gate };
+        return Assessed { inputs, assessment, gate, baseline };
     };
     inputs.concurrent_changes = concurrent_changes(core, plan, &inputs, onset_ms);
-    Assessed { assessment: protect::assess(&inputs), inputs, gate }
+    Assessed { assessment: protect::assess(&inputs), inputs, gate, baseline }
 }

@@ -8,15 +8,18 @@ mod forecasts;
 pub mod health;
 pub mod incidents;
 mod inputs;
+mod interruptions;
 pub mod outcomes;
 mod owner;
-mod queries;
+#[doc(hidden)]
+pub mod queries;
 mod read;
 mod reserved;
 mod reversals;
 #[doc(hidden)]
 pub mod rollout;
 mod routes;
+mod services;
 pub mod status;
 mod summing;
 

@@ -182,6 +182,13 @@ impl GuardQueue {
                         if let Reading::Value(value) =
                             metric.reader.read(source, event.value, &|name| nested(&event.attributes, name))
                         {
+                            // A guardrail's successes are reported as 0, also under an event of another name.
+                            let is_success = event.value == Some(0.0) && metric.reader.counts_any_event();
+                            let value = if is_success && routes.watches.counts_failures(&metric.key) {
+                                0.0
+                            } else {
+                                value
+                            };
                             selected.push(Outcome {
                                 metric: metric.key.clone(),
                                 value: Some(value),

@@ -16,6 +16,7 @@ use featureops_guard::protect;
 use featureops_proto::log::{Entry, OwnerStamp, SubmitDecision, entry};
 use featureops_proto::v1::{
     AutonomyLevel, Decision, GateSums, GuardBaseline, GuardCoverage, GuardOwner, GuardReading,
+    RolloutBaseline,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
@@ -75,6 +76,7 @@ struct Judgement {
     unsaved: Vec<(String, i64, f64)>,
     settled: Vec<(usize, bool)>,
     gate: Option<GateSums>,
+    baseline: Option<RolloutBaseline>,
 }
 
 /// A timed ramp's shares move every second, which is no news.
@@ -141,9 +143,9 @@ fn judge(
     let decisions = if !plan.active {
         Vec::new()
     } else if window.is_reserved() {
-        let inputs::Assessed { mut inputs, assessment, gate } =
+        let inputs::Assessed { mut inputs, assessment, gate, baseline } =
             inputs::assess(core, plan, baselines, resumed_ms);
-        (found.settled, found.gate) = (open.settle(&inputs), gate);
+        (found.settled, found.gate, found.baseline) = (open.settle(&inputs), gate, baseline);
         let latest_ms = inputs.change_ms.max(plan.reset_ms).max(inputs.grown_ms) + HORIZON * window.period_ms;
         let young_ms = window.now_ms - DECISION_PERIODS * window.period_ms;
         let is_left = |shift: &GuardReading| {
@@ -152,6 +154,8 @@ fn judge(
         };
         found.shifted.retain(|shift| !is_left(shift));
         found.shifted.extend(assessment.shared_breaches());
+        // A rollout's second comparison covers these, and its decisions open the incidents.
+        found.shifted.retain(|_| inputs.scope.is_none());
         let mut decisions = protect::decide(&inputs, &assessment);
         if !decisions.is_empty() {
             inputs::count_users(core, plan, &mut inputs);
@@ -167,7 +171,9 @@ fn judge(
         let repeats = |state: &State| {
             state.flag_decisions(&plan.environment, &plan.flag).any(|old| policy::repeats(decision, old))
         };
-        let is_authorized = decision.guard.as_ref().is_some_and(|guard| guard.release || guard.advance);
+        let is_authorized = decision.guard.as_ref().is_some_and(|guard| {
+            guard.release || guard.advance || (guard.turn != 0 && guard.breach.is_none())
+        });
         (plan.autonomy > AutonomyLevel::A0Off || is_authorized) && !core.replica.read(repeats)
     };
     let own = |decision| Decision { flag: flag.clone(), autonomy: plan.autonomy.into(), ..decision };
@@ -297,6 +303,10 @@ impl Owners {
         }
         if let Some(sums) = found.gate.take() {
             Box::pin(store::propose(&core.replica, TASK, put_record(&flag.0, &flag.1, &sums, ""))).await?;
+        }
+        if let Some(baseline) = found.baseline.take() {
+            Box::pin(store::propose(&core.replica, TASK, put_record(&flag.0, &flag.1, &baseline, "")))
+                .await?;
         }
         if !found.shifted.is_empty() {
             Box::pin(incidents::report_shift(core, flag, std::mem::take(&mut found.shifted))).await?;

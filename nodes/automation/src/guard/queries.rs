@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_actors::supervisor::{self, idle};
-use featureops_core::Core;
 use featureops_core::store::AggregateWriter;
+use featureops_core::{Core, refusal};
 use featureops_guard::{ALL_TRAFFIC, query};
 use featureops_proto::v1::guard_settings::Prometheus;
-use featureops_proto::v1::{GuardRule, GuardSettings};
+use featureops_proto::v1::{GuardRule, GuardSettings, Rollout};
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::guards::series::{self, OTHER, SUMS};
 use futures_util::{StreamExt as _, future, stream};
 use serde_json::Value;
+use tonic::Status;
 
 use crate::http;
 
@@ -23,6 +24,8 @@ const CONCURRENT_QUERIES: usize = 8;
 const MAX_REPLY_BYTES: usize = 1 << 20;
 /// A query gets half a period, within these bounds.
 const TIMEOUT_MS: (i64, i64) = (2_000, 10_000);
+/// For all queries of a rollout that is about to start.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Older samples are stale, unless two periods are longer.
 const MAX_AGE_MS: i64 = 120_000;
 
@@ -116,7 +119,11 @@ async fn fetch(server: &Prometheus, query: &str, max_age_ms: i64) -> Result<Valu
             return Err(NoValue::Several);
         }
     }
-    serde_json::from_slice(&body).ok().filter(|_| response.status().is_success()).ok_or(NoValue::Refused)
+    // The body of a bad request says what is wrong with the query.
+    let is_read = |reply: &Value| {
+        response.status().is_success() || reply.get("status").is_some_and(|own| own == "error")
+    };
+    serde_json::from_slice(&body).ok().filter(is_read).ok_or(NoValue::Refused)
 }
 
 async fn ask(server: &Prometheus, query: &str, max_age_ms: i64) -> Result<f64, NoValue> {
@@ -125,6 +132,41 @@ async fn ask(server: &Prometheus, query: &str, max_age_ms: i64) -> Result<f64, N
     // Older servers ignore `lookback_delta`, and repeat a sample for five minutes. The line break ends any comment.
     let (sampled, _) = number(&fetch(server, &format!("timestamp({query}\n)"), max_age_ms).await?)?;
     if 1e3 * (time - sampled) > max_age_ms as f64 { Err(NoValue::Stale) } else { Ok(value) }
+}
+
+/// Asks the queries of a rollout that is about to start. Returns a warning for each that has no value.
+///
+/// # Errors
+/// The server cannot parse one of them.
+pub async fn check(core: &Core, rollout: &Rollout) -> Result<Vec<String>, Status> {
+    let Ok((environment, flag)) = featureops_state::rollouts::parse_name(&rollout.name) else {
+        return Ok(Vec::new());
+    };
+    let Some(server) = core.replica.read(|state| state.guard_settings(environment).prometheus) else {
+        return Ok(Vec::new());
+    };
+    let (deadline, mut warnings) = (tokio::time::Instant::now() + CHECK_TIMEOUT, Vec::new());
+    for rule in rollout.guardrails.iter().filter(|rule| !rule.query.is_empty()) {
+        let query = query::filled(rule, flag, &rollout.control);
+        let reply = tokio::time::timeout_at(deadline, fetch(&server, &query, MAX_AGE_MS))
+            .await
+            .unwrap_or(Err(NoValue::Slow));
+        let text = |name: &str| reply.as_ref().ok().and_then(|own| own.get(name)?.as_str());
+        if text("errorType") == Some("bad_data") {
+            let cause: String = text("error").unwrap_or_default().chars().take(300).collect();
+            return Err(refusal::invalid(
+                "rollout.guardrails",
+                &rule.query,
+                format!("Prometheus cannot parse this query: {cause}"),
+            ));
+        }
+        let problem = reply.and_then(|own| number(&own)).err();
+        let hint = HINTS.into_iter().find(|(kind, _)| Some(*kind) == problem);
+        warnings.extend(hint.map(|(_, hint)| {
+            format!("{flag}: the query of {} has no value now, which holds the rollout: {hint}.", rule.metric)
+        }));
+    }
+    Ok(warnings)
 }
 
 /// A server's queries, each with the flags, series and variants that it is for.

@@ -1,12 +1,12 @@
 //! What a rollout waits for. Any node computes it from the same data as the flag's owner.
 
 use featureops_core::Core;
-use featureops_guard::{protect, text, wording};
+use featureops_guard::{course, gate, notice, protect, text, wording};
 use featureops_proto::timestamp;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::rollout_status::Wait;
-use featureops_proto::v1::{GuardAction, GuardStatus, Rollout, RolloutStatus};
+use featureops_proto::v1::{GuardAction, GuardInputs, GuardStatus, Rollout, RolloutStatus};
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_text::format::share_text;
@@ -23,15 +23,33 @@ const BY_HAND: &str = "To go on anyway, advance the rollout";
 fn for_person(rollout: &Rollout, plan: &GuardPlan) -> Option<String> {
     match rollout.state() {
         Phase::RolledBack => {
-            Some("After the fix, resume the flag. It starts again from the first stage".to_owned())
+            let cause = rollout.undone.as_ref().map(|own| format!("{}. ", own.reason)).unwrap_or_default();
+            Some(format!("{cause}After the fix, resume the flag. It starts again from the first stage"))
         }
         Phase::Paused => Some(format!("It is paused ({}). To go on, resume the rollout", rollout.note)),
+        _ if rollout.course.as_ref().is_some_and(course::is_suspect) => Some(format!(
+            "It is a suspect, because totals got worse during it twice: {}. To try again, resume the rollout",
+            rollout.course.iter().flat_map(|own| &own.breach).map(notice::doubt).collect::<String>()
+        )),
         _ if plan.progress.action() > GuardAction::Hold => Some(format!(
             "A guardrail has lowered its share, by decision {}. {BY_HAND}",
             plan.progress.last_decision
         )),
         _ => None,
     }
+}
+
+fn for_course(inputs: &GuardInputs) -> Option<Waiting> {
+    if let Some(check) = course::doubt(inputs) {
+        return Some((
+            Wait::Guardrail,
+            format!("It waits until its totals are normal: {}", notice::doubt(check)),
+            None,
+        ));
+    }
+    let is_last = inputs.stage.as_ref().is_some_and(|stage| stage.next_basis_points == 0);
+    let text = format!("It completes once incident {} is resolved", inputs.open_incident);
+    (is_last && inputs.open_incident != 0).then_some((Wait::Person, text, None))
 }
 
 fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Assessed) -> Option<Waiting> {
@@ -44,6 +62,13 @@ fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Ass
             None,
         ));
     }
+    if let Some(breach) =
+        inputs.stage.iter().flat_map(|stage| &stage.course).find_map(|own| own.breach.as_ref())
+    {
+        let text =
+            format!("It has stepped back, and tries again once this has passed: {}", notice::doubt(breach));
+        return Some((Wait::Guardrail, text, None));
+    }
     if let Some(harm) = protect::harm(assessment) {
         return Some((
             Wait::Guardrail,
@@ -53,14 +78,20 @@ fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Ass
     }
     let Some(obstacle) = protect::obstacle(inputs) else {
         let text = "It goes on once its guardrails show neither harm nor a rising trend";
-        return inputs
-            .progress
-            .as_ref()
-            .is_some_and(protect::is_held)
-            .then(|| (Wait::Guardrail, text.to_owned(), None));
+        let is_held = inputs.progress.as_ref().is_some_and(protect::is_held)
+            || (inputs.scope.is_some() && assessment.is_rising());
+        return for_course(inputs).or(is_held.then(|| (Wait::Guardrail, text.to_owned(), None)));
     };
     let problem = format!("{}. {BY_HAND}", text::problem(obstacle));
     Some(match obstacle.problem() {
+        Problem::Unproven if inputs.gate.first().is_some_and(gate::looks_gross) => {
+            let name = obstacle.rule.as_ref().map(wording::name).unwrap_or_default();
+            (
+                Wait::Evidence,
+                format!("The {name} may be grossly worse, and more data will tell: {}", obstacle.detail),
+                None,
+            )
+        }
         Problem::Unproven => {
             let name = obstacle.rule.as_ref().map(wording::name).unwrap_or_default();
             let periods = inputs.gate.first().and_then(|check| check.periods_needed);
@@ -78,12 +109,12 @@ fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Ass
     })
 }
 
-/// Why a rollout cannot go on by itself, as far as that is recorded. `None` also if it is rolled back.
+/// Why a rollout cannot go on by itself, as far as that is recorded. `None` also if its flag is tripped.
 #[must_use]
 pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
     let rollout = state
         .rollout(environment, flag)
-        .filter(|own| matches!(own.state(), Phase::Running | Phase::Paused))?;
+        .filter(|own| own.end_time.is_none() && (own.state() != Phase::RolledBack || own.undone.is_some()))?;
     let plan = state.guard_plan(environment, flag)?;
     for_person(&rollout, &plan).or_else(|| {
         let mut health = health::of_flag(state, &plan)?.value;
@@ -95,6 +126,10 @@ pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
 /// `None` if the rollout has ended.
 #[must_use]
 pub fn measure(core: &Core, environment: &str, flag: &str, rollout: &Rollout) -> Option<RolloutStatus> {
+    if rollout.undone.is_some() && rollout.end_time.is_none() {
+        let next_step = for_person(rollout, &GuardPlan::default())?;
+        return Some(RolloutStatus { wait: Wait::Person.into(), next_step, ..RolloutStatus::default() });
+    }
     let (plan, stage, frozen_ms, mut guard) = core.replica.read(|state| {
         let guard = status::describe(state, environment, flag).and_then(|own| own.status);
         Some((

@@ -193,6 +193,7 @@ pub(super) fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &m
         .replica
         .read(|state| health::name_users(state, (&plan.environment, &plan.flag), &mut inputs.coverage));
     status.gate = inputs.gate.iter().filter(|_| plan.active).take(MAX_CHECKS).cloned().collect();
+    status.totals = inputs.totals_checks.iter().filter(|_| plan.active).take(MAX_CHECKS).cloned().collect();
     status.readings = assessment.readings(&inputs);
     status.trends = featureops_guard::trend::trends(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
@@ -236,7 +237,7 @@ pub(super) fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &m
         format!("A proposal was rejected, so for an hour only twice this harm draws an action: {finding}.")
     }));
     status.coverage.clone_from(&inputs.coverage);
-    Assessed { inputs, assessment, gate: None }
+    Assessed { inputs, assessment, gate: None, baseline: None }
 }
 
 /// Adds the current readings.

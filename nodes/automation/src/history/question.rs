@@ -27,6 +27,7 @@ use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
+use prost_types::Timestamp;
 use tonic::Status;
 
 use super::{History, gaps, ledger, parts, unavailable};
@@ -211,22 +212,35 @@ fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, 
         refusal::not_found("name", &Name::format(name.environment, Collection::Holdouts, name.id))
     })?;
     let mut experiments = state.experiments(name.environment, "", usize::MAX);
-    // Other experiments divide accounts, which cannot be compared with users.
-    experiments.retain(|own| {
-        own.start_time.is_some()
-            && own.unit_attribute.is_empty()
-            && (holdout.everywhere || own.holdouts.iter().any(|id| id == name.id))
-    });
-    let start_ms = experiments.iter().filter_map(|own| own.start_time.as_ref().map(unix_ms)).min();
-    let start_ms = start_ms
-        .ok_or_else(|| unavailable(format!("no experiment has run with the holdout '{}' yet", name.id)))?;
+    // Nobody was held out of what ended before the holdout applied, and an experiment that ran then has earlier users.
+    let since_ms = holdout.everywhere_time.as_ref().map_or(0, unix_ms);
+    let is_named = |own: &Experiment| own.holdouts.iter().any(|id| id == name.id);
+    let applies_at = |own: &Experiment, time: Option<&Timestamp>| {
+        is_named(own) || (holdout.everywhere && time.is_none_or(|time| unix_ms(time) >= since_ms))
+    };
+    experiments.retain(|own| own.start_time.is_some() && applies_at(own, own.end_time.as_ref()));
     let mut subject = Subject::default();
     let ships = experiments.iter().filter(|own| !own.shipped_variant.is_empty() && !is_whole);
-    if let Some(shipped_ms) = ships.filter_map(|own| own.end_time.as_ref().map(unix_ms)).max() {
-        experiments.retain(|own| !own.shipped_variant.is_empty());
-        // Being held out has already changed the users' past.
-        (subject.shipped_ms, subject.has_earlier_phase) = (shipped_ms, true);
-    }
+    let cause = match ships.filter_map(|own| own.end_time.as_ref().map(unix_ms)).max() {
+        _ if experiments.is_empty() => format!("no experiment has run with the holdout '{}' yet", name.id),
+        Some(shipped_ms) => {
+            experiments.retain(|own| !own.shipped_variant.is_empty());
+            // Being held out has already changed the users' past.
+            (subject.shipped_ms, subject.has_earlier_phase) = (shipped_ms, true);
+            String::new()
+        }
+        None => {
+            // Until a ship, an experiment that divides accounts has no rows for single users.
+            experiments
+                .retain(|own| own.unit_attribute.is_empty() && applies_at(own, own.start_time.as_ref()));
+            format!(
+                "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
+                name.id
+            )
+        }
+    };
+    let start_ms = experiments.iter().filter_map(|own| own.start_time.as_ref().map(unix_ms)).min();
+    let start_ms = start_ms.ok_or_else(|| unavailable(cause))?;
     subject.experiments =
         experiments.iter().map(|own| id_of(&own.name, Collection::Experiments).to_owned()).collect();
     (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());

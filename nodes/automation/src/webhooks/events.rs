@@ -6,8 +6,8 @@ use std::sync::Arc;
 use featureops_core::{Core, offload, store};
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::{
-    AuditRecord, Campaign, Decision, Guard, GuardHealth, Incident, Webhook, WebhookCursor, WebhookEvent,
-    incident, schedule,
+    AuditRecord, Campaign, Decision, Guard, GuardHealth, GuardTurn, Incident, Webhook, WebhookCursor,
+    WebhookEvent, incident, schedule,
 };
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
@@ -58,6 +58,12 @@ pub const ROLLOUT_TYPES: &[&str] = &[
     "incident.updated",
     "rollout.cancelled",
     "rollout.completed",
+    "rollout.overdue",
+    "rollout.paused",
+    "rollout.restarted",
+    "rollout.resumed",
+    "rollout.retried",
+    "rollout.stepped_back",
 ];
 /// The autopilot ended an experiment and kept control.
 #[doc(hidden)]
@@ -90,6 +96,13 @@ fn number(decision: &Decision) -> u64 {
 
 fn applied_type(decision: &Decision) -> &'static str {
     let advance = decision.guard.as_ref().filter(|guard| guard.advance);
+    match decision.guard.as_ref().map(|guard| guard.turn()).unwrap_or_default() {
+        GuardTurn::StepBack | GuardTurn::Suspect => return "rollout.stepped_back",
+        GuardTurn::Retry => return "rollout.retried",
+        GuardTurn::Restart => return "rollout.restarted",
+        GuardTurn::Overdue => return "rollout.overdue",
+        GuardTurn::Unspecified => {}
+    }
     match decision.action() {
         _ if advance.is_some_and(|guard| guard.rules_before.is_empty()) => "rollout.completed",
         _ if advance.is_some() => "rollout.stage",
@@ -131,6 +144,12 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
             let event_type =
                 if detail.starts_with("complete:") { "rollout.completed" } else { "rollout.stage" };
             (event_type, id.to_owned(), format!("The rollout of {id} is now {detail}."))
+        }
+        "rollout.pause" => {
+            ("rollout.paused", id.to_owned(), format!("The rollout of {id} is paused: {detail}."))
+        }
+        "rollout.resume" => {
+            ("rollout.resumed", id.to_owned(), format!("The rollout of {id} goes on: {detail}."))
         }
         "rollout.cancel" => {
             ("rollout.cancelled", id.to_owned(), format!("The rollout of {id} has ended: {detail}."))

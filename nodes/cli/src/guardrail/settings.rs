@@ -9,6 +9,7 @@ use featureops_state::guards::rules::option_text;
 use super::{RuleArg, parse_rule};
 use crate::failure::Failure;
 use crate::page::Tone;
+use crate::rollout::OnHarmArg;
 use crate::session::{Session, WriteArgs, rehearsed};
 
 #[derive(Debug, Args)]
@@ -27,6 +28,9 @@ pub struct DefaultsArgs {
     /// Go back to the errors, latency and p99 of the requests that the environment reports.
     #[arg(long, conflicts_with = "metric")]
     reset: bool,
+    /// What a rollback does in rollouts that do not choose.
+    #[arg(long, value_name = "WHAT")]
+    on_harm: Option<OnHarmArg>,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -86,7 +90,12 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
         );
     }
     let defaults = (args.reset || !rules.is_empty()).then_some(Defaults { rules });
-    let settings = set(session, GuardSettings { defaults, ..Default::default() }, &args.write).await?;
+    let settings = set(
+        session,
+        GuardSettings { defaults, on_harm: OnHarmArg::number(args.on_harm), ..Default::default() },
+        &args.write,
+    )
+    .await?;
     session.show(&settings, |page| {
         let environment = &session.settings.environment;
         let (heading, rules) = match &settings.defaults {
@@ -96,6 +105,9 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
         };
         page.line(Tone::Plain, heading);
         rules.iter().for_each(|rule| page.line(Tone::Plain, format!("  {}", option_text(rule))));
+        if settings.on_harm() == v1::OnHarm::Undo {
+            page.line(Tone::Plain, "A rollback undoes only the rollout, unless that says otherwise.");
+        }
         rehearsed(page, &args.write);
     })
 }

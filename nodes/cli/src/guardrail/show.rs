@@ -10,8 +10,7 @@ use crate::page::{Cell, Page, Tone};
 
 pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
     let row = |reading: &v1::GuardReading| {
-        let rule = reading.rule.clone().unwrap_or_default();
-        let amount = |value: f64| featureops_guard::wording::amount(&rule, value);
+        let amount = |value: f64| featureops_guard::wording::reading_amount(reading, value);
         vec![
             Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default()),
             Cell::new(if reading.variant.is_empty() { "all traffic" } else { &reading.variant }),

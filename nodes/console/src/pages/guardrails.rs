@@ -45,7 +45,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         ]
     });
     Ok(html! {
-        @if let Some(status) = &guard.status { (current(cx, status)) (trends(status)) }
+        @if let Some(status) = &guard.status { (current(cx, status)) (trends(status.trends.iter())) }
         (card("Guardrails", html! {
             (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("This flag has no guardrails of its own", "Add a metric such as errors or latency before you roll out.")))
             @if cx.may(Role::Operate) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
@@ -123,26 +123,23 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
     )
 }
 
-fn trends(status: &v1::GuardStatus) -> Markup {
+pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
     let chart = |trend: &v1::GuardTrend| {
         let rule = trend.rule.clone().unwrap_or_default();
         let (detail, unit) = match rule.statistic.as_str() {
             statistic if statistic.starts_with('p') => (": share of the tolerated harm", chart::Unit::Rate),
             _ => ("", unit_of(&rule)),
         };
-        let points = |value: fn(&v1::guard_trend::Point) -> Option<f64>| {
-            trend
-                .points
-                .iter()
-                .filter_map(|point| Some((point.time?.seconds, value(point)?)))
-                .collect::<Vec<_>>()
+        let points = |all: &[v1::guard_trend::Point], value: fn(&v1::guard_trend::Point) -> Option<f64>| {
+            all.iter().filter_map(|point| Some((point.time?.seconds, value(point)?))).collect::<Vec<_>>()
         };
         let mut lines = chart::Chart::of(unit);
         let variant = if trend.variant.is_empty() { "All traffic" } else { &trend.variant };
         for (name, points) in [
-            ("Expected", points(|own| own.expected)),
-            (variant, points(|own| own.value)),
-            ("Limit", points(|own| own.limit)),
+            ("Control", points(&trend.points, |own| own.expected)),
+            (variant, points(&trend.points, |own| own.value)),
+            ("Limit", [&trend.forecast, &trend.points].map(|all| points(all, |own| own.limit)).concat()),
+            ("Forecast", points(&trend.forecast, |own| own.value)),
         ] {
             if !points.is_empty() {
                 lines.line(name, points);
@@ -153,13 +150,13 @@ fn trends(status: &v1::GuardStatus) -> Markup {
             "It appears after the first full minute of events.",
         )
     };
-    html! { @if !status.trends.is_empty() { div.columns { @for trend in &status.trends { (chart(trend)) } } } }
+    let charts: Vec<Markup> = all.map(chart).collect();
+    html! { @if !charts.is_empty() { div.columns { @for chart in &charts { (chart) } } } }
 }
 
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
     let rows = readings.iter().map(|reading| {
-        let rule = reading.rule.clone().unwrap_or_default();
-        let format = |value: f64| wording::amount(&rule, value);
+        let format = |value: f64| wording::reading_amount(reading, value);
         row![
             reading.rule.as_ref().map(rule_name).unwrap_or_default(),
             if reading.variant.is_empty() { "All traffic" } else { &reading.variant },

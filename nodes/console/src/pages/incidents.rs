@@ -49,6 +49,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
     }
     let title = if incident.flag.is_empty() {
         "No flag stands out as the cause".to_owned()
+    } else if incident.actions.last().is_some_and(|last| last.turn != 0) {
+        format!("During the rollout of {}", incident.flag)
     } else {
         format!("Attributed to {}", incident.flag)
     };
@@ -116,8 +118,10 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
         let name = html! { @for (attribute, value) in &segment.attributes { (ui::chip(&format!("{attribute} = {value}"))) " " } };
         row![name, text::number(segment.actual), text::number(segment.expected)]
     });
-    let logs = incident.logs.iter().map(|log| {
-        row![html! { code { (log.template) } }, text::number(log.count), text::number(log.expected)]
+    let [logs, exceptions] = [&incident.logs, &incident.exceptions].map(|all| {
+        all.iter().map(|own| {
+            row![html! { code { (own.template) } }, text::number(own.count), text::number(own.expected)]
+        })
     });
     card(
         "Root cause",
@@ -127,11 +131,13 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
                 (fact("Variant", ui::chip(&incident.variant)))
                 @if incident.users_protected > 0 { (fact("Users protected", text::count(incident.users_protected))) }
                 @if incident.recovery != 0 { (fact("Recovery", ui::state(incident.recovery().as_str_name()))) }
+                @if !incident.trace_ids.is_empty() { (fact("Failed traces", html! { @for id in &incident.trace_ids { (ui::chip(id)) " " } })) }
                 (fact("Other metrics that shifted", incident.shifted_metrics.join(", ")))
             }
             (guardrails::readings(cx, &incident.findings))
             (table(&["Suspected flag", "Variant", "Probability"], suspects, ""))
             (table(&["Affected segment", "#Observed", "#Expected"], segments, ""))
+            (table(&["Exception", "#Observed", "#Expected"], exceptions, ""))
             (table(&["Log message", "#Observed", "#Expected"], logs, ""))
         },
     )

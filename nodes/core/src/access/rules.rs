@@ -191,6 +191,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[
             ("StartRollout", edit(Names(&["rollout.name"]), ByName)),
             ("GetRollout", view(Names(&["name"]), ByName)),
+            ("ListRollouts", view(Names(&["parent"]), Flags::Left)),
             ("ChangeRollout", rule(&[Edit, Operate, Agent], Names(&["name"]), ByName)),
         ],
     ),

@@ -123,7 +123,7 @@ pub fn status(flag: &Flag, now_ms: i64) -> FlagStatus {
         () if flag.trip.is_some() => return plain(Kind::RolledBack),
         () if flag.disabled => return plain(Kind::Off),
         () if flag.allocation.is_some() => return plain(Kind::InExperiment),
-        () if flag.rollout_basis_points.is_some() => {
+        () if flag.rollout_basis_points.is_some() && !flag.rollout_undone => {
             return FlagStatus { kind: Kind::RollingOut.into(), basis_points: flag.rollout_basis_points() };
         }
         () if !flag.targeting.is_empty() => return plain(Kind::Targeted),

@@ -286,7 +286,7 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     }
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
-    let (mut record, mut environment) = (ChangeRecord::default(), None);
+    let (mut record, mut environment, mut warnings) = (ChangeRecord::default(), None, Vec::new());
     check_rights_last(&state, &caller.principal, given.apply_time.as_ref(), "change.apply_time")?;
     for Expanded { operation, end } in &expand(caller, &state, &given)? {
         let mut step = authorize(caller, operation)?;
@@ -303,6 +303,7 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
             Operation::StartRollout(start) => {
                 let (after, _) = rehearsed(caller, &state, &record.steps)?;
                 let command = rollout::start_command(&after, required(start.rollout.as_ref(), "rollout")?)?;
+                warnings.extend(Box::pin(rollout::check_queries(&caller.host, &command)).await?);
                 Entry { command: Some(command), ..Entry::default() }
             }
             Operation::SetFlag(set) if environment.is_some() && uses_shared_rules(set) => {
@@ -356,6 +357,7 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     let (mut record, drafts) =
         caller.host.beside(move || reviewed(&owned, &state, record, request)).await??;
     if let Some(review) = record.request.as_mut().and_then(|request| request.review.as_mut()) {
+        review.warnings.extend(warnings);
         Box::pin(evidence::add_readings(caller, review, drafts)).await;
     }
     Ok(record)
@@ -397,7 +399,7 @@ fn reviewed(
     }
     request.needs_approval = request.request_approval
         || request.apply_time.is_some() && before.requires_approval(&caller.environment)
-        || commands.iter().any(|command| before.needs_approval(command));
+        || commands.iter().any(|command| before.needs_approval_for(&caller.principal, command));
     let is_end = |step: &&change_record::Step| step.schedule.as_ref().is_some_and(|own| own.time.is_some());
     let ends: Vec<Schedule> =
         record.steps.iter().filter(is_end).filter_map(|step| step.schedule.clone()).collect();

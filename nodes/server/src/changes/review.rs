@@ -9,8 +9,8 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
-    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, Rollout,
-    Rule, Schedule, schedule,
+    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, OnHarm,
+    Rollout, Rule, Schedule, schedule,
 };
 use featureops_state::store::Resource as _;
 use featureops_state::{Shards, State};
@@ -120,7 +120,7 @@ pub fn of(
         );
         if let Some(end) = &end {
             add_audiences(&mut review, key, &old, end);
-            review.warnings.extend(rollout_warnings(environment, after, end));
+            review.warnings.extend(rollout_warnings(environment, (before, after), end));
         } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag { trip: None, ..flag.clone() });
             add_audiences(&mut review, key, &old, &new);
@@ -148,7 +148,7 @@ pub fn of(
 }
 
 /// What keeps a new rollout from reaching its whole audience, or from protecting it.
-fn rollout_warnings(environment: &str, state: &State, flag: &Flag) -> Vec<String> {
+fn rollout_warnings(environment: &str, (before, state): (&State, &State), flag: &Flag) -> Vec<String> {
     let key = key_of(&flag.name);
     let (rollout, plan) = (
         state.rollout(environment, key).unwrap_or_default(),
@@ -166,6 +166,23 @@ fn rollout_warnings(environment: &str, state: &State, flag: &Flag) -> Vec<String
     if !plan.rules.is_empty() && plan.autonomy < AutonomyLevel::A3Guarded {
         warnings.push(format!(
             "{key}: its protection level is below A3, so its guardrails cannot roll it back by themselves."
+        ));
+    }
+    let is_served = before.flag(environment, key).is_some_and(|own| !own.disabled);
+    let mut lost = before
+        .guard_plan(environment, key)
+        .filter(|_| is_served)
+        .map(|own| before.guard_shape(&own).served)
+        .unwrap_or_default();
+    lost.retain(|variant| variant != flag.safe_variant());
+    if !(plan.rules.is_empty() || lost.is_empty())
+        && rollout.course.is_some()
+        && rollout.on_harm() != OnHarm::Undo
+    {
+        warnings.push(format!(
+            "{key}: a rollback would give everyone {}, also the users who get {} now. With --on-harm undo, it undoes only this rollout.",
+            flag.safe_variant(),
+            lost.join(" or ")
         ));
     }
     warnings
@@ -576,6 +593,9 @@ fn guardrails(rules: &[GuardRule]) -> String {
 fn describe_rollout(rollout: &Rollout) -> String {
     let guarded = match guardrails(&rollout.guardrails) {
         text if text.is_empty() => "with no guardrails of its own".to_owned(),
+        text if rollout.on_harm() == OnHarm::Undo => {
+            format!("guarded by {text}, whose rollback undoes only the rollout")
+        }
         text => format!("guarded by {text}"),
     };
     let stages = featureops_text::internal::review::stages(&rollout.stages);

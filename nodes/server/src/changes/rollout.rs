@@ -1,7 +1,9 @@
 //! Fills in a rollout's defaults, and works out the flag at its first stage.
 
+use featureops_automation::guard::{defaults, queries};
+use featureops_core::Core;
 use featureops_core::definition::{self, covers, keep_buckets};
-use featureops_guard::suggest::with_defaults;
+use featureops_guard::suggest::{refusals, with_defaults};
 use featureops_proto::internal::flag::on_variant;
 use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::edit_flag_request::Share;
@@ -19,7 +21,6 @@ use tonic::Status;
 
 use super::edit;
 use super::share::{ALL, same_conditions};
-use crate::guard::defaults;
 use crate::refusal;
 
 /// The telemetry periods of a stage, and of one that only time can vouch for: the last, or any without guardrails.
@@ -55,10 +56,11 @@ fn guardrails(
         .pinned_guard(environment, "", Guard { rules: given.guardrails.clone(), ..Guard::default() })
         .rules;
     let wants_defaults = !(given.by_time || given.no_default_guardrails);
-    let rules = with_defaults(
-        chosen,
-        if wants_defaults { defaults::effective(state, environment) } else { Vec::new() },
-    );
+    let mut defaults = if wants_defaults { defaults::effective(state, environment) } else { Vec::new() };
+    if state.feature_level() >= rollouts::COURSE_LEVEL {
+        defaults.extend(refusals(&defaults));
+    }
+    let rules = with_defaults(chosen, defaults);
     let is_guarded = !rules.is_empty() || state.stored::<Guard>(environment, flag).is_some();
     if !(is_guarded || given.by_time) {
         let cause = if wants_defaults {
@@ -151,6 +153,19 @@ pub fn start_command(state: &State, given: &Rollout) -> Result<Command, Status> 
     })
 }
 
+/// Warnings about the queries of a rollout that a command starts.
+///
+/// # Errors
+/// One of them cannot be parsed.
+pub async fn check_queries(core: &Core, command: &Command) -> Result<Vec<String>, Status> {
+    match command {
+        Command::StartRollout(log::StartRollout { rollout: Some(rollout), .. }) => {
+            queries::check(core, rollout).await
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
 fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) -> Result<Command, Status> {
     let (name, held) = (Name::format(environment, Collection::Flags, key), state.flag(environment, key));
     let at = |basis_points: u32| {
@@ -217,6 +232,8 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
         attribute: split.attribute.clone(),
         by_time: given.by_time,
         no_default_guardrails: given.no_default_guardrails,
+        on_harm: if given.on_harm == 0 { state.guard_settings(environment).on_harm } else { given.on_harm },
+        deadline_seconds: given.deadline_seconds,
         rule: id,
         start_basis_points: present,
         variant,

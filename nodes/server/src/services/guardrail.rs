@@ -108,6 +108,16 @@ impl GuardrailService for Guardrails {
             }
             value.prometheus = Some(server).filter(|server| !server.url.is_empty());
         }
+        if given.on_harm != 0 {
+            if self.0.replica.read(State::feature_level) < featureops_state::rollouts::COURSE_LEVEL {
+                let message = "a default for rollbacks needs feature level 7; see 'featureops upgrade plan'";
+                return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message.to_owned()));
+            }
+            let known = featureops_proto::v1::OnHarm::try_from(given.on_harm);
+            value.on_harm = known
+                .map_err(|_| refusal::invalid("settings.on_harm", given.on_harm, "use TRIP or UNDO"))?
+                .into();
+        }
         if let Some(mut own) = given.defaults {
             own.rules = self.0.replica.read(|state| pinned(state, environment, own.rules));
             value.defaults = Some(own).filter(|own| !own.rules.is_empty());

@@ -3,16 +3,23 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::rollout_service_server::RolloutService;
+use featureops_core::access::grant::granted;
 use featureops_core::offload;
 use featureops_core::replication::freshness;
+use featureops_proto::environment_of;
 use featureops_proto::log::{self, entry::Command};
-use featureops_proto::v1::{ChangeRolloutRequest, GetRolloutRequest, Rollout, StartRolloutRequest};
+use featureops_proto::v1::{
+    ChangeRolloutRequest, GetRolloutRequest, ListRolloutsRequest, ListRolloutsResponse, Rollout,
+    StartRolloutRequest,
+};
 use featureops_state::rollouts;
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use crate::changes::rollout::start_command;
+use crate::changes::rollout::{check_queries, start_command};
 use crate::host::{Host, Write};
 use crate::refusal;
+use crate::services::page::Page;
 use crate::services::required;
 use crate::services::sent::sent;
 
@@ -40,6 +47,7 @@ impl RolloutService for Rollouts {
         // The flag or a metric may just have been written on another node.
         Box::pin(freshness::publish(&self.0)).await.ok();
         let command = start_command(&self.0.replica.copy(), given)?;
+        Box::pin(check_queries(&self.0, &command)).await?;
         let write = Write {
             from: &from,
             request_id: &request.request_id,
@@ -61,6 +69,27 @@ impl RolloutService for Rollouts {
             })
         });
         measured.await.map(Response::new)
+    }
+
+    async fn list_rollouts(
+        &self,
+        request: Request<ListRolloutsRequest>,
+    ) -> Result<Response<ListRolloutsResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let page = Page::of(request.page_size, &request.page_token, &["rollouts", environment])?;
+        let (found, next_page_token) = self.0.replica.read(|state| {
+            let flags = state.environment_flags(environment).map(|own| &own.flag);
+            let flags = flags.filter(|flag| {
+                **flag > page.after && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
+            });
+            let all = flags.filter_map(|flag| Some((state.rollout(environment, flag)?, flag)));
+            let shown = all.filter(|(own, _)| request.show_ended || own.end_time.is_none());
+            let (found, token) =
+                page.cut_by(shown, |(_, flag)| (*flag).clone(), |(own, _)| own.encoded_len());
+            (found.into_iter().map(|(own, _)| own).collect(), token)
+        });
+        Ok(Response::new(ListRolloutsResponse { rollouts: found, next_page_token }))
     }
 
     async fn change_rollout(

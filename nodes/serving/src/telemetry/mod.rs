@@ -13,7 +13,7 @@ use featureops_cluster::environment::Entropy;
 use featureops_core::store::AggregateWriter;
 use featureops_state::State;
 use featureops_state::telemetry::TOTALS;
-use featureops_telemetry::{Collector, DETAILED_KINDS, GUARDED_KINDS, KINDS, Measurement};
+use featureops_telemetry::{Collector, DETAILED_KINDS, GUARDED_KINDS, KINDS, Measurement, SERVICE_KINDS};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::host::Host;
@@ -29,14 +29,14 @@ pub struct Telemetry {
     collector: Collector,
     /// Requests are decoded one at a time, so telemetry takes at most one core.
     decoder: Arc<Semaphore>,
-    /// For the guarded kinds, the others, and the detailed ones.
+    /// For the guarded kinds, the others, those of services, and the detailed ones.
     writers: Mutex<Vec<AggregateWriter>>,
     warned_minute: AtomicI64,
 }
 
 impl Telemetry {
     pub fn new(node: u64, entropy: &dyn Entropy) -> Self {
-        let kinds = GUARDED_KINDS.into_iter().chain(KINDS).chain(DETAILED_KINDS);
+        let kinds = GUARDED_KINDS.into_iter().chain(KINDS).chain(SERVICE_KINDS).chain(DETAILED_KINDS);
         Self {
             collector: Collector::default(),
             decoder: Arc::new(Semaphore::new(1)),
@@ -63,8 +63,14 @@ async fn send(host: &Host, with_details: bool) {
     let (collector, mut lost) = (&host.telemetry.collector, 0_usize);
     let has_details = host.replica.read(State::feature_level) >= featureops_state::rollouts::LEVEL;
     let details = with_details.then(|| collector.drain_detailed()).filter(|_| has_details);
-    let all =
-        collector.drain_guarded().into_iter().chain(collector.drain()).chain(details.into_iter().flatten());
+    let has_services = host.replica.read(State::feature_level) >= featureops_state::rollouts::COURSE_LEVEL;
+    let services = Some(collector.drain_services()).filter(|_| has_services).unwrap_or_default();
+    let all = collector
+        .drain_guarded()
+        .into_iter()
+        .chain(collector.drain())
+        .chain(services)
+        .chain(details.into_iter().flatten());
     for (writer, points) in writers.iter_mut().zip(all) {
         for point in points {
             let environment = point.labels.first().cloned().unwrap_or_default();

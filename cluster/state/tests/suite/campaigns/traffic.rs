@@ -294,3 +294,17 @@ fn the_holdout_keeps_its_users_while_others_are_randomized_afresh() {
         assert!((0.18..0.24).contains(&shared), "{shared}");
     }
 }
+
+#[test]
+fn a_round_drops_a_worse_idea_and_keeps_a_better_one() {
+    for seed in 0..count(4, 40) {
+        let (is_better, size) = (seed % 2 == 0, 0.3 + 0.2 * Chance::from_seed(!seed).unit());
+        let idea = Buys::After(0.06 * if is_better { 1.0 + size } else { 1.0 - size }, 0.2);
+        let mut run =
+            Run::new(seed, Product { window_days: 1, original: Buys::After(0.06, 0.2), idea, ..SHOP });
+        run.run_until(6);
+        let drops_idea = |own: &v1::Decision| own.reason.split(", ").any(|step| step == "drop idea");
+        let has_dropped = run.site.0.state.environment_decisions("production").any(drops_idea);
+        assert_eq!(has_dropped, !is_better, "seed {seed}");
+    }
+}

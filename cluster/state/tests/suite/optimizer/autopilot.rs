@@ -207,3 +207,35 @@ fn the_autopilot_ends_an_experiment_whose_last_look_finds_no_winner() {
     assert_eq!((shop.trial.experiment().state(), shop.trial.hour / 24), (Phase::Stopped, 10));
     assert_eq!(shop.last_decision().reason, "the last look found no winner");
 }
+
+#[test]
+fn a_dropped_treatment_returns_when_the_leader_falls_behind_it() {
+    let setup = Setup { autonomy: AutonomyLevel::A4Bounded, ..autopilot(3) };
+    let mut shop = Shop::new(setup, &[(100, 0), (140, 0), (112, 0)]);
+    shop.run_until(16, |_| ());
+    assert_eq!(weights(&shop.trial)[2], 0);
+    shop.responses[1] = (20, 0);
+    let mut has_returned = false;
+    shop.run_until(35, |trial| {
+        has_returned |= trial.decisions().any(|own| own.reason.contains("restore third"))
+    });
+    assert!(has_returned && weights(&shop.trial)[2] > 0, "{:?}", weights(&shop.trial));
+}
+
+#[test]
+fn a_variant_that_a_person_takes_out_during_a_trip_stays_out() {
+    let mut shop = Shop::new(autopilot(3), &[(100, 0); 3]);
+    shop.run_until(2, |_| ());
+    let name = "environments/production/flags/e".to_owned();
+    shop.trial.driver.done(Command::TripFlag(log::TripFlag { name, ..Default::default() }));
+    let weights_basis_points = vec![5_000, 0, 5_000];
+    shop.trial.driver.done(Command::SetAllocation(log::SetAllocation {
+        name: NAME.to_owned(),
+        weights_basis_points,
+        ..Default::default()
+    }));
+    shop.trial.trip_and_resume();
+    shop.trial.fail_over();
+    shop.run_until(12, |trial| assert_eq!(weights(trial)[1], 0));
+    assert!(shop.trial.is_running());
+}

@@ -6,13 +6,17 @@ use v1::change_rollout_request::Action;
 use v1::rollout::State;
 
 use super::{change, release};
-use crate::pages::metrics;
 use crate::pages::prelude::*;
+use crate::pages::{guardrails, metrics};
 
 /// Of the gate's checks, which come with those that have not passed first.
 const CHECKS_MAX: usize = 4;
 
-const FIELDS: [&str; 6] = [
+/// Of the guardrails' charts. The Guardrails tab has the others.
+const CHARTS_MAX: usize = 2;
+
+const FIELDS: [&str; 7] = [
+    "rollout_on_harm",
     "rollout_variant",
     "rollout_stages",
     "rollout_guardrail",
@@ -53,6 +57,9 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             (release::variant_field(cx, flag, "rollout_variant"))
         }
         (release::audience_fields(cx, "rollout_audience", "rollout_by"))
+        @if cx.caller.feature_level >= 7 {
+            (cx.field("rollout_on_harm", "If it does harm").select([("undo", "Undo only this rollout"), ("trip", "Give everyone the safe variant")]))
+        }
         (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))
         (change::reason(cx))
         @if cx.action() == "rollout-start" { (ui::field_error(cx.unplaced_error("rollout_"))) }
@@ -60,11 +67,19 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     }))
 }
 
+fn is_stepped_back(rollout: &v1::Rollout) -> bool {
+    rollout.course.as_ref().is_some_and(|course| course.breach.is_some())
+}
+
 pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
     let button = |action: &str, label: &str| cx.post(submit(action, label, ""));
     html! { @if cx.may(Role::Edit) || cx.may(Role::Operate) { div.actions {
         @if rollout.state() == State::Running { (button("rollout-pause", "Pause rollout")) }
-        @if rollout.state() == State::Paused { (button("rollout-resume", "Resume rollout")) }
+        @if rollout.state() == State::Paused || (rollout.state() == State::Running && is_stepped_back(rollout)) { (button("rollout-resume", "Resume rollout")) }
+        @if rollout.undone.is_some() && cx.may(Role::Operate) { (cx.confirm("resume", "Resume", "primary", html! {
+            p { "The rollout starts again from its first stage." }
+            (cx.field("reason", "Reason").required())
+        })) }
         @if rollout.state() != State::RolledBack { (cx.confirm("rollout-advance", "Advance", "", html! {
             (hidden("seen", &rollout.basis_points.to_string()))
             p { "The next stage starts now, whatever the evidence." }
@@ -115,6 +130,8 @@ pub fn progress(rollout: &v1::Rollout) -> Markup {
         };
         let verdict = if check.passed {
             ui::badge(Tone::Good, "No gross harm")
+        } else if check.harmful {
+            ui::badge(Tone::Bad, "Gross harm")
         } else {
             ui::badge(Tone::Neutral, "Needs more data")
         };
@@ -148,13 +165,13 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                     "Rollout of " (ui::chip(&rollout.variant))
                     @if !rollout.conditions.is_empty() { " where " (words::conditions(&rollout.conditions)) }
                 }
-                (ui::state(rollout.state().as_str_name()))
+                @if is_stepped_back(&rollout) && rollout.state() == State::Running { (ui::badge(Tone::Warning, "Stepped back")) } @else { (ui::state(rollout.state().as_str_name())) }
                 @if !rollout.earlier_rules.is_empty() { small { "Earlier rules keep their users." } }
             }
             (buttons(cx, &rollout))
         }
         (progress(&rollout))
-    } })
+    } (guardrails::trends(rollout.status.iter().flat_map(|own| &own.guard).flat_map(|own| &own.trends).take(CHARTS_MAX))) })
 }
 
 async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
@@ -178,6 +195,12 @@ async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
         attribute: cx.form.text("rollout_by"),
         guardrails: guardrail.into_iter().collect(),
         by_time,
+        on_harm: match cx.form.raw("rollout_on_harm") {
+            "undo" => v1::OnHarm::Undo,
+            "trip" => v1::OnHarm::Trip,
+            _ => v1::OnHarm::Unspecified,
+        }
+        .into(),
         ..Default::default()
     })
 }

@@ -1,0 +1,115 @@
+//! What `guard/4` decides about a rollout apart from harm to its variant: steps back, retries, restarts and the deadline.
+
+use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::totals_check::Outcome;
+use featureops_proto::v1::{
+    GuardAction, GuardDecision, GuardInputs, GuardReading, GuardStage, GuardTurn, RolloutCourse, TotalsCheck,
+};
+
+use crate::periods::HORIZON;
+
+/// From this many breaches on, a rollout is a suspect.
+const SUSPECT_BREACHES: u32 = 2;
+
+pub(crate) fn of(inputs: &GuardInputs) -> Option<(&GuardStage, &RolloutCourse)> {
+    let stage = inputs.stage.as_ref()?;
+    Some((stage, stage.course.as_ref()?))
+}
+
+/// Whether a rollout stays stepped back until a person acts.
+#[must_use]
+pub fn is_suspect(course: &RolloutCourse) -> bool {
+    course.breach.is_some() && course.breaches >= SUSPECT_BREACHES
+}
+
+pub(crate) fn only_holds(check: &TotalsCheck) -> bool {
+    check.reading.iter().flat_map(|own| &own.rule).any(|rule| rule.hold_only)
+}
+
+/// The first totals that keep a rollout at its stage. With many routes some always look doubtful, so they delay only the end.
+#[must_use]
+pub fn doubt(inputs: &GuardInputs) -> Option<&TotalsCheck> {
+    let is_last = inputs.stage.as_ref().is_some_and(|stage| stage.next_basis_points == 0);
+    inputs.totals_checks.iter().find(|own| {
+        let is_whole = own.reading.iter().flat_map(|own| &own.rule).all(|rule| rule.route.is_empty());
+        own.outcome() == Outcome::Breached || (own.outcome() > Outcome::Normal && (is_whole || is_last))
+    })
+}
+
+/// Whether nothing of the second comparison keeps a rollout from its next stage, or from completing.
+pub(crate) fn may_advance(inputs: &GuardInputs) -> bool {
+    of(inputs).is_none_or(|(stage, course)| {
+        course.breach.is_none()
+            && doubt(inputs).is_none()
+            && inputs.new_version.is_empty()
+            && (stage.next_basis_points > 0 || inputs.open_incident == 0)
+    })
+}
+
+/// The last share that had normal totals.
+pub(crate) fn lower_share(stage: &GuardStage, breach: &TotalsCheck) -> u32 {
+    let lower = || stage.lower_basis_points.iter().copied();
+    lower().rfind(|share| *share < breach.basis_points).or(lower().next()).unwrap_or(stage.basis_points)
+}
+
+fn has_waited(inputs: &GuardInputs, course: &RolloutCourse) -> bool {
+    inputs.log_time_ms - course.step_back_ms >= HORIZON * inputs.period_ms
+}
+
+fn decision(turn: GuardTurn) -> GuardDecision {
+    GuardDecision { turn: turn.into(), ..GuardDecision::default() }
+}
+
+/// `shared` are the absolute limits that are crossed without evidence against the variant.
+pub(crate) fn step_back(inputs: &GuardInputs, shared: &[GuardReading]) -> Option<GuardDecision> {
+    let (stage, course) = of(inputs)?;
+    let of_limit = |reading: &GuardReading| TotalsCheck {
+        reading: Some(reading.clone()),
+        outcome: Outcome::Breached.into(),
+        limit: reading.expected,
+        basis_points: stage.basis_points,
+        of_audience: false,
+    };
+    let of_totals =
+        inputs.totals_checks.iter().filter(|own| own.outcome() == Outcome::Breached && !only_holds(own));
+    let is_rejected = |check: &TotalsCheck| {
+        check.reading.iter().any(|own| inputs.rejected.iter().any(|old| old.rule == own.rule))
+    };
+    let breach = of_totals.cloned().chain(shared.iter().map(of_limit)).find(|own| !is_rejected(own))?;
+    let is_due = course.breach.is_none()
+        || (has_waited(inputs, course) && lower_share(stage, &breach) < stage.basis_points);
+    let breaches = course.breaches + u32::from(course.breach.is_none());
+    is_due.then(|| GuardDecision {
+        action: GuardAction::StepDown.into(),
+        findings: breach.reading.iter().cloned().collect(),
+        breach: Some(breach),
+        ..decision(if breaches >= SUSPECT_BREACHES { GuardTurn::Suspect } else { GuardTurn::StepBack })
+    })
+}
+
+/// The turns that move no traffic. `harm` is the first that holds the rollout.
+pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<GuardDecision> {
+    let (stage, course) = of(inputs)?;
+    if course.breach.is_some() {
+        let is_crossed = inputs.coverage.iter().any(|own| own.problem() == Problem::WarmingUp);
+        let is_normal =
+            doubt(inputs).is_none() && harm.is_none() && !is_crossed && has_recovered(inputs, course);
+        return (is_normal && has_waited(inputs, course) && !is_suspect(course))
+            .then(|| decision(GuardTurn::Retry));
+    }
+    if !inputs.new_version.is_empty() {
+        return Some(decision(GuardTurn::Restart));
+    }
+    let is_reported = course.is_overdue || inputs.open_incident != 0 || inputs.proposal_pending;
+    ((1..=inputs.log_time_ms).contains(&stage.deadline_ms) && !is_reported).then(|| GuardDecision {
+        findings: harm.into_iter().cloned().collect(),
+        ..decision(GuardTurn::Overdue)
+    })
+}
+
+/// Whether the series that caused the step back has stopped looking worse, also if it is a single route's.
+fn has_recovered(inputs: &GuardInputs, course: &RolloutCourse) -> bool {
+    let rule = |check: &TotalsCheck| check.reading.as_ref().and_then(|own| own.rule.clone());
+    let breached = course.breach.as_ref().and_then(rule);
+    inputs.totals_checks.iter().all(|own| own.outcome() == Outcome::Normal || rule(own) != breached)
+}

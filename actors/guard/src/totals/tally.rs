@@ -1,0 +1,87 @@
+//! The events of one series of totals, summed over some periods.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::v1::GuardRule;
+use featureops_proto::v1::rollout_baseline::Tally as Stored;
+
+use crate::measure::quantile_of;
+use crate::traffic::{Bin, Histogram, Traffic};
+
+/// So many events leave no sampling error.
+pub const EXACT: f64 = 1e9;
+
+#[derive(Debug, Clone, Default)]
+pub struct Tally {
+    pub events: f64,
+    sum: f64,
+    squares: f64,
+    /// Those with events.
+    pub periods: u32,
+    pub histogram: Histogram,
+}
+
+pub type Periods = BTreeMap<i64, Tally>;
+
+/// Adds a variant's events, in the periods that `is_wanted` accepts.
+pub fn add_variant(into: &mut Periods, traffic: &Traffic, variant: &str, is_wanted: impl Fn(i64) -> bool) {
+    let by_period = traffic.bins.get(variant);
+    for (&period, cell) in traffic.cells(variant).iter().filter(|(period, _)| is_wanted(**period)) {
+        let [weight, sum] = cell.total();
+        if cell.events <= 0.0 || weight <= 0.0 {
+            continue;
+        }
+        // Weights undo shares or sampling, but only observed events add precision.
+        let (scale, own) = (cell.events / weight, into.entry(period).or_default());
+        own.squares += if cell.squares > 0.0 { scale * cell.squares } else { cell.moments().sum_squares };
+        (own.events, own.sum, own.periods) = (own.events + cell.events, own.sum + scale * sum, 1);
+        let bins = by_period.and_then(|all| all.get(&period)).into_iter().flatten();
+        own.histogram.add(&Vec::from_iter(bins.map(|bin| Bin::new(bin.lower, bin.upper, scale * bin.count))));
+    }
+}
+
+impl Tally {
+    /// A value that is known exactly.
+    pub fn exactly(value: f64) -> Self {
+        let events = EXACT;
+        let histogram = Histogram::of(&[Bin::new(value, value, events)]);
+        Self { events, sum: events * value, squares: events * value * value, periods: 1, histogram }
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        (self.events, self.periods) = (self.events + other.events, self.periods + other.periods);
+        (self.sum, self.squares) = (self.sum + other.sum, self.squares + other.squares);
+        self.histogram.add(other.histogram.bins());
+    }
+
+    pub fn pooled<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut pooled = Self::default();
+        all.into_iter().for_each(|own| pooled.add(own));
+        pooled
+    }
+
+    pub fn mean(&self) -> f64 {
+        self.sum / self.events.max(f64::MIN_POSITIVE)
+    }
+
+    /// Of one event.
+    pub fn variance(&self) -> f64 {
+        (self.squares / self.events.max(f64::MIN_POSITIVE) - self.mean().powi(2)).max(0.0)
+    }
+
+    pub fn value(&self, rule: &GuardRule) -> f64 {
+        quantile_of(rule).map_or_else(|| self.mean(), |q| self.histogram.quantile(q))
+    }
+
+    pub fn load(stored: Option<&Stored>) -> Self {
+        let Some(&Stored { events, sum, squares, periods, ref bins }) = stored else {
+            return Self::default();
+        };
+        Self { events, sum, squares, periods, histogram: Histogram::of(&Bin::from_triples(bins)) }
+    }
+
+    pub fn stored(&self) -> Stored {
+        let Self { events, sum, squares, periods, .. } = *self;
+        Stored { events, sum, squares, periods, bins: self.histogram.triples() }
+    }
+}

@@ -1,0 +1,172 @@
+//! The course of a rollout that started at feature level 7 or later: its turns, and the rollback that undoes only it.
+
+use featureops_proto::log::Refusal;
+use featureops_proto::v1::{Decision, Flag, GuardDecision, GuardTurn, OnHarm, Rollout, RolloutCourse, Trip};
+use featureops_proto::{ErrorCode, timestamp, unix_ms};
+
+use super::{Context, flag_changed, refuse};
+use crate::State;
+use crate::allocation::BUCKETS;
+use crate::effect::Effect;
+use crate::flags::Change;
+use crate::rollouts::{at_share, next_stage};
+use crate::state::Key;
+
+/// The periods with normal totals that come before a retry.
+const NORMAL_PERIODS: i64 = 15;
+/// A rollout that is resumed after more periods than this gets a new baseline, because a harmless hour has passed.
+const STALE_BASELINE_PERIODS: i64 = 240;
+
+/// The course of a rollout that starts now, or that a person has given a new baseline.
+pub(super) fn new_course(now_ms: i64) -> RolloutCourse {
+    RolloutCourse {
+        baseline_ms: now_ms,
+        totals_ms: now_ms,
+        evidence_ms: now_ms,
+        reached_ms: now_ms,
+        overruled_ms: now_ms,
+        ..RolloutCourse::default()
+    }
+}
+
+impl State {
+    fn course_mut(&mut self, flag: &Key) -> Option<&mut RolloutCourse> {
+        self.rollout_mut(flag)?.course.as_mut()
+    }
+
+    /// Whether a guard decision is a turn, or undoes a rollout.
+    pub(super) fn is_about_course(&self, decision: &Decision) -> bool {
+        self.feature_level() >= crate::rollouts::COURSE_LEVEL
+            && decision.guard.as_ref().is_some_and(|own| own.turn != 0 || own.undo)
+    }
+
+    /// Returns the flag's new definition, if it changes.
+    pub(super) fn check_course(&self, flag: &Key, decision: &Decision) -> Result<Option<Flag>, Refusal> {
+        let stale = |message: &str| refuse(ErrorCode::StaleDecision, "decision", &decision.flag, message);
+        let found = self.active_rollout(flag).filter(|(rollout, _)| rollout.undone.is_none());
+        let (Some((rollout @ Rollout { course: Some(course), .. }, definition)), Some(guard)) =
+            (found, &decision.guard)
+        else {
+            return stale("the flag has no such rollout in progress");
+        };
+        let share = match guard.turn() {
+            GuardTurn::Unspecified if guard.undo && rollout.on_harm() == OnHarm::Undo => {
+                rollout.start_basis_points
+            }
+            GuardTurn::StepBack | GuardTurn::Suspect if guard.breach.is_some() => {
+                BUCKETS.saturating_sub(decision.weights_after.first().copied().unwrap_or(0))
+            }
+            GuardTurn::Retry if course.breach.is_some() && course.breaches < 2 => BUCKETS,
+            GuardTurn::Restart | GuardTurn::Overdue => BUCKETS,
+            _ => return stale("the rollout cannot take this turn now"),
+        };
+        (share < rollout.basis_points).then(|| at_share(definition, rollout, share)).transpose()
+    }
+
+    fn note_turn(&mut self, now_ms: i64, flag: &Key, guard: &GuardDecision) {
+        let period_ms = self.telemetry_period_ms();
+        let Some(Rollout { course: Some(course), stage_time, basis_points, .. }) = self.rollout_mut(flag)
+        else {
+            return;
+        };
+        match guard.turn() {
+            GuardTurn::StepBack | GuardTurn::Suspect => {
+                course.breaches += u32::from(course.breach.is_none());
+                (course.breach, course.step_back_ms) = (guard.breach.clone(), now_ms);
+                if *basis_points == BUCKETS {
+                    course.control_ms = now_ms;
+                }
+            }
+            GuardTurn::Retry => {
+                (course.breach, course.totals_ms) = (None, now_ms - NORMAL_PERIODS * period_ms);
+                (course.reached_ms, course.is_overdue) = (now_ms, false);
+            }
+            GuardTurn::Restart => course.evidence_ms = now_ms,
+            GuardTurn::Overdue => return course.is_overdue = true,
+            GuardTurn::Unspecified => return,
+        }
+        *stage_time = Some(timestamp(now_ms));
+    }
+
+    /// Carries out a decision that [`Self::check_course`] has accepted.
+    pub(super) fn take_course(
+        &mut self,
+        ctx: &Context,
+        number: u64,
+        definition: Option<Flag>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some((flag, Decision { name, reason, guard: Some(guard), .. })) = self.decisions.get(number)
+        else {
+            return;
+        };
+        let guard = GuardDecision {
+            turn: guard.turn,
+            undo: guard.undo,
+            breach: guard.breach.clone(),
+            ..GuardDecision::default()
+        };
+        let (flag, name, reason) = (flag.clone(), name.clone(), reason.clone());
+        let before = self.flag(&flag.0, &flag.1).filter(|_| definition.is_some()).map(|own| own.rules);
+        self.note_turn(ctx.now_ms, &flag, &guard);
+        if definition.is_some() {
+            self.define(&flag, definition);
+            self.follow_rule(&flag);
+        }
+        if let Some(rollout) = self.rollout_mut(&flag).filter(|_| guard.undo) {
+            let (time, principal) = (Some(timestamp(ctx.now_ms)), Some(ctx.principal.clone()));
+            rollout.undone = Some(Trip { reason, time, principal, decision: name.clone() });
+            self.reset_guard(ctx, &flag);
+            self.supersede_except(ctx, &flag, number, effects);
+        }
+        let change = if before.is_some() { Change::Set } else { Change::Other("guardrail") };
+        let version = self.change_flag(ctx, &flag, change, &name);
+        effects.push(flag_changed(&flag));
+        if let Some(decision) = self.decisions.get_mut(number) {
+            (decision.weights_applied, decision.flag_version_after) =
+                (decision.weights_after.clone(), version);
+            decision.guard.get_or_insert_default().rules_before = before.unwrap_or_default();
+        }
+    }
+
+    /// The deadline counts from a new share.
+    pub(super) fn note_share_reached(&mut self, now_ms: i64, flag: &Key) {
+        if let Some(course) = self.course_mut(flag) {
+            (course.reached_ms, course.is_overdue) = (now_ms, false);
+        }
+    }
+
+    /// A watch that a guardrail has held starts again, because some of it was harmed or not seen.
+    pub(super) fn restart_watch(&mut self, now_ms: i64, flag: &Key) {
+        if let Some(rollout) =
+            self.rollout_mut(flag).filter(|own| own.course.is_some() && next_stage(own).is_none())
+        {
+            rollout.stage_time = Some(timestamp(now_ms));
+        }
+    }
+
+    /// A person goes on with a rollout. If its totals are abnormal, they have accepted them as the new baseline.
+    pub(super) fn overrule_course(&mut self, now_ms: i64, flag: &Key) {
+        let Some(course) = self.course_mut(flag) else { return };
+        if course.breach.is_some() {
+            *course = RolloutCourse {
+                evidence_ms: course.evidence_ms,
+                control_ms: course.control_ms,
+                ..new_course(now_ms)
+            };
+        }
+        (course.overruled_ms, course.reached_ms, course.is_overdue) = (now_ms, now_ms, false);
+    }
+
+    /// A person resumes the flag after a rollback. The last hour may hold its harm, so a recent baseline stays.
+    pub(super) fn restart_course(&mut self, now_ms: i64, flag: &Key) {
+        let stale_ms = now_ms - STALE_BASELINE_PERIODS * self.telemetry_period_ms();
+        if let Some(Rollout { course: Some(course), stage_time, .. }) = self.rollout_mut(flag) {
+            let is_recent = stage_time.as_ref().map_or(0, unix_ms) > stale_ms;
+            *course = RolloutCourse {
+                baseline_ms: if is_recent { course.baseline_ms } else { now_ms },
+                ..new_course(now_ms)
+            };
+        }
+    }
+}

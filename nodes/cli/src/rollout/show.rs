@@ -1,0 +1,197 @@
+//! A rollout, and a list of them, as text.
+
+use featureops_guard::{course, gate, notice, text, wording};
+use featureops_proto::unix_ms;
+use featureops_proto::v1::rollout::State;
+use featureops_proto::v1::rollout_status::Wait;
+use featureops_proto::v1::totals_check::Outcome;
+use featureops_proto::v1::{self, OnHarm, Rollout};
+use featureops_text::internal::review::stages;
+use featureops_text::span::{moment_text, span_text};
+use featureops_text::words;
+
+use crate::guardrail;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, key_of, word_of};
+
+const MAX_TOTALS: usize = 4;
+
+pub fn served(rollout: &Rollout) -> String {
+    let audience = if rollout.conditions.is_empty() {
+        String::new()
+    } else {
+        format!(" where {}", words::conditions(&rollout.conditions))
+    };
+    let apart = match rollout.earlier_rules.as_slice() {
+        [] => String::new(),
+        rules => format!(", apart from those of {}", rules.join(", ")),
+    };
+    format!("{} for {} of users{audience}{apart}", rollout.variant, words::basis_points(rollout.basis_points))
+}
+
+pub fn guardrails(rollout: &Rollout) -> String {
+    let describe = |rule: &v1::GuardRule| {
+        format!(
+            "{}{} ({})",
+            wording::name(rule),
+            if rule.by_route { " and of each route" } else { "" },
+            text::limit(rule)
+        )
+    };
+    match rollout.guardrails.iter().map(describe).collect::<Vec<_>>().join("; ") {
+        text if !text.is_empty() => text,
+        _ if rollout.status.as_ref().is_some_and(|status| status.guard.is_some()) => {
+            "those of the flag".to_owned()
+        }
+        _ => "none; it advances by time alone".to_owned(),
+    }
+}
+
+fn checks(page: &mut Page, checks: &[v1::GateCheck]) {
+    let row = |check: &v1::GateCheck| {
+        let rule = check.rule.clone().unwrap_or_default();
+        let amount = |value: f64| Cell::number(wording::amount(&rule, value));
+        let known = |value: Option<f64>| {
+            value.filter(|_| check.events > 0.0).map_or_else(|| Cell::number(""), amount)
+        };
+        let (verdict, tone) = match (check.passed, check.harmful) {
+            (true, _) => ("excluded", Tone::Good),
+            (false, true) => ("shown", Tone::Bad),
+            (false, false) => ("not excluded", Tone::Warn),
+        };
+        vec![
+            Cell::new(wording::name(&rule)),
+            Cell::number(count_text(check.events.round() as u64)),
+            known(Some(check.value)),
+            amount(check.expected),
+            known(check.worst),
+            amount(check.limit),
+            Cell::new(verdict).tone(tone),
+        ]
+    };
+    if !checks.is_empty() {
+        page.heading("Evidence since the start");
+        page.table(
+            &["MEASURE", "EVENTS", "VARIANT", "CONTROL", "AT WORST", "GROSS HARM", ""],
+            checks.iter().map(row).collect(),
+            "",
+        );
+    }
+}
+
+pub fn describe(page: &mut Page, rollout: &Rollout) {
+    let (flag, state) = (key_of(&rollout.name), state(rollout));
+    let is_troubled = rollout.course.as_ref().is_some_and(|own| own.breach.is_some() || own.is_overdue);
+    match rollout.state() {
+        State::RolledBack if rollout.undone.is_some() => page.line(
+            Tone::Bad,
+            format!("the rollout of {flag} was undone, and its rule is back to {}", served(rollout)),
+        ),
+        State::Running if is_troubled => {
+            page.line(Tone::Warn, format!("the rollout of {flag} is {state}: {}", served(rollout)))
+        }
+        State::RolledBack => page.line(
+            Tone::Bad,
+            format!("the rollout of {flag} was rolled back at {}", words::basis_points(rollout.basis_points)),
+        ),
+        State::Cancelled => page.line(
+            Tone::Warn,
+            format!(
+                "the rollout of {flag} ended at {}: {}",
+                words::basis_points(rollout.basis_points),
+                rollout.note
+            ),
+        ),
+        State::Paused => {
+            page.line(Tone::Warn, format!("the rollout of {flag} is {state}: {}", served(rollout)))
+        }
+        _ => page.line(Tone::Good, format!("the rollout of {flag} is {state}: {}", served(rollout))),
+    }
+    let status = rollout.status.clone().unwrap_or_default();
+    let expected = status.expected_time.zip(rollout.stage_time).map(|(end, start)| {
+        format!("{}, after {}", words::time(Some(&end)), span_text((unix_ms(&end) - unix_ms(&start)) / 1_000))
+    });
+    let time =
+        |time: Option<prost_types::Timestamp>| time.map(|time| words::time(Some(&time))).unwrap_or_default();
+    let looks_harmful = status.guard.iter().any(|guard| {
+        guard.gate.iter().any(gate::looks_gross)
+            || guard.readings.iter().any(|own| own.onset_time.is_some())
+            || guard.totals.iter().any(|own| own.outcome() != Outcome::Normal)
+    });
+    let ending = match rollout.note.as_str() {
+        _ if rollout.state() != State::Completed || rollout.course.is_none() => "",
+        "" => "A person completed it, without the guardrails' judgement",
+        note => note,
+    };
+    let command = match (rollout.state(), status.wait()) {
+        (State::RolledBack, _) => format!("featureops resume {flag} --reason TEXT"),
+        (State::Paused, _) => format!("featureops rollout resume {flag}"),
+        _ if rollout.course.as_ref().is_some_and(|own| own.breach.is_some()) => {
+            format!("featureops rollout resume {flag}")
+        }
+        (_, Wait::Evidence | Wait::Person | Wait::Guardrail) if looks_harmful => {
+            format!("featureops rollout cancel {flag}")
+        }
+        (_, Wait::Evidence | Wait::Person | Wait::Guardrail) => format!("featureops rollout advance {flag}"),
+        (_, Wait::Time | Wait::Freeze | Wait::Unspecified) => String::new(),
+    };
+    page.facts([
+        ("next", status.next_step),
+        ("judgement", ending.to_owned()),
+        ("by hand", if rollout.end_time.is_none() { command } else { String::new() }),
+        ("stage ends", expected.unwrap_or_default()),
+        ("stages", stages(&rollout.stages)),
+        ("control", rollout.control.clone()),
+        ("guardrails", guardrails(rollout)),
+        ("on harm", on_harm(rollout)),
+        ("started", time(rollout.start_time)),
+        ("ended", time(rollout.end_time)),
+    ]);
+    let Some(guard) = status.guard else { return };
+    checks(page, &guard.gate);
+    let harmed: Vec<_> = guard.readings.iter().filter(|reading| reading.onset_time.is_some()).collect();
+    harmed.iter().for_each(|reading| page.line(Tone::Bad, wording::finding(reading)));
+    let abnormal = guard.totals.iter().filter(|own| own.outcome() != Outcome::Normal);
+    abnormal.take(MAX_TOTALS).for_each(|check| page.line(Tone::Warn, notice::doubt(check)));
+    if guard.gate.is_empty() && harmed.is_empty() {
+        guardrail::readings(page, "Readings", &guard.readings);
+    }
+}
+
+fn state(rollout: &Rollout) -> String {
+    let course = rollout.course.as_ref().filter(|_| rollout.state() == State::Running);
+    match course {
+        _ if rollout.state() == State::RolledBack && rollout.undone.is_some() => "undone".to_owned(),
+        Some(own) if course::is_suspect(own) => "a suspect".to_owned(),
+        Some(own) if own.breach.is_some() => "stepped back".to_owned(),
+        Some(own) if own.is_overdue => "overdue".to_owned(),
+        _ => word_of(rollout.state().as_str_name(), "").replace(['-', '_'], " "),
+    }
+}
+
+pub fn on_harm(rollout: &Rollout) -> String {
+    match rollout.on_harm() {
+        _ if rollout.guardrails.is_empty() && rollout.on_harm == 0 => "",
+        OnHarm::Undo => "only this rollout is undone",
+        OnHarm::Trip | OnHarm::Unspecified => "everyone gets the flag's safe variant",
+    }
+    .to_owned()
+}
+
+pub fn list(page: &mut Page, all: &[Rollout]) {
+    let row = |own: &Rollout| {
+        let share = words::basis_points(own.basis_points);
+        vec![
+            Cell::new(key_of(&own.name)),
+            Cell::new(&own.variant),
+            Cell::new(state(own)),
+            Cell::number(share),
+            Cell::new(moment_text(own.start_time.as_ref())),
+        ]
+    };
+    page.table(
+        &["FLAG", "VARIANT", "STATE", "SHARE", "STARTED"],
+        all.iter().map(row).collect(),
+        "no rollouts",
+    );
+}
