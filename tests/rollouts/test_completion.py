@@ -1,4 +1,4 @@
-"""Completed means healthy, on a real node, for generated harm. The guard crate's simulation measures the error rates."""
+"""Completed means healthy, on a real node, for generated harm. The guard crate measures the error rates."""
 
 import json
 import os
@@ -46,7 +46,9 @@ class Case:
             is_large = self.who == "large accounts" and at % 2
             ((user, is_on),) = world.users(1, among=12 if is_large else 20_000)
             suffers = {"route": route == "POST /pay", "service": service == "api", "job": "/" not in route}
-            strength = share if self.who == "everyone" else is_on * (suffers | {"large accounts": is_large}).get(self.who, 1)
+            strength = (
+                share if self.who == "everyone" else is_on * (suffers | {"large accounts": is_large}).get(self.who, 1)
+            )
             harm = dict.fromkeys(HOW, 0) | {self.how: strength * is_active * (not self.query)}
             # A job has no status, so it fails instead.
             failed = world.chance(0.002 + outage + 0.3 * (harm["errors"] + harm["refusals"] * suffers["job"]))

@@ -26,7 +26,9 @@ class Course(WorldTest):
     def test_an_outage_steps_back_once_and_shared_harm_makes_a_suspect(self):
         down = []
         outage = self.world("outage", each(60, lambda w, user, _: w.request(user, bool(down) and w.chance(0.3))), 12)
-        shared = self.world("shared", each(60, lambda w, user, _: w.request(user, w.chance(0.3 * (w.shares["f"] == 1)))), 12)
+        shared = self.world(
+            "shared", each(60, lambda w, user, _: w.request(user, w.chance(0.3 * (w.shares["f"] == 1)))), 12
+        )
         receivers = [self.receiver(world, "--event rollout,incident") for world in (outage, shared)]
         for world in (outage, shared):
             self.start(world, SHORT)
@@ -40,7 +42,9 @@ class Course(WorldTest):
         self.assertEqual([own["state"] for own in outage.listed("Incident")], ["RESOLVED"])
         once = ["rollout.stepped_back", "incident.opened", "rollout.retried", "incident.resolved"]
         self.assertEqual([kinds(receivers[0]).count(kind) for kind in once], [1] * 4, kinds(receivers[0]))
-        self.assertEqual(("no rollouts" in outage.run("rollout list"), "completed" in outage.run("rollout list --all")), (True, True))
+        self.assertEqual(
+            ("no rollouts" in outage.run("rollout list"), "completed" in outage.run("rollout list --all")), (True, True)
+        )
 
         waited = shared.command("rollout status f --wait --wait-at-most 150s")
         self.assertEqual((waited.returncode, "is a suspect" in waited.stdout), (7, True), waited.stdout)
@@ -96,9 +100,13 @@ class Course(WorldTest):
 
     def test_a_deadline_a_slow_tail_and_a_drift_are_announced(self):
         thin = self.world("thin", each(2, lambda w, user, _: w.request(user)))
-        tail = self.world("tail", each(80, lambda w, user, on: w.request(user, ms=700 if on and w.chance(0.03) else 100)))
+        tail = self.world(
+            "tail", each(80, lambda w, user, on: w.request(user, ms=700 if on and w.chance(0.03) else 100))
+        )
         jobs = self.world("jobs", each(10, lambda w, user, _: w.request(user, tagged=False)))
-        drift = self.world("drift", each(100, lambda w, user, on: w.request(user, ms=200 * (1 + on * getattr(w, "slower", 0)))))
+        drift = self.world(
+            "drift", each(100, lambda w, user, on: w.request(user, ms=200 * (1 + on * getattr(w, "slower", 0))))
+        )
         calm, receiver = drift.traffic, self.receiver(thin, "--event incident")
         self.start(thin, "--stages 25:2s,100 --deadline 8s")
         for world in (tail, drift):
@@ -132,7 +140,11 @@ class Guardrails(NodeTest):
         node.ok("rollout start g --no-default-guardrails --guardrail pending --reason launch", "anna")
         edit = "--event heartbeat --kind proportion --direction lower"
         for who in ("anna", "bot"):
-            for metric, owner in (("running", "rollout of f"), ("pending", "pending change"), ("default", "every rollout")):
+            for metric, owner in (
+                ("running", "rollout of f"),
+                ("pending", "pending change"),
+                ("default", "every rollout"),
+            ):
                 self.assertIn(owner, node.refused(f"metric set {metric} {edit}", who))
         node.ok(f"metric set free {edit}", "anna")
         node.ok(f"metric set default {edit}")
@@ -146,11 +158,17 @@ class Guardrails(NodeTest):
         node.ok("metric set freeze --event app_hang --kind proportion --direction lower")
         node.ok("rollout start f --stages 40:1h,100 --guardrail freeze")
         token = {"authorization": f"Bearer {node.tokens['root']}"}
-        answers = {f"u{n}": node.post("/ofrep/v1/evaluate/flags/f", {"context": {"targetingKey": f"u{n}"}}, token)[1] for n in range(150)}
+        answers = {
+            f"u{n}": node.post("/ofrep/v1/evaluate/flags/f", {"context": {"targetingKey": f"u{n}"}}, token)[1]
+            for n in range(150)
+        }
         deadline = time.monotonic() + 60
         while node.json("rollout status f")["state"] != "ROLLED_BACK":
             self.assertLess(time.monotonic(), deadline)
-            events = [{"metric": "app_hang", "unit": user, "value": int(rng.random() < (0.5 if own["value"] else 0.03))} for user, own in answers.items()]
+            events = [
+                {"metric": "app_hang", "unit": user, "value": int(rng.random() < (0.5 if own["value"] else 0.03))}
+                for user, own in answers.items()
+            ]
             node.call("FactService/ReportOutcomes", {"environment": "production", "outcomes": events})
             time.sleep(1)
         self.assertRegex(json.dumps(node.json("decision list")), r"freeze rate was [3-6]\d%, against \d(\.\d+)?%")

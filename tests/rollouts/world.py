@@ -100,7 +100,8 @@ class World:
     ):
         """A server span. Each call, as (milliseconds, failed), is one of a second service, which has its own node.
 
-        `more` may have its `status`, its `exception` as type and message, and its `service`. A route without a path is a job.
+        `more` may have its `status`, its `exception` as type and message, and its `service`.
+        A route without a path is a job.
         """
         trace, root = self.rng.randbytes(16).hex(), self.rng.randbytes(8).hex()
         ms *= self.rng.lognormvariate(0, 0.2)

@@ -36,6 +36,16 @@ pub fn doubt(inputs: &GuardInputs) -> Option<&TotalsCheck> {
     })
 }
 
+/// Whether the totals over all traffic are beyond their limit, or were so at the last step back.
+pub(crate) fn may_be_outage(inputs: &GuardInputs) -> bool {
+    let earlier = of(inputs).and_then(|(_, course)| course.breach.as_ref());
+    inputs
+        .totals_checks
+        .iter()
+        .chain(earlier)
+        .any(|own| own.outcome() == Outcome::Breached && !own.of_audience)
+}
+
 /// Whether nothing of the second comparison keeps a rollout from its next stage, or from completing.
 pub(crate) fn may_advance(inputs: &GuardInputs) -> bool {
     of(inputs).is_none_or(|(stage, course)| {

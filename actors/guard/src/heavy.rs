@@ -14,6 +14,8 @@ use crate::{Cell, quantile_of};
 
 /// A user keeps failing if their rate is above the expected one by this much, at this many standard errors.
 const FAILING: (f64, f64) = (0.1, 3.0);
+/// The failures from which a user can be said to keep failing.
+const MIN_FAILURES: f64 = 2.5;
 /// A user is slow if their mean is worse by this factor, over this many events.
 const SLOW: (f64, f64) = (2.5, 20.0);
 /// Large users put a reading beyond an absolute limit if it exceeds the limit by this share, with this many events.
@@ -56,9 +58,9 @@ fn failing(rule: &GuardRule, side: &Side, from: i64, usual: f64) -> Vec<usize> {
     let pooled = side.whole().pooled(from..);
     let groups: Vec<[f64; 2]> = crate::compare::groups(rule, &pooled).collect();
     let fails = |at: &&usize| {
-        groups
-            .get(**at)
-            .is_some_and(|&[n, failures]| n > 0.0 && rate_bound(n, failures, -FAILING.1) > usual + FAILING.0)
+        groups.get(**at).is_some_and(|&[n, failures]| {
+            failures >= MIN_FAILURES && rate_bound(n, failures, -FAILING.1) > usual + FAILING.0
+        })
     };
     side.heavy.iter().filter(fails).copied().collect()
 }

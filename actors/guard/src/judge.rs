@@ -206,6 +206,8 @@ fn strongest(
             series.periods.get(*at).is_some_and(|period| failure_rate(rule, period.treated_since) >= 0.85)
         };
         let total = total_failure(&counts, series.user_z.is_some()).filter(is_total);
+        // While everyone may be failing, some thin route fails throughout by chance.
+        let total = total.filter(|_| rule.route.is_empty() || !crate::course::may_be_outage(inputs));
         let total =
             total.and_then(|at| harm_since(inputs, series, CERTAIN, series.periods.get(at)?.period, true));
         if total.is_some() {

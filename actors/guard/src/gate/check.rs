@@ -35,8 +35,10 @@ const HARM_EVIDENCE: (f64, f64) = (5.0, 8.0);
 const HARM_Z: (f64, f64) = (3.5, 2.0);
 /// A rarer route is gated from this many events on, while it has this part of gross harm.
 const RARE_ROUTE: (f64, f64) = (80.0, 0.8);
-/// The failures, and the standard errors across users, from which a doubled failure rate does not pass.
-const DOUBLED: (f64, f64) = (6.0, 2.0);
+/// The failures from which a raised failure rate does not pass.
+const RAISED_FAILURES: f64 = 6.0;
+/// By which part of a doubling it must be raised, and by how many standard errors: over all requests, and on a route.
+const RAISED: [(f64, f64); 2] = [(0.7, 2.0), (1.0, 2.4)];
 /// The search for the events that passing takes ends at this multiple.
 const MAX_GROWTH: f64 = 1e4;
 
@@ -218,14 +220,15 @@ pub fn check(
     };
     let is_widespread = quantile_of(rule).is_some() || harm - tolerated > clustered(1.0) * HARM_Z.1 / Z;
     check.harmful = is_latest && gross_part > 1.0 && is_widespread && is_shown();
-    // Gross harm that comes in bursts shows only as a failure rate that has doubled.
-    let has_doubled = is_latest
+    // Gross harm that comes in bursts shows only as a raised failure rate.
+    let (part, z) = RAISED[usize::from(is_route)];
+    let is_raised = is_latest
         && matches!(test, Test::Share { value, usual, compared, .. } if compared > 0.0
-            && harm > tolerated.max(usual)
-            && value * treated.events >= DOUBLED.0
-            && harm > clustered(1.0) * DOUBLED.1 / Z);
+            && harm > part * tolerated.max(usual)
+            && value * treated.events >= RAISED_FAILURES
+            && harm > clustered(1.0) * z / Z);
     let is_doubtful =
-        has_doubled || (is_latest && treated.cell.events >= RARE_ROUTE.0 && gross_part >= RARE_ROUTE.1);
+        is_raised || (is_latest && treated.cell.events >= RARE_ROUTE.0 && gross_part >= RARE_ROUTE.1);
     let elapsed = periods * minutes;
     let is_rare = requests < (ROUTE_RATE.0 * elapsed).max(elapsed - ROUTE_RATE.1 * elapsed.sqrt());
     // A guardrail that only holds does not make every route prove itself.
@@ -251,12 +254,12 @@ pub fn check(
         check.few_users =
             lacks_users || !check.dominant_variant.is_empty() || (is_excluded && !holds_for_others);
     }
-    check.passed = is_excluded && !has_doubled && !check.few_users && compared > 0.0;
+    check.passed = is_excluded && !is_raised && !check.few_users && compared > 0.0;
     let mut growths = std::iter::successors(Some(1.0), |growth| Some(growth * 1.15))
         .take_while(|growth| *growth < MAX_GROWTH);
     let growth = growths
         .find(|growth| test.bound(treated.events, *growth, Z).1)
-        .filter(|_| !check.few_users && !is_proven && !has_doubled);
+        .filter(|_| !check.few_users && !is_proven && !is_raised);
     let arrivals = requests / periods * share;
     check.periods_needed = growth
         .filter(|_| arrivals > 0.0)

@@ -59,8 +59,6 @@ pub struct Comparison<'a> {
     record: RolloutBaseline,
     frame: Frame,
     series: Vec<Series>,
-    /// Those that the flag's requests have passed through.
-    services: BTreeSet<String>,
     has_news: bool,
 }
 
@@ -99,8 +97,8 @@ impl<'a> Comparison<'a> {
             longest: if is_stepped_back { HORIZON } else { HOUR },
             is_due: stage.next_basis_points == 0 && stage.due_ms <= inputs.log_time_ms,
         };
-        let (variant, services) = (stage.variant.clone(), record.services.iter().cloned().collect());
-        Some(Self { situation, variant, course, record, frame, series: Vec::new(), services, has_news })
+        let variant = stage.variant.clone();
+        Some(Self { situation, variant, course, record, frame, series: Vec::new(), has_news })
     }
 
     fn share(&self, period: i64) -> u32 {
@@ -114,14 +112,11 @@ impl<'a> Comparison<'a> {
 
     /// Takes the audience's events under a guardrail, or under one of its routes.
     pub fn add(&mut self, Observed { rule, split, other, .. }: &Observed) {
-        let has =
-            |traffic: &Traffic| traffic.measured.values.get(&self.variant).is_some_and(|own| !own.is_empty());
-        if !rule.service.is_empty() && self.services.len() < MAX_SERVICES {
-            self.services.insert(rule.service.clone());
-            if (has(split) || has(other)) && !self.record.services.contains(&rule.service) {
-                self.record.services.push(rule.service.clone());
-                self.has_news = true;
-            }
+        let services = &mut self.record.services;
+        if !rule.service.is_empty() && services.len() < MAX_SERVICES && !services.contains(&rule.service) {
+            services.push(rule.service.clone());
+            services.sort();
+            self.has_news = true;
         }
         let is_count = rule.route.is_empty() && split.measured.is_count() && other.measured.is_count();
         if rule.bound.is_some() || is_count {
@@ -192,8 +187,7 @@ impl<'a> Comparison<'a> {
         }
         let expected_from = match series.of_audience {
             true => (self.share(i64::MAX) == ALL).then_some(frame.stage + 1),
-            false => (rule.service.is_empty() || self.record.services.contains(&rule.service))
-                .then_some(frame.first),
+            false => Some(frame.first),
         };
         let is_expected = rule.route.is_empty()
             && rule.on_missing() != OnMissing::Ignore
@@ -236,8 +230,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn scope(&self, inputs: &GuardInputs, checks: &[(&Series, TotalsCheck)]) -> GuardScope {
-        let mut scope =
-            GuardScope { services: self.services.iter().cloned().collect(), ..GuardScope::default() };
+        let mut scope = GuardScope { services: self.record.services.clone(), ..GuardScope::default() };
         let is_judged = |(series, check): &(&Series, TotalsCheck)| {
             let needed = if quantile_of(&series.rule).is_some() { JUDGED_EVENTS.1 } else { JUDGED_EVENTS.0 };
             let events = self
@@ -276,7 +269,8 @@ impl<'a> Comparison<'a> {
         source: &impl Source,
     ) -> Option<RolloutBaseline> {
         for rule in rules.iter().filter(|rule| rule.bound.is_none()) {
-            let services = Vec::from_iter(self.services.iter().filter(|_| is_kept_by_service(rule)).cloned());
+            let services =
+                Vec::from_iter(self.record.services.iter().filter(|_| is_kept_by_service(rule)).cloned());
             for service in if services.is_empty() { vec![String::new()] } else { services } {
                 self.add_all_traffic(GuardRule { service, ..rule.clone() }, source);
             }

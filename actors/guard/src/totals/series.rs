@@ -24,7 +24,7 @@ pub const HOUR: i64 = 60;
 const SPANS: [i64; 8] = [3, 5, 8, 12, 20, 30, 45, HOUR];
 /// Standard errors for a doubt, and for a breach. A breach must also hold without its three worst periods.
 const Z: (f64, f64) = (2.0, 4.0);
-/// A baseline grows after the start until it has this many periods and events, or this many for a quantile.
+/// A baseline grows after the start until it has this many periods and events, or this many for a rate or a quantile.
 const FULL: (u32, f64, f64) = (10, 500.0, 2_000.0);
 /// The preceding hour needs this many periods with events.
 const MIN_PAST_PERIODS: u32 = 5;
@@ -94,7 +94,8 @@ impl Series {
         let first = if usual.events > 0.0 { stored.last + 1 } else { frame.start - HOUR };
         let last = frame.settled.max(frame.last.min(frame.start - 1));
         let new = || self.unharmed.range(first..).take_while(|(period, _)| **period <= last);
-        let needed = if quantile_of(&self.rule).is_some() { FULL.2 } else { FULL.1 };
+        let needed =
+            if quantile_of(&self.rule).is_some() || !super::is_mean(&self.rule) { FULL.2 } else { FULL.1 };
         let is_full = |usual: &Tally| usual.periods >= FULL.0 && usual.events >= needed;
         let all = (!is_full(&usual)).then(|| Tally::pooled(new().map(|(_, own)| own).chain([&usual])));
         let all = all.and_then(|all| Reference::new(&self.rule, all, 1.0, PRECEDING_HOUR));

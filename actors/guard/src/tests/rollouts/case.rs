@@ -30,6 +30,10 @@ pub enum When {
     Bursts,
     Drifting,
     AboveShare,
+    /// From this minute on.
+    Sudden(i64),
+    /// From this minute on, by 1% of the latency or 0.05 points of errors a minute.
+    Creeping(i64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -6,6 +6,7 @@
 mod case;
 mod owner;
 mod store;
+mod threshold;
 mod world;
 
 use std::collections::BTreeMap;
@@ -31,14 +32,18 @@ fn horizon(case: &Case) -> i64 {
     if case.harm.is_some() && case.rate == RATES[2] { 8 * 60 } else { TWO_DAYS }
 }
 
-/// Runs the cases on all cores.
 fn run(cases: impl Iterator<Item = Case>) -> Vec<(Case, Outcome)> {
+    each(cases, &|case| roll_out(case, horizon(&case)))
+}
+
+/// Runs the cases on all cores.
+fn each<T: Send>(cases: impl Iterator<Item = Case>, run: &(impl Fn(Case) -> T + Sync)) -> Vec<(Case, T)> {
     let (cases, threads) =
         (Vec::from_iter(cases), std::thread::available_parallelism().map_or(1, usize::from));
     let (cases, next) = (&cases, &std::sync::atomic::AtomicUsize::new(0));
     let work = move || {
         let own = std::iter::from_fn(|| cases.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed)));
-        own.map(|case| (*case, roll_out(*case, horizon(case)))).collect::<Vec<_>>()
+        own.map(|case| (*case, run(*case))).collect::<Vec<_>>()
     };
     std::thread::scope(|scope| {
         Vec::from_iter((0..threads).map(|_| scope.spawn(work)))

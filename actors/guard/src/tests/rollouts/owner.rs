@@ -15,11 +15,19 @@ use crate::totals::Comparison;
 use crate::{ALL_TRAFFIC, policy, protect};
 
 const MINUTE_MS: i64 = 60_000;
-const STAGES: [(u32, i64); 5] = [(100, 15), (500, 15), (2_500, 15), (5_000, 15), (10_000, 60)];
 /// The minutes for which a restarted cluster is down, and for which it then holds the rollout.
 const RESTART: (i64, i64) = (10, 7);
-/// To save time, the minutes between two judgements: at first, and after an hour at one stage with nothing happening.
-const PAUSES: (i64, i64) = (5, 30);
+
+#[derive(Clone, Copy)]
+pub struct Plan {
+    /// Shares and minutes.
+    pub stages: &'static [(u32, i64)],
+    /// To save time, the minutes between two judgements: at first, and after an hour at one stage with nothing happening.
+    pub pauses: (i64, i64),
+}
+
+const DEFAULT: Plan =
+    Plan { stages: &[(100, 15), (500, 15), (2_500, 15), (5_000, 15), (10_000, 60)], pauses: (5, 30) };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum End {
@@ -38,11 +46,14 @@ pub struct Outcome {
     pub share: u32,
     pub has_stepped_back: bool,
     pub harm_counts: bool,
+    /// The minute of the first hold or loss of traffic.
+    pub announced: Option<i64>,
     /// The decisions' minutes and reasons.
     pub reasons: Vec<(i64, String)>,
 }
 
 struct Rollout {
+    stages: &'static [(u32, i64)],
     situation: Situation,
     share: u32,
     progress: GuardProgress,
@@ -70,8 +81,8 @@ impl Rollout {
     }
 
     fn stage(&self, waits: bool) -> GuardStage {
-        let length = STAGES.iter().rfind(|(share, _)| *share <= self.share).unwrap_or(&STAGES[0]).1;
-        let shares = || STAGES.iter().map(|(share, _)| *share);
+        let length = self.stages.iter().rfind(|(share, _)| *share <= self.share).unwrap_or(&self.stages[0]).1;
+        let shares = || self.stages.iter().map(|(share, _)| *share);
         GuardStage {
             variant: "on".into(),
             basis_points: self.share,
@@ -160,8 +171,12 @@ impl Rollout {
     }
 }
 
-/// The rollout starts at the end of minute 0.
 pub fn roll_out(case: Case, minutes: i64) -> Outcome {
+    follow(DEFAULT, case, minutes)
+}
+
+/// The rollout starts at the end of minute 0.
+pub fn follow(Plan { stages, pauses }: Plan, case: Case, minutes: i64) -> Outcome {
     let mut world = World::new(case);
     let mut store = Store::new(case, &world);
     let situation = Situation {
@@ -174,9 +189,9 @@ pub fn roll_out(case: Case, minutes: i64) -> Outcome {
     };
     let (progress, course) = Default::default();
     let mut rollout =
-        Rollout { situation, share: 0, progress, course, gate: None, baseline: None, problem: None };
+        Rollout { stages, situation, share: 0, progress, course, gate: None, baseline: None, problem: None };
     let (mut reasons, mut has_stepped_back, mut has_new_version) = (Vec::new(), false, false);
-    let (mut end, mut minute) = (None, -60);
+    let (mut end, mut minute, mut announced) = (None, -60, None);
     while end.is_none() && minute < minutes {
         minute += 1;
         let (share, since) = (rollout.share, world.since_event(minute));
@@ -187,14 +202,14 @@ pub fn roll_out(case: Case, minutes: i64) -> Outcome {
             store.add(&world, minute, share, &requests);
         }
         if minute == 0 {
-            rollout.serve(STAGES[0].0, 0);
+            rollout.serve(stages[0].0, 0);
         }
         has_new_version |= case.meanwhile == Meanwhile::Deploy && since == 0 && !store.routes.is_empty();
         if since_restart == RESTART.0 {
             rollout.situation.expected_from = minute;
         }
         let waited = minute - rollout.situation.grown;
-        let pause = if waited > 60 && !(0..40).contains(&since) { PAUSES.1 } else { PAUSES.0 };
+        let pause = if waited > 60 && !(0..40).contains(&since) { pauses.1 } else { pauses.0 };
         if minute <= 0 || is_down || waited % pause != 0 {
             continue;
         }
@@ -208,6 +223,8 @@ pub fn roll_out(case: Case, minutes: i64) -> Outcome {
             end = rollout.apply(decision, minute);
             has_stepped_back |= rollout.course.breach.is_some();
             has_new_version &= rollout.course.evidence_ms < minute * MINUTE_MS;
+            let is_alarm = decision.guard.iter().any(|own| own.action() >= GuardAction::Hold);
+            announced = announced.or(is_alarm.then_some(minute));
             reasons.push((minute, decision.reason.clone()));
         }
     }
@@ -219,6 +236,7 @@ pub fn roll_out(case: Case, minutes: i64) -> Outcome {
         share: rollout.share,
         has_stepped_back,
         harm_counts: world.harm_counts(),
+        announced,
         reasons,
     }
 }

@@ -172,6 +172,8 @@ impl World {
             }
             When::Bursts => f64::from((minute % (20.0 + 10.0 * first) as i64) < (5.0 + 5.0 * second) as i64),
             When::Drifting => (minute as f64 / (60.0 + 140.0 * first)).min(1.0),
+            When::Sudden(onset) => f64::from(minute >= onset),
+            When::Creeping(onset) => (minute - onset).max(0) as f64 / 200.0,
             When::AboveShare => f64::from(share >= if first < 0.5 { 5_000 } else { 10_000 }),
         }
     }
