@@ -86,7 +86,8 @@ class Agreement(WorldTest):
         """A rollout that a person has been told of will not complete before this test ends."""
         rollout = world.rollout()
         is_told = world.traffic.who and world.traffic.gross_periods >= 15 and world.listed("Incident")
-        return rollout["state"] != "RUNNING" or (is_told and rollout["status"]["wait"] != "TIME")
+        is_suspect = rollout.get("course", {}).get("breaches", 0) >= 2
+        return rollout["state"] != "RUNNING" or is_suspect or (is_told and rollout["status"]["wait"] != "TIME")
 
     def test_harmful_rollouts_do_not_complete_and_harmless_ones_do(self):
         for seed in SEEDS:

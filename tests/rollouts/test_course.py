@@ -112,7 +112,8 @@ class Course(WorldTest):
         for world in (tail, drift):
             self.start(world, "--stages 50:1h,100")
         self.start(jobs, SHORT)
-        jobs.traffic = each(50, lambda w, user, _: w.request(user, route="send invoices"))
+        pages, invoices = jobs.traffic, each(50, lambda w, user, _: w.request(user, route="send invoices"))
+        jobs.traffic = lambda w: (pages(w), invoices(w))
         drift.traffic = lambda w: (setattr(w, "slower", getattr(w, "slower", -0.02) + 0.008), calm(w))
         self.assertIn("will cross its limit", self.until("a forecast", lambda: drift.listed("Decision"))[0]["reason"])
         self.assertTrue(any(own.get("forecast") for own in drift.guard()["trends"]))
@@ -121,6 +122,25 @@ class Course(WorldTest):
         self.until("the tail", lambda: "the p99 of requests" in self.summary(tail))
         self.until("the jobs' end", lambda: jobs.rollout()["state"] == "COMPLETED")
         self.assertEqual(len(receiver.of("incident.opened")), 1)
+
+    def test_slow_large_accounts_a_rare_route_and_a_small_excess_are_not_left_watching(self):
+        def accounts(world):
+            for user, is_on in world.users(50, among=14):
+                world.request(user, ms=600 if is_on else 100)
+            each(50, lambda w, user, _: w.request(user))(world)
+
+        def rare(world):
+            each(1, lambda w, user, on: w.request(user, on, route="POST /export"))(world)
+            each(60, lambda w, user, _: w.request(user, w.chance(0.01)))(world)
+
+        excess = each(150, lambda w, user, on: w.request(user, w.chance(0.03 if on else 0.002)))
+        cases = [(accounts, "--suggested"), (rare, "--suggested"), (excess, "--metric server_spans.error:max=1%")]
+        worlds = [self.world(f"case{at}", traffic) for at, (traffic, _) in enumerate(cases)]
+        for world, (_, option) in zip(worlds, cases, strict=True):
+            self.until("a guardrail", lambda w=world, o=option: w.command(f"guardrail set f {o}").returncode == 0)
+            world.serve("always -> split on=50%,off=50%")
+        for world in worlds:
+            self.until(f"less traffic in {world.name}", world.reductions)
 
 
 class Guardrails(NodeTest):

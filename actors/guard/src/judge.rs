@@ -5,7 +5,9 @@
 
 use featureops_detection::Moments;
 use featureops_detection::canary::{Canary, MetricRule, Settings};
-use featureops_proto::v1::{GuardAction, GuardEvidence, GuardInputs, GuardPeriod, GuardReading, GuardSeries};
+use featureops_proto::v1::{
+    GuardAction, GuardEvidence, GuardInputs, GuardPeriod, GuardReading, GuardRule, GuardSeries,
+};
 use featureops_proto::{timestamp, unix_ms};
 
 use crate::compare::{excess, failure_rate, sign, tested_as, tolerance};
@@ -37,6 +39,8 @@ const RISING: (f64, f64, f64) = (0.3, 0.7, 0.95);
 const FORECAST_LEVELS: (f64, f64) = (0.3, 0.6);
 /// The events of the last three periods from which `guard/4` steps down on a forecast.
 const FORECAST_EVENTS: f64 = 200.0;
+/// With that many events, `guard/4` holds from this probability on, which is lowered only beyond this many comparisons.
+const EARLY_HOLD: (f64, f64) = (0.33, 4.0);
 /// Large users who keep failing are harm if there are this many, or if chance would hardly put them all in the variant.
 const FAILING_USERS: (u32, f64) = (4, 0.05);
 
@@ -246,17 +250,21 @@ fn predicted(
 ) -> Option<Harm> {
     let (rule, last) = (series.rule.as_ref()?, series.periods.last()?);
     // With many comparisons, some trend always looks likely.
-    let rising = forecast.rising / (forecast.rising + (1.0 - forecast.rising) * comparisons);
+    let among = |count: f64| forecast.rising / (forecast.rising + (1.0 - forecast.rising) * count.max(1.0));
+    let rising = among(comparisons);
     let may_reduce =
         series.evidence() == GuardEvidence::Split && !rule.hold_only && series.caveat_unless_gross.is_empty();
+    let reading = reading(series, last.period - 2)?;
+    let is_early = inputs.version >= 4
+        && reading.events >= FORECAST_EVENTS
+        && among(comparisons / EARLY_HOLD.1) >= EARLY_HOLD.0;
     let action = if may_reduce && rising >= RISING.2 && forecast.level >= FORECAST_LEVELS.1 {
         GuardAction::StepDown
-    } else if rising >= RISING.1 && forecast.level >= FORECAST_LEVELS.0 {
+    } else if (rising >= RISING.1 || is_early) && forecast.level >= FORECAST_LEVELS.0 {
         GuardAction::Hold
     } else {
         return None;
     };
-    let reading = reading(series, last.period - 2)?;
     let is_worse = rule.bound.is_some() || sign(rule) * (reading.value - reading.expected) > 0.0;
     let is_usable =
         !series.gross_only && !series.untrusted && !series.shared_breach && series.unusable.is_empty();
@@ -289,11 +297,21 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     // Single routes get no forecast.
     let forecasts = comparisons * f64::from(inputs.comparisons.saturating_sub(inputs.routes).max(1))
         / f64::from(inputs.comparisons.max(1));
+    // From `guard/4` on, half of the error rate goes to the series over all requests, so that many routes do not slow them.
+    let charged = |rule: Option<&GuardRule>| match rule {
+        Some(rule) if inputs.version >= 4 && inputs.routes > 0 => {
+            2.0 * if rule.route.is_empty() { forecasts } else { comparisons - forecasts }
+        }
+        _ => comparisons,
+    };
     let mut verdict = Verdict::default();
     let mut found: Vec<(Harm, bool)> = Vec::new();
     let now = inputs.log_time_ms / inputs.period_ms.max(1);
     for (series, of_means) in own.iter().zip(test_means(&own)) {
-        let harms = [strongest(inputs, series, of_means, comparisons), of_failing_users(inputs, series)];
+        let harms = [
+            strongest(inputs, series, of_means, charged(series.rule.as_ref())),
+            of_failing_users(inputs, series),
+        ];
         let harm = harms
             .into_iter()
             .flatten()
@@ -313,15 +331,21 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
         let forecast = forecast.calibrated(&inputs.calibration);
         verdict.breach_probability =
             Some(forecast.probability.max(verdict.breach_probability.unwrap_or(0.0)));
+        // From `guard/4` on, a hold lasts until the trend is well below the probability that began it.
+        let is_held = inputs.version >= 4 && inputs.progress.as_ref().is_some_and(|own| own.held_ms != 0);
+        let is_clear = forecast.rising >= RISING.0 && series.recent_user_z.is_none_or(|z| z >= 2.0);
         verdict.is_rising |=
-            forecast.rising >= RISING.0 && !series.untrusted && series.recent_user_z.is_none_or(|z| z >= 2.0);
+            !series.untrusted && (is_clear || (is_held && forecast.rising >= EARLY_HOLD.0 / 3.0));
         verdict.harms.extend(predicted(inputs, series, forecast, forecasts));
     }
-    found.sort_by(|(a, _), (b, _)| b.reading.log_evidence.total_cmp(&a.reading.log_evidence));
+    let weighted = |harm: &Harm| {
+        harm.reading.log_evidence + libm::log(comparisons / charged(harm.reading.rule.as_ref()))
+    };
+    found.sort_by(|(a, _), (b, _)| weighted(b).total_cmp(&weighted(a)));
     // e-BH rejects the k largest e-values, for the largest k whose e-value reaches m / (α k).
     let rejected = ALPHAS.map(|(action, alpha)| {
         let passes = |(at, (harm, _)): (usize, &(Harm, bool))| {
-            harm.reading.log_evidence >= libm::log(comparisons / (alpha * (at + 1) as f64))
+            weighted(harm) >= libm::log(comparisons / (alpha * (at + 1) as f64))
         };
         (action, found.iter().enumerate().rposition(passes))
     });

@@ -382,7 +382,7 @@ impl Assembler<'_> {
         // Outcomes are all attributed, and weighted by variant.
         if rule.source() == Source::Outcomes
             || !has_past(&side)
-            || side.events(situation.last - GRACE_PERIODS..) <= 0.0
+            || side.events(situation.first.max(situation.last - GRACE_PERIODS)..) <= 0.0
         {
             let all = all();
             (side, is_count) = (self.side(&[&all], &[ALL_TRAFFIC]), all.measured.is_count());

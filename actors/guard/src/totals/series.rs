@@ -37,7 +37,7 @@ const GROSS: [Allowance; 2] =
 const SILENCE: (f64, f64) = (6.0, 3.5);
 /// Bursts are sought in blocks of this many periods. The worst quarter of them must stand out by these standard errors.
 const BURSTS: (i64, f64) = (5, 3.2);
-const BETWEEN_BURSTS: Allowance = Allowance { factors: (1.0, 1.7), slack: 0.0 };
+const BETWEEN_BURSTS: Allowance = Allowance { factors: (1.0, 1.5), slack: 0.0 };
 
 pub struct Series {
     pub rule: GuardRule,
@@ -185,7 +185,15 @@ impl Series {
             }
             () => Outcome::Doubtful,
         };
-        Finding { from, now: now.clone(), reference, outcome, clarity }
+        // A breach begins with its first period beyond the limit, so that it is not put down to an earlier stage.
+        let is_beyond = |(_, own): &(&i64, &Tally)| reference.is_exceeded(&self.rule, own.value(&self.rule));
+        let onset =
+            (outcome == Outcome::Breached).then(|| self.periods.range(from..).find(is_beyond)).flatten();
+        let (from, now) = match onset {
+            Some((&onset, _)) => (onset, self.pooled(onset..=frame.last)),
+            None => (from, now.clone()),
+        };
+        Finding { from, now, reference, outcome, clarity }
     }
 
     fn report(&self, found: Option<Finding>, frame: &Frame) -> TotalsCheck {
