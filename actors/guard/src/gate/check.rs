@@ -38,7 +38,7 @@ const RARE_ROUTE: (f64, f64) = (80.0, 0.8);
 /// The failures from which a raised failure rate does not pass.
 const RAISED_FAILURES: f64 = 6.0;
 /// By which part of a doubling it must be raised, and by how many standard errors: over all requests, and on a route.
-const RAISED: [(f64, f64); 2] = [(0.7, 2.0), (1.0, 2.4)];
+const RAISED: ((f64, f64), (f64, f64)) = ((0.7, 2.0), (1.0, 2.4));
 /// The share by which a mean must be raised.
 const RAISED_MEAN: f64 = 0.5;
 /// The search for the events that passing takes ends at this multiple.
@@ -223,7 +223,7 @@ pub fn check(
     let is_widespread = quantile_of(rule).is_some() || harm - tolerated > clustered(1.0) * HARM_Z.1 / Z;
     check.harmful = is_latest && gross_part > 1.0 && is_widespread && is_shown();
     // Gross harm that comes in bursts shows only as a raised failure rate or mean.
-    let (part, z) = RAISED[usize::from(is_route)];
+    let (part, z) = if is_route { RAISED.1 } else { RAISED.0 };
     let is_high = match test {
         Test::Share { value, usual, compared, .. } => {
             compared > 0.0 && harm > part * tolerated.max(usual) && value * treated.events >= RAISED_FAILURES

@@ -200,6 +200,7 @@ pub fn layer() -> LayerRecord {
 
 pub fn holdout() -> HoldoutRecord {
     HoldoutRecord {
+        everywhere_ms: 0,
         environment: text(ENVIRONMENT),
         holdout: text("q3"),
         definition: Some(v1::Holdout {
