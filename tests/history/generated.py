@@ -35,7 +35,7 @@ AUTOMATIONS = {
     "guardrail": "--policy fixed --guardrail revenue",
     "bandit": "--policy thompson",
     "autopilot": "--autopilot",
-    "duration": "--policy fixed --guardrail revenue --duration 7d",
+    "duration": "--guardrail revenue --duration 7d",
     "ramp": "--policy ramp --step 50%:1s:2500 --step 80%:1d --guardrail revenue",
 }
 
@@ -65,7 +65,7 @@ class Experiment:
         key, (primary, *others) = self.key, self.metrics
         values = " ".join(f"--variant {name}={name}" for name in self.variants)
         node.run(f"flag set {key} --type string {values} --default a --safe a")
-        if "--autopilot" in self.options:
+        if "--autopilot" in self.options or "--duration" in self.options:
             by = "--randomize-by accountId" if self.has_accounts else ""
             node.run(f"experiment run {key} --name {key} --metric {primary} {self.options} {by}")
             return

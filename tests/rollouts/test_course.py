@@ -123,6 +123,17 @@ class Course(WorldTest):
         self.until("the jobs' end", lambda: jobs.rollout()["state"] == "COMPLETED")
         self.assertEqual(len(receiver.of("incident.opened")), 1)
 
+    def test_a_job_that_first_runs_during_the_watch_and_fails_needs_a_person(self):
+        world = self.world("nightly", each(60, lambda w, user, _: w.request(user)), 12)
+        self.start(world, "--stages 50:6s,100:20s")
+        self.until("100%", lambda: world.shares["f"] == 1)
+        time.sleep(3)
+        pages, runs = world.traffic, iter([each(9, lambda w, user, on: w.request(user, on, route="close books"))])
+        world.traffic = lambda w: (pages(w), next(runs, lambda _: None)(w))
+        waited = world.command("rollout status f --wait --wait-at-most 60s")
+        self.assertEqual((waited.returncode, [own["status"] for own in world.reductions()]), (7, ["PROPOSED"]))
+        self.until("the incident", lambda: "100% of close books failed" in self.summary(world))
+
     def test_slow_large_accounts_a_rare_route_and_a_small_excess_are_not_left_watching(self):
         def accounts(world):
             for user, is_on in world.users(50, among=14):

@@ -178,7 +178,14 @@ pub fn compare(
     let idle = (is_rate && is_sparse).then(Cell::default);
     let (mut user_z, mut recent_z) = (0.0, 0.0_f64);
     for (&period, own) in treated.cells.range(first..).rev() {
-        let Some(control) = reference.cells.get(&period).or(idle.as_ref()) else { continue };
+        // On a route with a single request a period the sides never meet, so control's request just before stands in.
+        let before = || {
+            reference
+                .cells
+                .get(&(period - 1))
+                .filter(|_| idle.is_some() && !treated.cells.contains_key(&(period - 1)))
+        };
+        let Some(control) = reference.cells.get(&period).or_else(before).or(idle.as_ref()) else { continue };
         let [control_bins, own_bins] =
             sides.map(|side| side.bins.get(&period).map_or(&[][..], Vec::as_slice));
         let numbers = |cell: &Cell| {

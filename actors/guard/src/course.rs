@@ -3,13 +3,16 @@
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{
-    GuardAction, GuardDecision, GuardInputs, GuardReading, GuardStage, GuardTurn, RolloutCourse, TotalsCheck,
+    GuardAction, GuardDecision, GuardInputs, GuardReading, GuardRule, GuardStage, GuardTurn, RolloutCourse,
+    TotalsCheck,
 };
 
 use crate::periods::HORIZON;
 
 /// From this many breaches on, a rollout is a suspect.
 const SUSPECT_BREACHES: u32 = 2;
+/// A route is broken from this share of failures on, with this many.
+const BROKEN: (f64, f64) = (0.85, 4.5);
 
 pub(crate) fn of(inputs: &GuardInputs) -> Option<(&GuardStage, &RolloutCourse)> {
     let stage = inputs.stage.as_ref()?;
@@ -44,6 +47,25 @@ pub(crate) fn may_be_outage(inputs: &GuardInputs) -> bool {
         .iter()
         .chain(earlier)
         .any(|own| own.outcome() == Outcome::Breached && !own.of_audience)
+}
+
+pub(crate) fn reads_route_errors(rule: &GuardRule) -> bool {
+    !rule.route.is_empty() && !rule.hold_only && rule.metric.ends_with(".error")
+}
+
+/// The routes and jobs that nearly always fail during the watch, while all other totals are normal. A step back cannot test
+/// them, because a rare job may not run again before the retry.
+pub(crate) fn broken_routes(inputs: &GuardInputs) -> impl Iterator<Item = &GuardReading> {
+    let is_isolated = of(inputs)
+        .is_some_and(|(stage, course)| stage.basis_points == 10_000 && course.breach.is_none())
+        && inputs.totals_checks.iter().all(|own| own.of_audience || own.outcome() == Outcome::Normal);
+    let is_broken = |own: &&GuardReading| {
+        own.rule.as_ref().is_some_and(reads_route_errors)
+            && own.value >= BROKEN.0
+            && own.value * own.events >= BROKEN.1
+    };
+    let worse = inputs.totals_checks.iter().filter(move |own| is_isolated && own.outcome() > Outcome::Normal);
+    worse.flat_map(|own| &own.reading).filter(is_broken)
 }
 
 /// Whether nothing of the second comparison keeps a rollout from its next stage, or from completing.

@@ -103,6 +103,10 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
         .iter()
         .filter(|own| own.outcome() == Outcome::Breached && course::only_holds(own));
     all.harms.extend(held.filter_map(|own| Some(Harm::rollback(own.reading.clone()?, "", false))));
+    all.harms.extend(
+        course::broken_routes(inputs)
+            .map(|own| Harm::rollback(own.clone(), "no control ran it at the same time", false)),
+    );
     all.harms.extend(inputs.baselines.iter().filter_map(|baseline| against_baseline(inputs, baseline)));
     all.harms.sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
     let mut verdicts: Vec<_> = variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect();

@@ -31,6 +31,8 @@ pub struct Situation {
     pub steady_from: i64,
     /// The arms' shares by period, while they change.
     pub shares: BTreeMap<i64, Vec<u32>>,
+    /// The share that a rollout's own rule gave its variant, by period. Unlike `shares`, it can be 100%.
+    pub staged: BTreeMap<i64, u32>,
     /// All randomized users have the same shares, so events should too.
     pub checks_ratio: bool,
     /// Periods with harm that the guard has already acted on. They are no past to compare with.

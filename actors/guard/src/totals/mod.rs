@@ -55,6 +55,8 @@ pub trait Source {
 pub struct Comparison<'a> {
     situation: &'a Situation,
     variant: String,
+    /// The present share.
+    basis_points: u32,
     course: RolloutCourse,
     record: RolloutBaseline,
     frame: Frame,
@@ -97,12 +99,15 @@ impl<'a> Comparison<'a> {
             longest: if is_stepped_back { HORIZON } else { HOUR },
             is_due: stage.next_basis_points == 0 && stage.due_ms <= inputs.log_time_ms,
         };
-        let variant = stage.variant.clone();
-        Some(Self { situation, variant, course, record, frame, series: Vec::new(), has_news })
+        let (variant, basis_points) = (stage.variant.clone(), stage.basis_points);
+        Some(Self { situation, variant, basis_points, course, record, frame, series: Vec::new(), has_news })
     }
 
     fn share(&self, period: i64) -> u32 {
-        self.situation.share(&self.variant, period)
+        if period > self.frame.last {
+            return self.basis_points;
+        }
+        self.situation.staged.range(..=period).next_back().map_or(0, |(_, share)| *share)
     }
 
     /// Whether no breach is known of a period.
@@ -173,9 +178,24 @@ impl<'a> Comparison<'a> {
         own.filter(|day| is_mean(rule) && !day.means.is_empty())
     }
 
+    /// For a route's errors, the failure rate of the whole audience before the rollout.
+    fn usual_failures(&self, rule: &GuardRule) -> Option<f64> {
+        let whole = GuardRule { service: String::new(), route: String::new(), ..rule.clone() };
+        let whole = self.series.iter().find(|own| own.of_audience && own.rule == whole);
+        let stored = whole.and_then(|own| self.record.series.get(&own.key()));
+        crate::course::reads_route_errors(rule)
+            .then(|| Tally::load(stored.and_then(|own| own.usual.as_ref())).mean())
+    }
+
     fn check(&self, series: &Series) -> Option<TotalsCheck> {
         let (rule, frame, stored) = (&series.rule, &self.frame, self.record.series.get(&series.key())?);
         let mut check = series.check(stored, self.day(rule), frame);
+        if check.outcome() == Outcome::Unspecified {
+            check = self
+                .usual_failures(rule)
+                .and_then(|usual| series.check_new(stored, usual, frame))
+                .unwrap_or(check);
+        }
         let is_same = |breach: &&TotalsCheck| {
             breach.of_audience == series.of_audience
                 && breach.reading.iter().any(|own| own.rule.as_ref() == Some(rule))

@@ -37,6 +37,8 @@ const GROSS: [Allowance; 2] =
 const SILENCE: (f64, f64) = (6.0, 3.5);
 /// Bursts are sought in blocks of this many periods. The worst quarter of them must stand out by these standard errors.
 const BURSTS: (i64, f64) = (5, 3.2);
+/// A route without a baseline is harmed from this many points above the usual failure rate, with this many failures.
+const NEW_ROUTE: (f64, f64) = (0.05, 3.5);
 const BETWEEN_BURSTS: Allowance = Allowance { factors: (1.0, 1.5), slack: 0.0 };
 
 pub struct Series {
@@ -241,6 +243,20 @@ impl Series {
             findings.max_by(|a, b| a.outcome.cmp(&b.outcome).then(rank(a).total_cmp(&rank(b)))),
             frame,
         )
+    }
+
+    /// A route or a job without a baseline, as one that first runs during the watch. It may fail as often as `usual`, and
+    /// only gross harm counts. `None` without that.
+    pub fn check_new(&self, stored: &Stored, usual: f64, frame: &Frame) -> Option<TotalsCheck> {
+        let (from, limit) = (frame.first.max(frame.stage + 1), usual + NEW_ROUTE.0);
+        let now = if from > frame.stage + 1 {
+            self.pooled(from..=frame.last)
+        } else {
+            self.of_stage(stored, frame)
+        };
+        let found = self.finding(from, &now, Reference::fixed(&self.rule, usual, limit), frame);
+        (found.outcome > Outcome::Normal && now.events * now.mean() >= NEW_ROUTE.1)
+            .then(|| self.report(Some(found), frame))
     }
 
     /// The series that caused a step back, against the limit of that time. It is normal only if it is seen to be.

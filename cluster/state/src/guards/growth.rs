@@ -9,7 +9,7 @@ use featureops_proto::v1::{Flag, Rule};
 
 use super::{GuardPlan, ramps, shares};
 use crate::State;
-use crate::rollouts::{active, next_stage};
+use crate::rollouts::{active, next_stage, served_share};
 
 /// How far ahead an owner looks, in periods. It judges once a period.
 const AHEAD_PERIODS: i64 = 3;
@@ -24,6 +24,25 @@ pub(super) fn arm_shares(flag: &Flag, plan: &GuardPlan, time_ms: i64) -> Vec<u32
 }
 
 impl State {
+    /// What `read` gives for the flag's definition and the time in the middle of each period.
+    fn by_period<T>(
+        &self,
+        plan: &GuardPlan,
+        periods: RangeInclusive<i64>,
+        read: impl Fn(&Flag, i64) -> T,
+    ) -> BTreeMap<i64, T> {
+        let (history, period_ms) =
+            (self.history(&crate::state::key(&plan.environment, &plan.flag)), self.telemetry_period_ms());
+        let mut versions =
+            history.newest_first().filter_map(|own| Some((unix_ms(&own.time?), own.definition?))).peekable();
+        let of_period = |period: i64| {
+            let time_ms = period * period_ms + period_ms / 2;
+            while versions.next_if(|(since_ms, _)| *since_ms > time_ms).is_some() {}
+            Some((period, read(&versions.peek()?.1, time_ms)))
+        };
+        periods.rev().filter(|_| plan.experiment == 0).map_while(of_period).collect()
+    }
+
     /// The arms' shares in the middle of each period, by the rules of that time. Empty for an experiment.
     #[doc(hidden)]
     #[must_use]
@@ -32,16 +51,21 @@ impl State {
         plan: &GuardPlan,
         periods: RangeInclusive<i64>,
     ) -> BTreeMap<i64, Vec<u32>> {
-        let (history, period_ms) =
-            (self.history(&crate::state::key(&plan.environment, &plan.flag)), self.telemetry_period_ms());
-        let mut versions =
-            history.newest_first().filter_map(|own| Some((unix_ms(&own.time?), own.definition?))).peekable();
-        let of_period = |period: i64| {
-            let time_ms = period * period_ms + period_ms / 2;
-            while versions.next_if(|(since_ms, _)| *since_ms > time_ms).is_some() {}
-            Some((period, arm_shares(&versions.peek()?.1, plan, time_ms)))
-        };
-        periods.rev().filter(|_| plan.experiment == 0).map_while(of_period).collect()
+        self.by_period(plan, periods, |flag, time_ms| arm_shares(flag, plan, time_ms))
+    }
+
+    /// The same for the variant of the flag's rollout, in the rollout's own rule. Empty without a rollout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rollout_share_history(
+        &self,
+        plan: &GuardPlan,
+        periods: RangeInclusive<i64>,
+    ) -> BTreeMap<i64, u32> {
+        let rollout = self.flag_record(&plan.environment, &plan.flag).and_then(|record| active(record));
+        rollout.map_or_else(BTreeMap::new, |own| {
+            self.by_period(plan, periods, |flag, _| served_share(flag, own).unwrap_or(0))
+        })
     }
 
     /// The share that a rollout, ramp or schedule is about to give to variants other than control. `None` if none is under

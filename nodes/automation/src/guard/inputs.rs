@@ -151,6 +151,7 @@ fn situation(
     situation.was_blind = state.stored::<GuardHealth>(&plan.environment, &plan.flag).is_some();
     (situation.grown, situation.is_legacy) =
         (shape.grown_ms / period_ms, state.feature_level() < rollouts::LEVEL);
+    situation.staged = state.rollout_share_history(plan, window.first - PAST_PERIODS..=situation.last);
     let has_moved = is_growing || shape.grown_ms > 0 || progress.last_decision != 0;
     if has_moved && plan.experiment == 0 && !situation.is_legacy {
         situation.steady_from = change_ms / period_ms + 1;

@@ -57,7 +57,7 @@ pub(super) fn ended(state: &State, since_ms: i64) -> Vec<Stored<Incident>> {
         let ends: Vec<&Decision> =
             stored.value.actions.iter().map(|action| end_of(state, action)).collect::<Option<_>>()?;
         let incident = &mut stored.value;
-        incident.resolution = format!("The cause passed without a person. {}.", ends.last()?.reason);
+        incident.resolution = format!("The rollout went on by itself. {}.", ends.last()?.reason);
         (incident.state, incident.resolved_by) = (Phase::Resolved.into(), Some(caller::system(TASK)));
         (incident.resolve_time, incident.next_actions) = (Some(timestamp(state.log_time_ms())), Vec::new());
         Some(stored)

@@ -198,6 +198,7 @@ pub fn follow(Plan { stages, pauses }: Plan, case: Case, minutes: i64) -> Outcom
         let since_restart = if case.meanwhile == Meanwhile::Restart { since } else { -1 };
         let (requests, is_down) = (world.serve(minute, share), (0..RESTART.0).contains(&since_restart));
         rollout.situation.shares.insert(minute, vec![10_000 - share, share]);
+        rollout.situation.staged.insert(minute, share);
         if !is_down {
             store.add(&world, minute, share, &requests);
         }

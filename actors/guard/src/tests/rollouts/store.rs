@@ -79,7 +79,8 @@ fn rules(case: &Case) -> Vec<GuardRule> {
             rule.set_source(Source::Outcomes);
         }
     }
-    let query = if case.seed.is_multiple_of(2) { "errors" } else { "errors{variant=\"{{variant}}\"}" }.to_owned();
+    let query =
+        if case.seed.is_multiple_of(2) { "errors" } else { "errors{variant=\"{{variant}}\"}" }.to_owned();
     let of_query = GuardRule {
         metric: "query".into(),
         source: Source::Telemetry.into(),
