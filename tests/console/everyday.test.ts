@@ -101,7 +101,8 @@ test("a guarded rollout and an A/B test each start in at most five clicks", asyn
   // Choosing from a list takes two clicks, which the test driver does not make.
   assert(rollout + 2 <= 5, `${rollout} clicks`);
   assert.match(await tab.page.innerText(".stages [aria-current]"), /^1%/);
-  assert.equal((await node.call("RolloutService/GetRollout", { name: `${PRODUCTION}/rollouts/cart-badge` })).guardrails[0].metric, "error");
+  const started = await node.call("RolloutService/GetRollout", { name: `${PRODUCTION}/rollouts/cart-badge` });
+  assert.deepEqual([started.guardrails[0].metric, started.onHarm], ["error", "ON_HARM_UNDO"]);
 
   const experiment = await clicksFromList(async () => {
     await tab.follow("cart-tips");

@@ -27,7 +27,6 @@ use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
-use prost_types::Timestamp;
 use tonic::Status;
 
 use super::{History, gaps, ledger, parts, unavailable};
@@ -214,11 +213,13 @@ fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, 
     let mut experiments = state.experiments(name.environment, "", usize::MAX);
     // Nobody was held out of what ended before the holdout applied, and an experiment that ran then has earlier users.
     let since_ms = holdout.everywhere_time.as_ref().map_or(0, unix_ms);
-    let is_named = |own: &Experiment| own.holdouts.iter().any(|id| id == name.id);
-    let applies_at = |own: &Experiment, time: Option<&Timestamp>| {
-        is_named(own) || (holdout.everywhere && time.is_none_or(|time| unix_ms(time) >= since_ms))
+    let held_from_start = |own: &Experiment| {
+        let is_later = own.start_time.is_some_and(|time| unix_ms(&time) >= since_ms);
+        own.holdouts.iter().any(|id| id == name.id) || (holdout.everywhere && is_later)
     };
-    experiments.retain(|own| own.start_time.is_some() && applies_at(own, own.end_time.as_ref()));
+    let held_at_end =
+        |own: &Experiment| holdout.everywhere && own.end_time.is_none_or(|time| unix_ms(&time) > since_ms);
+    experiments.retain(|own| own.start_time.is_some() && (held_from_start(own) || held_at_end(own)));
     let mut subject = Subject::default();
     let ships = experiments.iter().filter(|own| !own.shipped_variant.is_empty() && !is_whole);
     let cause = match ships.filter_map(|own| own.end_time.as_ref().map(unix_ms)).max() {
@@ -231,8 +232,7 @@ fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, 
         }
         None => {
             // Until a ship, an experiment that divides accounts has no rows for single users.
-            experiments
-                .retain(|own| own.unit_attribute.is_empty() && applies_at(own, own.start_time.as_ref()));
+            experiments.retain(|own| own.unit_attribute.is_empty() && held_from_start(own));
             format!(
                 "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
                 name.id
