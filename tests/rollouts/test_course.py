@@ -123,6 +123,13 @@ class Course(WorldTest):
         self.until("the jobs' end", lambda: jobs.rollout()["state"] == "COMPLETED")
         self.assertEqual(len(receiver.of("incident.opened")), 1)
 
+    def test_a_step_back_to_nobody_is_no_lack_of_data(self):
+        world = self.world("first", each(60, lambda w, user, _: w.request(user, w.chance(0.6 * w.shares["f"]))), 12)
+        self.start(world, "--stages 50:1h,100")
+        self.until("the step back", lambda: world.rollout().get("course", {}).get("breaches"))
+        self.until("the retry", lambda: "breach" not in world.rollout()["course"])
+        self.assertNotIn("the metric has", str([own["reason"] for own in world.listed("Decision")]))
+
     def test_a_job_that_first_runs_during_the_watch_and_fails_needs_a_person(self):
         world = self.world("nightly", each(60, lambda w, user, _: w.request(user)), 12)
         self.start(world, "--stages 50:6s,100:20s")

@@ -375,7 +375,9 @@ impl Assembler<'_> {
         let change =
             if situation.is_watched() { situation.change.max(situation.grown) } else { situation.change };
         let has_past = |side: &Side| side.cells.range(..change).count() >= shift::MIN_PAST_PERIODS;
-        let audience = situation.is_watched().then(|| self.audience()).flatten().filter(has_past);
+        // A rollout that has stepped back to 0% has no audience.
+        let has_audience = situation.is_watched() && situation.judged().next().is_some();
+        let audience = has_audience.then(|| self.audience()).flatten().filter(has_past);
         let mut side =
             audience.unwrap_or_else(|| self.side(&[&self.observed.merged(|_| ALL_TRAFFIC)], &[ALL_TRAFFIC]));
         let mut is_count = self.is_count;

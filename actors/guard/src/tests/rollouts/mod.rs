@@ -1,7 +1,7 @@
 //! Completed means healthy: whole rollouts with the default stages and guardrails, for generated harm.
 //!
 //! `FEATUREOPS_LONG=1` runs enough of them to check the rates. `ROLLOUT_SEEDS=A..B` chooses others; the constants were
-//! chosen on seeds below 2,000.
+//! chosen on seeds below 2,000. `ROLLOUT_VALUE=Tail` keeps only the harmful cases with that value.
 
 mod case;
 mod owner;
@@ -85,7 +85,13 @@ fn harmful_cases() -> Vec<Case> {
         case.values().into_iter().filter(|_| is_needed).for_each(|own| *counts.entry(own).or_default() += 1);
         is_needed
     };
-    (pooled.start..pooled.end + 20 * needed as u64).map(Case::harmful).filter(is_needed).collect()
+    let is_chosen =
+        |case: &Case| std::env::var("ROLLOUT_VALUE").ok().is_none_or(|own| case.values().contains(&own));
+    (pooled.start..pooled.end + 20 * needed as u64)
+        .map(Case::harmful)
+        .filter(is_chosen)
+        .filter(is_needed)
+        .collect()
 }
 
 #[test]
