@@ -19,6 +19,8 @@ const SILENT_EVENTS: f64 = 12.0;
 const SMALL_SHARE: f64 = 0.05;
 /// A variant's odds of an event may differ from its odds in the split by this factor. Variants change how often users call.
 const MAX_ODDS_FACTOR: f64 = 2.5;
+/// Without user ids, a rollout's share below this one often lacks all large users, so its odds may differ by this factor.
+const TINY_SHARE: (f64, f64) = (0.03, 10.0);
 /// More events than expected also need this absolute difference, because one busy client can dominate a small variant.
 const MAX_EXTRA_SHARE: f64 = 0.25;
 const MIN_EXPECTED_EVENTS: f64 = 50.0;
@@ -252,7 +254,10 @@ pub fn sample_ratio(
         return None;
     }
     let factor = own / (all - own).max(0.5) / (expected / (all - expected).max(0.5));
-    let is_missing = factor < 1.0 / MAX_ODDS_FACTOR && expected >= MIN_EXPECTED_EVENTS;
+    let is_small = situation.is_latest && situation.is_rollout && expected < TINY_SHARE.0 * all;
+    let tolerated =
+        if is_small && !sides.iter().any(|side| side.knows_users()) { TINY_SHARE.1 } else { MAX_ODDS_FACTOR };
+    let is_missing = factor < 1.0 / tolerated && expected >= MIN_EXPECTED_EVENTS;
     let is_extra = factor > MAX_ODDS_FACTOR
         && own - expected >= MAX_EXTRA_SHARE * all
         && all - expected >= MIN_EXPECTED_EVENTS;

@@ -1,7 +1,7 @@
 //! Completed means healthy: whole rollouts with the default stages and guardrails, for generated harm.
 //!
 //! `FEATUREOPS_LONG=1` runs enough of them to check the rates. `ROLLOUT_SEEDS=A..B` chooses others; the constants were
-//! chosen on seeds below 2,000. `ROLLOUT_VALUE=Tail` keeps only the harmful cases with that value.
+//! chosen on seeds below 2,000. `ROLLOUT_VALUE=Tail` keeps only the cases with that value.
 
 mod case;
 mod owner;
@@ -25,6 +25,10 @@ fn seeds(quick: u64, full: u64) -> Range<u64> {
         first.parse().unwrap()..end.parse().unwrap()
     });
     chosen.unwrap_or(10_008..10_008 + featureops_testkit::count(quick, full))
+}
+
+fn is_chosen(case: &Case) -> bool {
+    std::env::var("ROLLOUT_VALUE").ok().is_none_or(|own| case.values().contains(&own))
 }
 
 /// At the highest rate, harmless rollouts take three hours, so harmful ones are followed for eight.
@@ -85,8 +89,6 @@ fn harmful_cases() -> Vec<Case> {
         case.values().into_iter().filter(|_| is_needed).for_each(|own| *counts.entry(own).or_default() += 1);
         is_needed
     };
-    let is_chosen =
-        |case: &Case| std::env::var("ROLLOUT_VALUE").ok().is_none_or(|own| case.values().contains(&own));
     (pooled.start..pooled.end + 20 * needed as u64)
         .map(Case::harmful)
         .filter(is_chosen)
@@ -120,7 +122,7 @@ fn rollouts_with_gross_harm_do_not_complete() {
 
 #[test]
 fn harmless_rollouts_keep_their_traffic_and_finish_within_two_days() {
-    let all = run(seeds(9, 1_200).map(Case::harmless));
+    let all = run(seeds(9, 1_200).map(Case::harmless).filter(is_chosen));
     let is_notable = |case: &Case, own: &Outcome| {
         own.end != End::Completed || (own.has_stepped_back && case.meanwhile != Meanwhile::Outage)
     };
