@@ -97,6 +97,10 @@ pub fn check(
     let from = from.max(series.periods.last()?.period - HORIZON);
     let (_, expected) =
         (treated.heavy.first()?, rule.bound.or_else(|| control.whole().statistic(rule, from..))?);
+    let by_period = crate::readings::expected_by_period(series, from, expected);
+    let is_worse =
+        rule.bound.is_none() && quantile_of(rule).is_none() && sign(rule) * (by_period - expected) > 0.0;
+    let expected = if is_worse { by_period } else { expected };
     let value = treated.whole().statistic(rule, from..)?;
     if series.shared_breach || excess(rule, series.margin, value, expected) <= 0.0 {
         return None;

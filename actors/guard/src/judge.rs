@@ -16,7 +16,7 @@ use crate::harm::{GROSS_MARGIN, has_lasted, is_gross};
 pub use crate::harm::{Harm, Verdict};
 use crate::periods::{BLIP_PERIODS, HORIZON};
 pub use crate::readings::reading;
-use crate::readings::{moments, with_all_traffic};
+use crate::readings::{expected_by_period, moments, with_all_traffic};
 use crate::{exact, query};
 
 /// False discovery rates per hour for a rollback and a step down.
@@ -148,6 +148,11 @@ fn harm_since(
     let is_enough = series.periods.first()?.events_since >= rule.minimum_events as f64;
     let counts = is_enough && series.unusable.is_empty() && (!series.gross_only || (gross && is_rate));
     if !counts || excess(rule, series.margin, reading.value, reading.expected) <= 0.0 {
+        return None;
+    }
+    let has_control = inputs.version >= 4 && rule.bound.is_none() && crate::quantile_of(rule).is_none();
+    let expected = || expected_by_period(series, onset, reading.expected);
+    if has_control && !is_total && excess(rule, series.margin, reading.value, expected()) <= 0.0 {
         return None;
     }
     let since = series.periods.iter().filter(|period| period.period >= onset);

@@ -24,7 +24,8 @@ fn seeds(quick: u64, full: u64) -> Range<u64> {
         let (first, end) = text.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
-    chosen.unwrap_or(10_008..10_008 + featureops_testkit::count(quick, full))
+    let first = featureops_testkit::count(10_008, 30_000);
+    chosen.unwrap_or(first..first + featureops_testkit::count(quick, full))
 }
 
 fn is_chosen(case: &Case) -> bool {
@@ -170,6 +171,14 @@ fn shared_harm_steps_back_and_is_never_blamed_on_the_variant() {
 fn late_harm_steps_back_until_a_control_convicts_the_variant() {
     let outcome = harmed(Who::Variant, How::Errors, When::Late);
     assert_eq!((outcome.end, outcome.has_stepped_back), (End::LostTraffic, true), "{outcome:?}");
+}
+
+#[test]
+fn a_share_that_changes_during_an_outage_does_not_convict_the_variant() {
+    for seed in [20_264, 20_897, 21_200] {
+        let outcome = roll_out(Case::harmless(seed), 300);
+        assert_ne!(outcome.end, End::LostTraffic, "{seed}: {outcome:?}");
+    }
 }
 
 #[test]
