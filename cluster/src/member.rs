@@ -166,6 +166,32 @@ impl<F: Fold> Member<F> {
         Ok(member)
     }
 
+    /// A member without a log, whose state never changes. A relay has one, so that it can share a node's request path.
+    #[doc(hidden)]
+    pub fn detached(environment: Environment, state: F, sink: Arc<dyn EffectSink<F>>) -> Self {
+        let health = Box::new(Health { arrived: true, ..Health::default() });
+        Self(Arc::new(Inner {
+            standing: RwLock::new(Standing::Waiting { state: Arc::new(state.clone()), health }),
+            environment,
+            options: Options::new(0, ""),
+            genesis: state,
+            sink,
+            closing: watch::Sender::new(false),
+            seeds: Mutex::new(None),
+            keeper: Mutex::new(None),
+        }))
+    }
+
+    /// Asks another member how far it has applied the log.
+    ///
+    /// # Errors
+    /// Why that is not known.
+    #[doc(hidden)]
+    pub async fn position_of(&self, member: &MemberHealth) -> Result<u64, String> {
+        let within = Duration::from_millis(self.0.options.pace().open_ms);
+        crate::peer::position::ask(&self.0.environment, &self.health(), member, within).await
+    }
+
     /// The opened cluster, or why there is none now.
     fn opened(&self) -> Result<Cluster<F>, ProposeError> {
         if *self.0.closing.borrow() {

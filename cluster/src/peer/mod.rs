@@ -22,6 +22,7 @@ pub mod failure;
 mod install;
 mod link;
 pub mod network;
+pub(crate) mod position;
 pub mod proof;
 pub mod relay;
 mod said;

@@ -309,6 +309,7 @@ impl<F: Fold> PeerService for Service<F> {
             life: Some(wire::life(life)),
             belonging: self.belonging_of(&caller),
             heartbeat_ms: peers.pace().heartbeat_ms,
+            applied: Some(*self.proposer.shared().applied().borrow()),
         }))
     }
 

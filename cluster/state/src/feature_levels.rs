@@ -77,13 +77,15 @@ pub const FEATURE_LEVELS: [(u32, &str); 7] = [
         "guardrails, ramps and bandits of new experiments use the result's estimator; the margin for late conversions follows \
          the data; the autopilot and campaigns keep control level with the leader and drop hopeless variants; experiments can \
          have a duration, and end without a winner; rollouts also compare totals with a baseline, have a deadline, and can be \
-         undone alone; their guardrails' metrics take the role operate to edit",
+         undone alone; their guardrails' metrics take the role operate to edit; relays; lists as flag values; versions of four \
+         parts",
     ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 fn needed(kind: &C) -> u32 {
     match kind {
+        _ if crate::relays::needs_level(kind) => crate::relays::LEVEL,
         _ if changes::needs_strict_level(kind) => changes::STRICT_LEVEL,
         C::CreateExperiment(log::CreateExperiment { experiment: Some(experiment) })
         | C::UpdateExperiment(log::UpdateExperiment { experiment: Some(experiment), .. })

@@ -130,6 +130,32 @@ impl State {
         self.flags.values().filter(forces).take(most).map(name).collect()
     }
 
+    /// Up to `most` flags and segments with a condition that names the unit, and so stores its key in plain text.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn definitions_that_name(&self, unit: &str, most: usize) -> Vec<String> {
+        use featureops_proto::Collection::{Flags, Segments};
+        use prost_types::value::Kind;
+        let names = |condition: &featureops_proto::v1::Condition| {
+            let is_key = |value: &prost_types::Value| match &value.kind {
+                Some(Kind::StringValue(text)) => text == unit,
+                Some(Kind::NumberValue(number)) => {
+                    condition.attribute == "targetingKey" && number.to_string() == unit
+                }
+                _ => false,
+            };
+            !condition.attribute.is_empty() && condition.values.iter().any(is_key)
+        };
+        let flags = self.flags.iter().filter(|(_, record)| {
+            record.definition.iter().flat_map(|own| &own.rules).flat_map(|own| &own.conditions).any(names)
+        });
+        let segments = self.segments.iter().filter(|(_, record)| {
+            record.definition.iter().flat_map(|own| &own.clauses).flat_map(|own| &own.conditions).any(names)
+        });
+        let all = flags.map(|(key, _)| (key, Flags)).chain(segments.map(|(key, _)| (key, Segments)));
+        all.take(most).map(|((environment, id), kind)| Name::format(environment, kind, id)).collect()
+    }
+
     /// The number of erased units, and the log position of the last erasure.
     #[must_use]
     pub fn erasures(&self) -> &ErasuresRecord {

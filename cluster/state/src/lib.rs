@@ -65,6 +65,8 @@ mod policies;
 mod prerequisites;
 mod producers;
 mod ramps;
+#[doc(hidden)]
+pub mod relays;
 mod requests;
 mod restored;
 #[doc(hidden)]

@@ -38,7 +38,12 @@ pub enum FlagCommand {
     /// Turn a flag off: for everyone, or for an audience.
     Off(everyday::OffArgs),
     /// Show a flag.
-    Get { key: String },
+    Get {
+        key: String,
+        /// Show instead which nodes and relays have applied its trip.
+        #[arg(long)]
+        reach: bool,
+    },
     /// List the environment's flags, with their status in each environment.
     List {
         /// Include archived flags.
@@ -125,7 +130,8 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Create(args) => Box::pin(everyday::create(session, args)).await,
         FlagCommand::On(args) => Box::pin(everyday::on(session, args)).await,
         FlagCommand::Off(args) => Box::pin(everyday::off(session, args)).await,
-        FlagCommand::Get { key } => {
+        FlagCommand::Get { key, reach: true } => super::trip::show_reach(session, &key).await,
+        FlagCommand::Get { key, .. } => {
             let flag = fetch(session, &key).await?;
             session.show(&flag, |page| describe(page, &flag))?;
             usage::append(session, &key).await

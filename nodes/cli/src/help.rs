@@ -18,7 +18,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Offline analysis", &["analyze", "srm", "uplift", "bandit", "detect", "rca", "localize"]),
     (
         "Administration",
-        &["doctor", "cluster", "token", "audit", "backup", "restore", "upgrade", "budget", "clock", "unit"],
+        &[
+            "doctor", "cluster", "relay", "token", "audit", "backup", "restore", "upgrade", "budget",
+            "clock", "unit",
+        ],
     ),
 ];
 

@@ -48,6 +48,7 @@ mod metric;
 mod model;
 mod query;
 mod reference;
+mod relay;
 mod rollout;
 mod schedule;
 mod segment;
@@ -90,6 +91,8 @@ struct Cli {
 enum Command {
     /// Run a server node.
     Serve(Box<serve::ServeArgs>),
+    /// Serve one environment beside applications or in another region, also during an outage.
+    Relay(Box<relay::RelayArgs>),
     /// Run a guided demo on a temporary node.
     Demo(demo::DemoArgs),
     /// Show what runs and what waits for you, in all environments.
@@ -361,6 +364,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Demo(args) => return demo::run(args).await,
         Command::Bench(args) => return bench::run(cli.global.output, args).await,
         Command::Serve(args) => return serve::run(cli.global.config.as_deref(), *args).await,
+        Command::Relay(args) => return Box::pin(relay::run(&cli.global, *args)).await,
         Command::Analyze(args) => return analyze::run(cli.global.output, &args),
         Command::Detect(args) => return detection::detect::run(cli.global.output, &args),
         Command::Rca(args) => return detection::rca::run(cli.global.output, &args),
@@ -427,6 +431,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Status => status::run(&session).await,
         Command::Doctor => doctor::run(&session).await,
         Command::Serve(_)
+        | Command::Relay(_)
         | Command::Completions(_)
         | Command::Reference(_)
         | Command::Demo(_)

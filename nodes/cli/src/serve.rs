@@ -191,7 +191,7 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
 }
 
 /// A hangup reads the certificates again. Without certificates it ends the process, as it does by default.
-async fn follow_hangups(
+pub(super) async fn follow_hangups(
     tls: Option<Arc<Tls>>,
     peer_tls: Option<Arc<PeerTls>>,
     clock: Arc<dyn Clock>,

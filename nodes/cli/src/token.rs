@@ -68,6 +68,8 @@ pub enum RoleName {
     Agent,
     /// Evaluate and track from a web page or app, without access to flag rules
     Browser,
+    /// Only run `featureops relay` for one environment, which --in names
+    Relay,
 }
 
 impl RoleName {
@@ -83,6 +85,7 @@ impl RoleName {
             Self::Join => Role::Join,
             Self::Agent => Role::Agent,
             Self::Browser => Role::Browser,
+            Self::Relay => Role::Relay,
         }
     }
 }

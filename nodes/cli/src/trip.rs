@@ -6,10 +6,12 @@ use featureops_proto::v1;
 
 use super::experiment::phases;
 use super::failure::Failure;
-use super::page::Tone;
+use super::page::{Page, Tone};
 use super::render::key_of;
 use super::session::{Session, WriteArgs, verb};
+use super::settings::Output;
 use featureops_api::internal::unary;
+use featureops_text::reach;
 
 #[derive(Debug, Args)]
 pub struct TripArgs {
@@ -31,10 +33,31 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
         validate_only: args.write.dry_run,
     };
     let flag = session.client.change(&id, request, unary).await?;
+    // The trip stands, whatever this finds.
+    let is_shown = !args.write.dry_run
+        && session.settings.output == Output::Table
+        && session.client.recording().is_none();
+    let reach = match flag.trip.as_ref().filter(|_| is_shown) {
+        Some(_) => {
+            Some(session.client.read(v1::GetTripReachRequest { name: flag.name.clone() }, unary).await)
+        }
+        None => None,
+    };
     session.show(&flag, |page| {
         let safe = flag.safe_variant.as_deref().unwrap_or("the caller's code default");
         let verb = verb(args.write.dry_run, "tripped", "would trip");
-        page.line(Tone::Bad, format!("{verb} flag {}: all users get {safe}", key_of(&flag.name)));
+        page.line(Tone::Bad, format!("{verb} flag {}: it serves {safe} to all users", key_of(&flag.name)));
+        match &reach {
+            Some(Ok(reach)) => describe_reach(page, reach),
+            Some(Err(_)) => page.line(
+                Tone::Warn,
+                format!(
+                    "could not check which nodes have applied it; try: featureops flag get {} --reach",
+                    key_of(&flag.name)
+                ),
+            ),
+            None => {}
+        }
         if !flag.dependent_flags.is_empty() {
             page.line(
                 Tone::Warn,
@@ -47,6 +70,19 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
             format!("resume with: featureops {command} {} --reason ...", key_of(&flag.name)),
         );
     })
+}
+
+/// `flag get --reach`.
+pub async fn show_reach(session: &Session, key: &str) -> Result<(), Failure> {
+    let reach =
+        session.client.read(v1::GetTripReachRequest { name: session.name(Flags, key)? }, unary).await?;
+    session.show(&reach, |page| describe_reach(page, &reach))
+}
+
+fn describe_reach(page: &mut Page, reach: &v1::TripReach) {
+    let missing = reach::unconfirmed(reach);
+    page.line(if missing.is_empty() { Tone::Plain } else { Tone::Warn }, reach::summary(reach));
+    missing.into_iter().for_each(|line| page.line(Tone::Warn, line));
 }
 
 pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {

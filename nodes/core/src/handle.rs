@@ -84,11 +84,16 @@ pub struct Core {
     pub compute: Arc<dyn Compute>,
     /// One piece of heavy work at a time: each may hold a copy of State.
     pub heavy: Semaphore,
+    /// Set in a relay, whose replica is empty.
+    pub(crate) mirror: OnceLock<crate::mirror::Mirror>,
+    /// While the disk takes no writes: whether another member may be ahead of this one.
+    #[doc(hidden)]
+    pub has_better_peer: std::sync::atomic::AtomicBool,
 }
 
 crate::thread_safe! { Core {
     replica, publisher, arrival, log_clock, barrier, anonymous, exposures, unit_key, keys, unit_key_fault, clock,
-    entropy, observation, usage, reports, limits, access, drain, parting, compute, heavy
+    entropy, observation, usage, reports, limits, access, drain, parting, compute, heavy, mirror, has_better_peer
 }}
 
 impl AsRef<Self> for Core {
@@ -210,7 +215,10 @@ impl Core {
     /// Log time, extrapolated even without a leader so that tokens still expire.
     #[must_use]
     pub fn log_time_ms(&self) -> i64 {
-        self.log_clock.now_ms(self.publisher.load().snapshot.log_time_ms(), self.clock.monotonic_ms())
+        let now_ms =
+            self.log_clock.now_ms(self.publisher.load().snapshot.log_time_ms(), self.clock.monotonic_ms());
+        // A relay may start from rules that it saved long ago.
+        if self.mirror.get().is_some() { now_ms.max(self.clock.unix_ms()) } else { now_ms }
     }
 
     /// Proposes an entry and waits for the state machine's reply.

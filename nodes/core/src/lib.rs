@@ -10,6 +10,8 @@ pub mod draining;
 mod handle;
 pub mod ingest;
 pub mod limits;
+#[doc(hidden)]
+pub mod mirror;
 pub mod observation;
 pub mod page;
 pub mod paths;

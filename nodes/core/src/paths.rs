@@ -45,6 +45,7 @@ const STREAMING: &[&str] = &[
     "/featureops.v1.ExperimentService/WatchExperimentStatus",
     "/featureops.v1.Insights/AnalyzeExperiment",
     "/featureops.v1.FactService/StreamFacts",
+    "/featureops.v1.RelayService/WatchRules",
     STREAM_QUERY,
     "/grpc.health.v1.Health/Watch",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -71,6 +72,7 @@ pub const BULK: &[&str] = &[
     "/featureops.v1.EnvironmentService/ImportFlags",
     "/featureops.v1.FactService/ReportExposures",
     "/featureops.v1.FactService/ReportOutcomes",
+    "/featureops.v1.RelayService/ReportRelay",
     "/featureops.v1.SegmentService/UpdateSegmentUnits",
     "/featureops.v1.TrackingService/ReportActivity",
     "/v1/batch",
@@ -115,7 +117,9 @@ pub fn rests_on_state(path: &str) -> bool {
 
 /// Whether it fetches or evaluates flags, in any protocol.
 pub fn evaluates(path: &str) -> bool {
-    ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|prefix| path.starts_with(prefix))
+    ["/ofrep/", "/featureops.v1.EvaluationService/", "/flagd.", "/featureops.v1.RelayService/"]
+        .iter()
+        .any(|prefix| path.starts_with(prefix))
 }
 
 /// Whether a path is one of the telemetry receivers.
@@ -130,6 +134,7 @@ pub fn is_segment(path: &str) -> bool {
     let path = path.strip_suffix('/').unwrap_or(path);
     SEGMENT.contains(&path)
         || [internal::BEACON, internal::SOURCE_CONFIG].contains(&path)
+        || path.starts_with(internal::PIXEL)
         || internal::project_key(path).is_some()
 }
 
@@ -139,6 +144,8 @@ pub mod internal {
     /// Where RudderStack's browser library sends beacons, and loads its settings.
     pub const BEACON: &str = "/beacon/v1/batch";
     pub const SOURCE_CONFIG: &str = "/sourceConfig";
+    /// Starts the addresses of Segment's tracking pixel.
+    pub const PIXEL: &str = "/v1/pixel/";
 
     /// The write key in the address of the settings of Segment's browser library.
     #[must_use]

@@ -113,6 +113,8 @@ impl Core {
             parting: Arc::default(),
             compute: Arc::clone(&environment.compute),
             heavy: Semaphore::new(1),
+            mirror: OnceLock::new(),
+            has_better_peer: AtomicBool::new(true),
         });
         let has_run = AtomicBool::new(false);
         let publisher = Task::with("publisher", &core, move |core| {

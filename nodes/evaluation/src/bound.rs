@@ -1,4 +1,4 @@
-//! Bounds of `<`, `<=`, `>` and `>=` that are text: a version of three parts, or a date.
+//! Bounds of `<`, `<=`, `>` and `>=` that are text: a version of three or four parts, or a date.
 //!
 //! A date is compared by day. An attribute is text that starts with `YYYY-MM-DD`, whose own time zone decides the day, or a
 //! number of Unix seconds or milliseconds, in UTC.
@@ -32,7 +32,8 @@ impl Bound {
             let midnight: prost_types::Timestamp = format!("{text}T00:00:00Z").parse().ok()?;
             return Some(Self::Date(digits, midnight.seconds));
         }
-        (semver::is_version(text) && text.matches('.').count() >= 2).then(|| Self::Version(text.into()))
+        let is_version = semver::is_version(split_revision(text).0) && text.matches('.').count() >= 2;
+        is_version.then(|| Self::Version(text.into()))
     }
 
     /// The bound of a condition that orders by one.
@@ -47,7 +48,8 @@ impl Bound {
     pub(crate) fn holds(&self, operator: Operator, seen: &Seen<'_>) -> bool {
         let order = match (self, seen) {
             (Self::Version(bound), Seen::Text(text)) => {
-                return sign(operator).and_then(|sign| semver::compare(text, sign, bound)).unwrap_or(false);
+                let [(own, own_revision), (bound, revision)] = [*text, bound].map(split_revision);
+                semver::order(own, bound).map(|order| order.then(own_revision.cmp(&revision)))
             }
             (Self::Date(bound, _), Seen::Text(text)) => day_digits(text).map(|day| day.cmp(bound)),
             (Self::Date(_, start), Seen::Number(time)) if !time.is_nan() => {
@@ -68,6 +70,13 @@ impl Bound {
             _ => order.is_ge(),
         })
     }
+}
+
+/// Takes the fourth number off a version such as .NET's `1.2.3.4`. Any other text has the revision 0.
+pub(crate) fn split_revision(text: &str) -> (&str, u64) {
+    let is_long = |core: &str| core.matches('.').count() == 2 && !core.contains(['-', '+']);
+    let parts = text.rsplit_once('.').filter(|(core, last)| is_long(core) && !last.starts_with('+'));
+    parts.and_then(|(core, last)| Some((core, last.parse().ok()?))).unwrap_or((text, 0))
 }
 
 pub(crate) const fn sign(operator: Operator) -> Option<&'static str> {
@@ -99,6 +108,21 @@ mod tests {
         {
             assert_eq!(holds("2.10.0", Operator::GreaterOrEqual, Seen::Text(version)), expected, "{version}");
         }
+        for (version, expected) in [
+            ("10.0.9.70", false),
+            ("10.0.19", false),
+            ("10.0.19.4", true),
+            ("10.0.19.12", true),
+            ("10.1", true),
+        ] {
+            assert_eq!(
+                holds("10.0.19.4", Operator::GreaterOrEqual, Seen::Text(version)),
+                expected,
+                "{version}"
+            );
+        }
+        assert!(holds("2.0.0", Operator::LessOrEqual, Seen::Text("2.0.0.0")));
+        assert!(!holds("2.0.0", Operator::Greater, Seen::Text("3.0.0.0.1")));
         let midnight = 1_767_225_600.0;
         for (seen, expected) in [
             (Seen::Text("2026-01-01T23:59:59+01:00"), true),

@@ -13,7 +13,7 @@ use prost_types::{Struct, Value, value::Kind};
 use crate::bucket::{BUCKETS, Stretch};
 use crate::condition::{Condition, Scalar, Set, Test};
 use crate::context::Path;
-use crate::evaluate::type_of;
+use crate::evaluate::{has_type, type_of};
 use crate::extended::Extended;
 use crate::flag::{Allocation, Arm, CompiledFlag, Rule, Serve, State, Variant, find};
 use crate::hashing::HashedSplit;
@@ -216,8 +216,7 @@ fn variants(flag: &v1::Flag) -> Outcome<(ValueType, Box<[Variant]>)> {
         .iter()
         .map(|(name, value)| {
             check_name(|| "variants".to_owned(), name)?;
-            let found = type_of(value);
-            if found != value_type {
+            if !has_type(value, value_type) {
                 return refused(
                     format_args!("variants[{name}]"),
                     kind_name(value),

@@ -30,6 +30,8 @@ pub struct Context<'c> {
     receipt: Option<VerifiedReceipt>,
     unit_key: Option<&'c UnitKey>,
     sticky: Option<&'c dyn StickyArms>,
+    /// Stands in for the lists where they cannot be read: the segments whose lists have the unit.
+    pub(crate) assumed_lists: Option<&'c [&'c str]>,
     /// Made when a list is first asked about, and kept for all flags: the key's id and the unit's hash.
     hashed: OnceLock<Option<(u64, u64)>>,
 }
@@ -70,6 +72,14 @@ impl<'c> Context<'c> {
     #[must_use]
     pub fn with_sticky_arms(self, sticky: &'c dyn StickyArms) -> Self {
         Self { sticky: Some(sticky), ..self }
+    }
+
+    /// The same for a unit that is on the lists of these segments, and on no other.
+    pub(crate) fn on_lists<'v>(&self, segments: &'v [&'v str]) -> Context<'v>
+    where
+        'c: 'v,
+    {
+        Context { assumed_lists: Some(segments), ..self.clone() }
     }
 
     /// The arm in which the user is already enrolled.

@@ -177,7 +177,7 @@ impl Evaluation<'_> {
     #[must_use]
     pub fn expecting(self, expected: ValueType) -> Self {
         let Some(value) = self.value else { return self };
-        if expected == ValueType::Unspecified || expected == type_of(value) {
+        if expected == ValueType::Unspecified || has_type(value, expected) {
             return self;
         }
         Self::error(EvaluationError::TypeMismatch, self.flag_version)
@@ -192,7 +192,13 @@ impl Evaluation<'_> {
     }
 }
 
-/// A variant's type. Null and lists are no flag's type.
+/// As in OpenFeature, a list counts as an object.
+pub(crate) fn has_type(value: &Value, expected: ValueType) -> bool {
+    let is_list = matches!(value.kind, Some(prost_types::value::Kind::ListValue(_)));
+    expected == if is_list { ValueType::Object } else { type_of(value) }
+}
+
+/// A variant's type in flagd's protocols, which have neither null nor lists.
 pub(crate) fn type_of(value: &Value) -> ValueType {
     use prost_types::value::Kind;
     match value.kind {

@@ -33,6 +33,7 @@ pub mod logic;
 pub mod minute;
 mod murmur;
 mod number;
+mod offline;
 pub mod personalized;
 mod placement;
 mod prerequisite;
@@ -73,4 +74,7 @@ pub use unit::UnitKey;
 pub mod internal {
     pub use crate::holdout::{met_after_ship, shipped_experiments, slots_to_remember};
     pub use crate::local::{LocalLimits, local_limits};
+    pub use crate::offline::{
+        Audience, Need, StaleLimit, audience, evaluate_alone, may_need_node, stale_limit, with_variant,
+    };
 }

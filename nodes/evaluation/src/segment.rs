@@ -105,6 +105,10 @@ impl CompiledSegment {
         self.conditions.iter().flat_map(Condition::segments)
     }
 
+    pub(crate) const fn has_list(&self) -> bool {
+        self.list.is_some()
+    }
+
     /// A segment whose stored clauses do not compile, as from another release. Only its list applies.
     #[must_use]
     pub fn unusable(id: &str, list: Option<UnitList>) -> Self {
@@ -318,6 +322,9 @@ impl<'s, 'c> Asking<'s, 'c> {
             trace.step(|| step(subject(), "not a member: no clause matches and the list is empty", false));
             return false;
         };
+        if let Some(assumed) = self.context.assumed_lists {
+            return assumed.contains(&segment.id());
+        }
         let hashed = self.context.unit_hash();
         let contained = hashed.is_some_and(|(key, hash)| key == list.unit_key_id && list.holds(hash));
         self.is_blind |= match hashed {

@@ -18,6 +18,8 @@ mod changes;
 pub mod config;
 pub mod node;
 pub mod observe;
+#[doc(hidden)]
+pub mod relay;
 mod routes;
 pub mod services;
 

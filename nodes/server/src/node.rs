@@ -507,7 +507,7 @@ async fn let_in(
 }
 
 /// Binds an address. Beyond loopback the connection must be secure, because it carries tokens.
-async fn listen(
+pub(crate) async fn listen(
     environment: &Environment,
     config: &NodeConfig,
     setting: &str,
@@ -550,12 +550,29 @@ async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
             host.parting.begin();
         }
         drained = drains;
+        compare_with_peers(&host).await;
         let ready = doctor::is_ready(&host);
         if said.replace(ready) != Some(ready) {
             http::set_serving(&health, ready).await;
         }
         supervisor::sleep(READINESS_INTERVAL).await;
     }
+}
+
+/// While this node's disk takes no writes, notes whether a member that is ahead of it can serve its clients instead.
+async fn compare_with_peers(host: &Host) {
+    let health = host.replica.health();
+    let mut others = health.members.iter().filter(|member| member.node != health.node);
+    // Until it has asked, a member of a cluster assumes so.
+    let mut is_behind = others.clone().next().is_some();
+    if health.disk_error.is_some() {
+        is_behind = false;
+        while let Some(member) = others.next().filter(|_| !is_behind) {
+            let position = supervisor::idle(host.replica.member().position_of(member)).await;
+            is_behind = position.is_ok_and(|position| position > health.applied);
+        }
+    }
+    host.has_better_peer.store(is_behind, std::sync::atomic::Ordering::Relaxed);
 }
 
 /// Logs a warning if the unit key is missing or not the cluster's.

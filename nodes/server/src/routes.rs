@@ -205,7 +205,7 @@ static REFLECTION: LazyLock<Result<Routes, String>> = LazyLock::new(|| {
     Ok(Routes::new(v1).add_service(v1alpha))
 });
 
-fn alive(host: &Arc<Host>, health: &HealthReporter) -> HealthServer<Healths> {
+pub(crate) fn alive(host: &Arc<Host>, health: &HealthReporter) -> HealthServer<Healths> {
     let statuses = HealthService::from_health_reporter(health.clone());
     HealthServer::new(Healths { host: Arc::clone(host), statuses })
 }

@@ -3,10 +3,14 @@
 #![recursion_limit = "256"]
 
 pub mod alarms;
+mod answer;
+mod cache;
 pub mod connectors;
 pub mod fronts;
 pub mod history;
 pub mod host;
+#[doc(hidden)]
+pub mod relay;
 pub mod services;
 pub mod spans;
 pub mod telemetry;

@@ -29,6 +29,7 @@ macro_rules! named {
 
 named!(
     AskResponse,
+    TripReach,
     AuditRecord,
     History,
     QueryResult,

@@ -7,6 +7,8 @@ pub mod format;
 pub mod internal;
 pub mod json;
 pub mod nearest;
+#[doc(hidden)]
+pub mod reach;
 pub mod results;
 pub mod rule;
 pub mod secret;

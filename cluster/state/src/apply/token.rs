@@ -109,10 +109,11 @@ impl State {
             return refuse(ErrorCode::NotFound, "token.name", &name, "no such token");
         };
         // Its kind decides what it may approve, and a public or a node's secret must not gain rights.
-        let kind =
-            |roles: &[i32]| [Role::Agent, Role::Browser, Role::Join].map(|role| roles.contains(&role.into()));
+        let kind = |roles: &[i32]| {
+            [Role::Agent, Role::Browser, Role::Join, Role::Relay].map(|role| roles.contains(&role.into()))
+        };
         if kind(&roles) != kind(&before.roles) {
-            let message = "agent, browser and join cannot be added or removed; create another token";
+            let message = "agent, browser, join and relay cannot be added or removed; create another token";
             return refuse(ErrorCode::InvalidArgument, "token.roles", "", message);
         }
         let was = told(&before);
@@ -237,6 +238,11 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
     }
     if given.client_flags_only && !has(Role::Browser) {
         let message = "only a token with the role browser can be limited to client flags";
+        return bad("roles", told(given), message.to_owned());
+    }
+    if has(Role::Relay) && (roles.len() > 1 || given.environments.len() != 1 || !given.flag_prefix.is_empty())
+    {
+        let message = "a relay serves all flags of one environment: name that with --in, and give no other role or prefix";
         return bad("roles", told(given), message.to_owned());
     }
     if has(Role::Join) {

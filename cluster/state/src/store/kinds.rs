@@ -39,6 +39,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ExperimentGuard>(),
     RecordKind::of::<featureops_proto::v1::GateSums>(),
     RecordKind::of::<featureops_proto::v1::RolloutBaseline>(),
+    RecordKind::of::<featureops_proto::v1::RelayStatus>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]
@@ -75,6 +76,7 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::services::SERVICE_DAYS,
     &crate::services::EXCEPTIONS,
     &crate::services::FAILED_TRACES,
+    &crate::relays::WRONG_TYPES,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

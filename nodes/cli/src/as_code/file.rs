@@ -44,7 +44,7 @@ fn inferred_type(flag: &Flag) -> ValueType {
         Some(Kind::BoolValue(_)) => ValueType::Boolean,
         Some(Kind::NumberValue(_)) => ValueType::Number,
         Some(Kind::StringValue(_)) => ValueType::String,
-        Some(Kind::StructValue(_)) => ValueType::Object,
+        Some(Kind::StructValue(_) | Kind::ListValue(_)) => ValueType::Object,
         _ => ValueType::Unspecified,
     }
 }

@@ -159,7 +159,13 @@ impl Destination {
 
 fn absent_is_none<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
     match result {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        // S3 answers 404 for a missing bucket too, and tells the two apart only by the code in the body.
+        Err(error)
+            if error.kind() == std::io::ErrorKind::NotFound
+                && !error.to_string().contains("NoSuchBucket") =>
+        {
+            Ok(None)
+        }
         other => other.map(Some),
     }
 }

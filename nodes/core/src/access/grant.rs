@@ -31,6 +31,8 @@ pub struct Grant {
     client_flags_only: bool,
     expire_ms: Option<i64>,
     key_id: String,
+    /// Empty for an anonymous caller.
+    ticket: String,
     /// Log time, to the minute; 0 if it was never used on this node.
     last_use_ms: AtomicI64,
     /// The rate limiter for writes.
@@ -73,6 +75,7 @@ impl Grant {
             client_flags_only: definition.client_flags_only,
             expire_ms: token_expire_ms(definition),
             key_id: record.key_id.clone(),
+            ticket: super::secret::ticket(&record.key_id, &record.secret_hash),
             last_use_ms: AtomicI64::new(0),
             writes: Mutex::default(),
             events: Mutex::default(),
@@ -91,6 +94,7 @@ impl Grant {
             flag_prefix: String::new(),
             expire_ms: None,
             key_id: String::new(),
+            ticket: String::new(),
             last_use_ms: AtomicI64::new(0),
             writes: Mutex::default(),
             events: Mutex::default(),
@@ -126,6 +130,13 @@ impl Grant {
     pub(super) fn has_rights_of(&self, other: &Self) -> bool {
         (&self.roles, &self.environments, &self.environment_roles)
             == (&other.roles, &other.environments, &other.environment_roles)
+    }
+
+    /// Opens OFREP's event stream and nothing else, for as long as the token is valid. Empty without a token.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ticket(&self) -> &str {
+        &self.ticket
     }
 
     pub(super) fn key_id(&self) -> &str {

@@ -22,10 +22,12 @@ pub mod secret;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
+use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::token::Role;
 use featureops_state::State;
 use parking_lot::Mutex;
@@ -84,6 +86,7 @@ pub struct Now {
 /// A node's access control.
 pub struct Access {
     keys: ArcSwap<Keys>,
+    revision: AtomicU64,
     /// The node is reachable only from this machine.
     loopback: bool,
     /// What anonymous callers may evaluate; `None` for everything.
@@ -106,6 +109,7 @@ impl Access {
         };
         Self {
             keys: ArcSwap::default(),
+            revision: AtomicU64::new(0),
             loopback,
             strangers: strangers.map(|environments| Arc::new(Grant::stranger(environments))),
             writes: Rate::per_second(limits.writes_per_second),
@@ -116,8 +120,19 @@ impl Access {
 
     /// Loads the current tokens, keeping the last use and rate limiters of those that remain.
     pub fn publish(&self, state: &State) {
+        self.publish_records(state.token_records().map(AsRef::as_ref));
+    }
+
+    /// Changes whenever the tokens may have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn publish_records<'r>(&self, records: impl Iterator<Item = &'r TokenRecord>) {
         let before = self.keys.load();
-        let keys = state.token_records().filter_map(|record| {
+        let keys = records.filter_map(|record| {
             let grant = Grant::of(record)?;
             let grant = match before.get(&record.key_id) {
                 Some(key) if key.grant.has_rights_of(&grant) => Arc::clone(&key.grant),
@@ -126,6 +141,7 @@ impl Access {
             Some((record.key_id.clone(), Key { secret_hash: record.secret_hash.clone(), grant }))
         });
         self.keys.store(Arc::new(keys.collect()));
+        self.revision.fetch_add(1, Ordering::Release);
     }
 
     /// Whether callers name themselves: there is no token, and only this machine reaches the node.
@@ -161,13 +177,17 @@ impl Access {
         if rule.is_some_and(|rule| rule.strangers == Strangers::Always) {
             return Ok(Admitted::Open);
         }
-        let Some(shown) = shown(uri.path(), headers)? else {
-            return self.stranger(rule);
-        };
         let keys = self.keys.load();
-        let known = secret::read(shown).and_then(|(key_id, secret_hash)| {
-            keys.get(key_id).filter(|key| secret::same(&key.secret_hash, &secret_hash))
-        });
+        let known = match (shown(uri.path(), headers)?, ticket(uri)) {
+            (Some(shown), _) => secret::read(shown).and_then(|(key_id, secret_hash)| {
+                keys.get(key_id).filter(|key| secret::same(&key.secret_hash, &secret_hash))
+            }),
+            (None, Some(ticket)) => ticket
+                .split_once('.')
+                .and_then(|(key_id, _)| keys.get(key_id))
+                .filter(|key| secret::same(key.grant.ticket().as_bytes(), ticket.as_bytes())),
+            (None, None) => return self.stranger(rule),
+        };
         let Some(Key { grant, .. }) = known else {
             // If the node has no tokens, as while it waits to join, ignore a presented one or a proxy's own
             // credentials.
@@ -187,12 +207,12 @@ impl Access {
         Ok(Admitted::Granted(Arc::clone(grant)))
     }
 
-    /// Whether a part of a query is the write key that RudderStack's browser library puts there. Every visitor can read a
+    /// Whether a part of a query is the write key that a tracking pixel or RudderStack's browser library puts there. Every visitor can read a
     /// browser's token anyway, and an unknown one opens nothing.
     fn is_public_key(&self, path: &str, pair: &str) -> bool {
-        use crate::paths::internal::{BEACON, SOURCE_CONFIG};
+        use crate::paths::internal::{BEACON, PIXEL, SOURCE_CONFIG};
         let key = pair.strip_prefix("writeKey=").and_then(secret::read);
-        [BEACON, SOURCE_CONFIG].contains(&path.trim_end_matches('/'))
+        ([BEACON, SOURCE_CONFIG].contains(&path.trim_end_matches('/')) || path.starts_with(PIXEL))
             && key.is_some_and(|(id, _)| {
                 self.keys.load().get(id).is_none_or(|key| key.grant.roles().contains(&Role::Browser))
             })
@@ -308,6 +328,12 @@ fn shown<'a>(path: &str, headers: &'a HeaderMap) -> Result<Option<&'a str>, Stat
     let text = value.to_str().unwrap_or("?");
     let bearer = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     Ok(Some(bearer.map_or(text, |(_, token)| token.trim())))
+}
+
+/// A browser's event source cannot send a header, so its address has a ticket.
+fn ticket(uri: &Uri) -> Option<&str> {
+    let query = uri.query().filter(|_| uri.path() == crate::paths::OFREP_EVENTS)?;
+    query.split('&').find_map(|pair| pair.strip_prefix("ticket="))
 }
 
 /// Removes the token from the headers, so that later code cannot leak it.

@@ -2,7 +2,7 @@
 //! walks every service fails until somebody has decided.
 
 use featureops_proto::v1::token::Role::{
-    self, Admin, Agent, Approve, Browser, Edit, Evaluate, Operate, Track, View,
+    self, Admin, Agent, Approve, Browser, Edit, Evaluate, Operate, Relay, Track, View,
 };
 
 use At::{Handler, Listed, Names, Nothing, Whole};
@@ -81,7 +81,7 @@ impl Rule {
     pub fn kind(&self) -> Kind {
         match self.roles {
             [Track, ..] => Kind::Fact,
-            [View | Evaluate, ..] | [] => Kind::Read,
+            [View | Evaluate | Relay, ..] | [] => Kind::Read,
             _ => Kind::Write,
         }
     }
@@ -105,6 +105,7 @@ const SYNC: Rule = Rule { roles: &[Evaluate], strangers: Strangers::Evaluate, at
 const TRACK: Rule = rule(&[Track], Handler, Any);
 /// Events from an SDK or an analytics library.
 pub const SDK_EVENTS: Rule = rule(&[Track, Browser], Handler, Any);
+const RELAY: Rule = rule(&[Relay, Admin], Handler, All);
 const LOAD: Rule = rule(&[Track], Names(&["parent"]), All);
 const TELEMETRY: Rule = rule(&[Track], Handler, All);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
@@ -152,6 +153,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[("ReportExposures", TRACK), ("ReportOutcomes", TRACK), ("StreamFacts", TRACK)],
     ),
     ("featureops.v1.TrackingService", &[("ReportActivity", SDK_EVENTS)]),
+    ("featureops.v1.RelayService", &[("WatchRules", RELAY), ("ResolveFlags", RELAY), ("ReportRelay", RELAY)]),
     (
         "featureops.v1.LoadService",
         &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("GetOverlap", LOAD), ("ReportLoad", LOAD)],
@@ -160,6 +162,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         "featureops.v1.AdministrationService",
         &[
             ("TripFlag", rule(&[Operate, Agent], Names(&["name"]), ByName)),
+            ("GetTripReach", view(Names(&["name"]), ByName)),
             ("ResumeFlag", rule(&[Operate], Names(&["name"]), ByName)),
             ("RaiseAlarm", rule(&[Operate, Agent], Names(&["name"]), ByName)),
             ("GetOversight", view(Names(&["name"]), Any)),

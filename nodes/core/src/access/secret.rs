@@ -53,6 +53,12 @@ fn hash(text: &str) -> [u8; SECRET_HASH_BYTES] {
     Sha256::digest(text.as_bytes()).into()
 }
 
+/// What a page puts in the address of its event stream: the token's key id and a proof that only its holder is told.
+pub(super) fn ticket(key_id: &str, secret_hash: &[u8]) -> String {
+    let proof = Sha256::new_with_prefix("event stream ticket").chain_update(secret_hash).finalize();
+    format!("{key_id}.{}", hex::encode(proof))
+}
+
 /// Compares two hashes in constant time.
 #[must_use]
 pub fn same(kept: &[u8], shown: &[u8]) -> bool {

@@ -14,6 +14,7 @@
 //! and changing a flag or segment dirties its dependents. The sink only fills a set and signals, so apply
 //! never waits for a compilation.
 
+mod mirror;
 mod reading;
 
 use std::collections::BTreeSet;
@@ -109,6 +110,7 @@ pub struct Publisher {
     waiting: AtomicU64,
     hurry: Notify,
     position: watch::Sender<u64>,
+    revision: watch::Sender<u64>,
     /// Milliseconds from the first waiting effect to its publication, the last time.
     lag_ms: AtomicU64,
     publications: AtomicU64,
@@ -124,6 +126,7 @@ impl Default for Publisher {
             waiting: AtomicU64::new(0),
             hurry: Notify::new(),
             position: watch::Sender::new(0),
+            revision: watch::Sender::new(0),
             lag_ms: AtomicU64::new(0),
             publications: AtomicU64::new(0),
             not_compiled: AtomicU64::new(0),
@@ -202,6 +205,16 @@ impl Publisher {
         self.position.subscribe()
     }
 
+    /// [`Registry::revision`], to be watched. Unlike the position, it does not move with ticks and events.
+    #[doc(hidden)]
+    pub fn revisions(&self) -> watch::Receiver<u64> {
+        self.revision.subscribe()
+    }
+
+    fn announce(&self, revision: u64) {
+        self.revision.send_if_modified(|told| std::mem::replace(told, revision) != revision);
+    }
+
     /// Publishes until it is dropped.
     pub async fn run(self: Arc<Self>, source: Arc<dyn Source>) {
         loop {
@@ -249,6 +262,12 @@ impl Publisher {
         for experiment in &seen.experiments {
             registry.put_experiment(experiment);
         }
+        let has_ticked = seen.log_time_ms != before.snapshot.log_time_ms();
+        let is_new = (has_ticked && registry.refresh_personal())
+            || dirty.everything
+            || !(seen.flags.is_empty() && seen.segments.is_empty() && dirty.environments.is_empty());
+        registry.revision += u64::from(is_new);
+        let revision = registry.revision;
         let receipt_keys = if before.receipt_keys.as_ref() == seen.receipt_keys.as_slice() {
             Arc::clone(&before.receipt_keys)
         } else {
@@ -270,6 +289,7 @@ impl Publisher {
         self.publications.fetch_add(1, Ordering::Relaxed);
         // Notify after the swap, so that a notified client evaluates the new snapshot.
         self.position.send_replace(position);
+        self.announce(revision);
     }
 
     /// Milliseconds from effect to publication, the last time.

@@ -105,6 +105,9 @@ pub struct Registry {
     numbers: Arc<BTreeMap<u32, Arc<ExperimentEntry>>>,
     pub(super) enrollments: Enrollments,
     pub(super) intake: Intake,
+    pub(super) revision: u64,
+    /// The running experiments in which a user's arm may differ from their bucket's.
+    pub(super) personal: Arc<[u32]>,
 }
 
 impl StickyArms for Registry {
@@ -145,6 +148,20 @@ impl StickyArms for Registry {
 }
 
 impl Registry {
+    /// Rises with every publication that may change what an in-process client or a relay must know.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns whether they have changed.
+    pub(super) fn refresh_personal(&mut self) -> bool {
+        let running = self.numbers.values().filter(|own| own.running).map(|own| own.number);
+        let now: Arc<[u32]> = running.filter(|own| self.covers(*own) || self.has_links(*own)).collect();
+        std::mem::replace(&mut self.personal, now) != self.personal
+    }
+
     #[must_use]
     pub fn intake(&self) -> &Intake {
         &self.intake

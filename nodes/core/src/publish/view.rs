@@ -85,6 +85,13 @@ impl<'a> View<'a> {
         self.published.snapshot.flags(self.environment).next().is_some()
     }
 
+    /// Whether answers are at most seconds behind the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        crate::replication::freshness::is_current(self.core, self.published.snapshot.log_time_ms())
+    }
+
     /// How old the state is that answers rest on.
     #[must_use]
     pub fn state_age_ms(&self) -> i64 {

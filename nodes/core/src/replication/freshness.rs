@@ -23,6 +23,13 @@ use crate::refusal::Failure;
 /// Metadata of an answer that may lack what was acknowledged elsewhere.
 pub const STALE: (HeaderName, HeaderValue) =
     (HeaderName::from_static("featureops-stale"), HeaderValue::from_static("true"));
+/// The header with the log position of the state that an evaluation read.
+#[doc(hidden)]
+pub const POSITION: HeaderName = HeaderName::from_static("featureops-position");
+/// The leader ticks twice a second, and an election takes about one.
+const CURRENT_MS: i64 = 3_000;
+/// How far a node's clock may be ahead of the leader's.
+const SKEW_MS: i64 = 2_000;
 /// Timeout of the read barrier.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 const OURS: &str = "/featureops.v1.";
@@ -36,8 +43,41 @@ pub const ABOUT_NODE: &[&str] = &[
 ];
 /// Services and methods that skip this barrier. Evaluation never waits, and the others use their own where
 /// needed.
-const WITHOUT_BARRIER: &[&str] =
-    &["BackupService/StreamBackup", "EvaluationService/", "FactService/", "TrackingService/"];
+const WITHOUT_BARRIER: &[&str] = &[
+    "BackupService/StreamBackup",
+    "EvaluationService/",
+    "FactService/",
+    "RelayService/",
+    "TrackingService/",
+];
+
+/// Whether evaluations of a state with this log time are at most seconds behind the cluster. It asks nobody.
+///
+/// The monotonic clock shows ticks that have stopped, and the wall clock shows old ones that a node is catching up on.
+#[doc(hidden)]
+#[must_use]
+pub fn is_current(core: &Core, log_time_ms: i64) -> bool {
+    let monotonic_ms = core.clock.monotonic_ms();
+    if let Some(mirror) = core.mirror.get() {
+        return mirror.is_current(monotonic_ms);
+    }
+    let silent_ms = core.log_clock.now_ms(log_time_ms, monotonic_ms) - log_time_ms;
+    let age_ms = core.plausible_time_ms(log_time_ms) - log_time_ms;
+    // Nothing can have been acknowledged without a sole voter.
+    let is_sole_voter = || {
+        let health = core.replica.health();
+        core.replica.member().is_alone() && health.excluded.is_none()
+    };
+    silent_ms.max(age_ms - SKEW_MS) <= CURRENT_MS || is_sole_voter()
+}
+
+/// The published position, and whether it is current.
+#[doc(hidden)]
+#[must_use]
+pub fn status(core: &Core) -> (u64, bool) {
+    let snapshot = &core.publisher.load().snapshot;
+    (snapshot.position(), is_current(core, snapshot.log_time_ms()))
+}
 
 /// Coalesces concurrent barriers: one request asks the leader, and those that arrived before it started share
 /// the result.

@@ -26,7 +26,9 @@ impl LogClock {
     #[must_use]
     pub fn now_ms(&self, log_ms: i64, monotonic_ms: u64) -> i64 {
         let monotonic_ms = signed(monotonic_ms);
-        if self.heard_ms.swap(log_ms, Ordering::AcqRel) != log_ms {
+        if self.heard_ms.load(Ordering::Acquire) != log_ms
+            && self.heard_ms.swap(log_ms, Ordering::AcqRel) != log_ms
+        {
             self.ahead_ms.store(log_ms.saturating_sub(monotonic_ms), Ordering::Release);
         }
         self.ahead_ms.load(Ordering::Acquire).saturating_add(monotonic_ms)

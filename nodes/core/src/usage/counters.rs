@@ -14,6 +14,11 @@ pub enum Series {
     Unknown,
     Traffic,
     Keyless,
+    WrongType,
+}
+
+impl Series {
+    pub const ALL: [Self; 5] = [Self::Flag, Self::Unknown, Self::Traffic, Self::Keyless, Self::WrongType];
 }
 
 pub struct Count {
@@ -23,7 +28,7 @@ pub struct Count {
 }
 
 /// One map per [`Series`], keyed by a seeded hash of the hour and the labels.
-type Shard = Mutex<[BTreeMap<u64, Count>; 4]>;
+type Shard = Mutex<[BTreeMap<u64, Count>; Series::ALL.len()]>;
 
 pub struct Counters {
     seed: u64,
@@ -63,7 +68,7 @@ impl Counters {
             .map(|shard| std::mem::take(&mut *shard.lock()))
             .flat_map(|mut maps| {
                 maps.get_mut(Series::Unknown as usize).into_iter().for_each(keep_frequent);
-                [Series::Flag, Series::Unknown, Series::Traffic, Series::Keyless].into_iter().zip(maps)
+                Series::ALL.into_iter().zip(maps)
             })
             .flat_map(|(series, counts)| counts.into_values().map(move |count| (series, count)))
     }

@@ -4,6 +4,8 @@ mod attributes;
 mod counters;
 mod distinct;
 pub mod read;
+#[doc(hidden)]
+pub mod relayed;
 mod requests;
 pub mod rule_attributes;
 pub mod sample;
@@ -17,6 +19,7 @@ use featureops_cluster::environment::Entropy;
 use featureops_evaluation::{CompiledFlag, Context, Evaluation};
 use featureops_proto::v1::{EvaluationError, LocalEvaluation, Reason};
 use featureops_state::learning::{DAY_MS, FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
+use featureops_state::relays::WRONG_TYPES;
 use tokio::sync::Mutex;
 
 use crate::Core;
@@ -41,7 +44,7 @@ pub struct Usage {
     enabled: AtomicBool,
     counters: Counters,
     pub samples: Samples,
-    writers: Mutex<[AggregateWriter; 6]>,
+    writers: Mutex<[AggregateWriter; 7]>,
 }
 
 impl Usage {
@@ -52,7 +55,7 @@ impl Usage {
             counters: Counters::new(entropy.next_u64()),
             samples: Samples::default(),
             writers: Mutex::new(
-                [&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS, &KEYLESS, &FREQUENT_KEYS].map(writer),
+                [&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS, &KEYLESS, &FREQUENT_KEYS, &WRONG_TYPES].map(writer),
             ),
         }
     }
@@ -93,6 +96,17 @@ pub fn note_missing_key(
     }
 }
 
+/// Counts reads that got the code default because they asked for another type than the flag has.
+#[doc(hidden)]
+pub fn wrong_type(view: &View<'_>, key: &str, reads: u64) {
+    view.host().usage.counters.add_many(
+        Series::WrongType,
+        &[view.environment(), key],
+        view.stamp_ms(),
+        reads,
+    );
+}
+
 /// Counts evaluations that an SDK answered locally.
 pub fn reported(view: &View<'_>, local: &LocalEvaluation, context: &Context<'_>) {
     let Some(flag) = view.flag(&local.flag) else { return unknown(view, &local.flag) };
@@ -100,7 +114,13 @@ pub fn reported(view: &View<'_>, local: &LocalEvaluation, context: &Context<'_>)
     let variant = if flag.has_variant(&local.variant) { local.variant.as_str() } else { "" };
     let (usage, labels) = (&view.host().usage, [view.environment(), &local.flag, variant]);
     usage.counters.add_many(Series::Flag, &labels, view.stamp_ms(), local.count.max(1).into());
-    usage.samples.offer(view, Some(&local.flag), context);
+    if local.wrong_type {
+        wrong_type(view, &local.flag, local.count.max(1).into());
+    }
+    // A read that was only counted says nothing about who made it.
+    if local.context.is_some() {
+        usage.samples.offer(view, Some(&local.flag), context);
+    }
 }
 
 /// Counts a request for an undefined or archived key.
@@ -144,7 +164,7 @@ pub async fn flush(core: &Core) {
 
 async fn send(core: &Core) {
     let mut writers = core.usage.writers.lock().await;
-    let [flags, unknown, traffic, users, keyless, frequent] = &mut *writers;
+    let [flags, unknown, traffic, users, keyless, frequent, wrong_types] = &mut *writers;
     let level = core.replica.read(|state| state.feature_level());
     let (unknown_keys, others): (Vec<_>, Vec<_>) =
         core.usage.counters.drain().partition(|(series, _)| *series == Series::Unknown);
@@ -165,6 +185,8 @@ async fn send(core: &Core) {
             Series::Traffic => &mut *traffic,
             Series::Keyless if level < KEYLESS.level => continue,
             Series::Keyless => &mut *keyless,
+            Series::WrongType if level < WRONG_TYPES.level => continue,
+            Series::WrongType => &mut *wrong_types,
         };
         writer.add(count.labels, count.last_ms, &values);
     }

@@ -42,6 +42,14 @@ pub fn keyless_evaluations(state: &State, environment: &str, flag: &str) -> u64 
     points.iter().filter_map(|point| point.values.first()).sum::<f64>() as u64
 }
 
+/// Today's and yesterday's reads of a flag that asked for another type.
+#[doc(hidden)]
+pub fn wrong_type_reads(state: &State, environment: &str, flag: &str) -> u64 {
+    let since_ms = (day_of(state.log_time_ms()) - 1) * DAY_MS;
+    let points = state.aggregates(&featureops_state::relays::WRONG_TYPES, &[environment, flag], since_ms);
+    points.iter().filter_map(|point| point.values.first()).sum::<f64>() as u64
+}
+
 /// Whether bulk or in-process clients read the environment in the last 30 days.
 pub fn hidden_clients(state: &State, environment: &str) -> bool {
     [BULK, IN_PROCESS].iter().any(|kind| !state.aggregates(&TRAFFIC, &[environment, kind], 0).is_empty())

@@ -118,6 +118,14 @@ impl<'e> SyncForm<'e> {
         Self { segments: Segments::of(segments), ..self }
     }
 
+    /// Writes segment lists as attributes that the featureops providers set. Call it after `with_segments`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_list_attributes(mut self) -> Self {
+        self.segments.marks_lists = true;
+        self
+    }
+
     pub(super) const fn segments(&self) -> &Segments<'e> {
         &self.segments
     }

@@ -39,3 +39,5 @@ pub use segments::asked;
 
 /// Why a document was rejected: the path, the value and the fix.
 pub use crate::refusal::CompileError as ImportError;
+#[doc(hidden)]
+pub use segments::LIST_ATTRIBUTE_PREFIX;

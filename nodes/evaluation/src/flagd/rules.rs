@@ -384,6 +384,11 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
         });
     }
     if let Some(bound) = Bound::of(given) {
+        // flagd's `sem_ver` has no fourth number.
+        if matches!(&bound, Bound::Version(text) if bound::split_revision(text).0 != &**text) {
+            segments.is_exact.set(false);
+            return Some(Json::Bool(false));
+        }
         return by_bound(given.operator(), &x, &bound);
     }
     let any = |test: &dyn Fn(&Value) -> Option<Json>| {

@@ -29,14 +29,21 @@ const MAX_BYTES: usize = limits::MAX_TARGETING_BYTES / 4;
 
 /// An environment's segments.
 #[derive(Debug, Default)]
-pub struct Segments<'s>(BTreeMap<&'s str, &'s v1::Segment>);
+pub struct Segments<'s> {
+    by_id: BTreeMap<&'s str, &'s v1::Segment>,
+    /// A list is written as an attribute that the client sets, instead of being left out.
+    pub(super) marks_lists: bool,
+}
+
+/// Starts the name of an attribute that stands for "is on this segment's list".
+pub const LIST_ATTRIBUTE_PREFIX: &str = "$list:";
 
 impl<'s> Segments<'s> {
     /// By their names.
     #[must_use]
     pub fn of(segments: impl IntoIterator<Item = &'s v1::Segment>) -> Self {
         let named = segments.into_iter().filter_map(|segment| Some((id(segment)?, segment)));
-        Self(named.collect())
+        Self { by_id: named.collect(), marks_lists: false }
     }
 
     /// For one flag.
@@ -77,7 +84,8 @@ impl Inlining<'_, '_> {
     }
 
     fn contained(&self, id: &str, level: usize) -> Option<Json> {
-        let Some(segment) = self.segments.0.get(id).filter(|_| level <= limits::MAX_SEGMENT_LEVELS) else {
+        let Some(segment) = self.segments.by_id.get(id).filter(|_| level <= limits::MAX_SEGMENT_LEVELS)
+        else {
             return Some(Json::Bool(false));
         };
         let mut clauses = Vec::with_capacity(segment.clauses.len());
@@ -102,6 +110,11 @@ impl Inlining<'_, '_> {
                 });
             }
             clauses.push(every(conditions));
+        }
+        if self.segments.marks_lists && segment.unit_count > 0 {
+            // A dot would descend into an object.
+            let attribute = format!("{LIST_ATTRIBUTE_PREFIX}{}", id.replace('.', "/"));
+            clauses.push(json!({ "===": [{ "var": attribute }, true] }));
         }
         Some(any(clauses))
     }
@@ -144,11 +157,11 @@ pub(super) fn with_lists<'s>(
     let (mut seen, mut waiting) = (BTreeSet::new(), Vec::new());
     waiting.extend(conditions.flat_map(asked));
     while let Some(id) = waiting.pop() {
-        if let Some(segment) = segments.0.get(id).filter(|_| seen.insert(id)) {
+        if let Some(segment) = segments.by_id.get(id).filter(|_| seen.insert(id)) {
             waiting.extend(segment.clauses.iter().flat_map(|clause| &clause.conditions).flat_map(asked));
         }
     }
-    seen.retain(|id| segments.0.get(id).is_some_and(|segment| segment.unit_count > 0));
+    seen.retain(|id| segments.by_id.get(id).is_some_and(|segment| segment.unit_count > 0));
     seen
 }
 

@@ -99,6 +99,11 @@ pub(crate) fn is_version(text: &str) -> bool {
     Version::parse(text).is_some()
 }
 
+/// `None` for an invalid version.
+pub(crate) fn order(version: &str, other: &str) -> Option<Ordering> {
+    Some(Version::parse(version)?.order(&Version::parse(other)?))
+}
+
 /// Whether the relation holds; `None` for an invalid version or operator.
 pub(crate) fn compare(version: &str, operator: &str, target: &str) -> Option<bool> {
     let (version, target) = (Version::parse(version)?, Version::parse(target)?);

@@ -10,12 +10,13 @@ mod connections;
 mod connectors;
 mod event_history;
 mod guardrails;
+mod log;
+mod relays;
 mod tasks;
 
 use std::sync::atomic::Ordering;
 
-use featureops_cluster::storage::is_file_bound;
-use featureops_cluster::{Health, Surveyed, Waits};
+use featureops_cluster::{Health, Surveyed};
 use featureops_proto::log::ErasuresRecord;
 use featureops_proto::v1::member::Mark;
 use featureops_proto::v1::{NodeHealth, node_health::Check};
@@ -23,6 +24,7 @@ use featureops_proto::{ErrorCode, timestamp_if_set};
 use featureops_state::{LEAST_HISTORY, LedgerUsage, MAX_HISTORY, MAX_HISTORY_BYTES};
 use featureops_text::format::count_text;
 
+use self::log::{OUTSIDE, is_outside};
 use crate::fronts::in_process;
 use crate::host::Host;
 use crate::replication::peer_key;
@@ -96,6 +98,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
     findings.push(connections::finding(host));
+    findings.extend(relays::finding(host));
     findings.extend(around::findings(host, &health, log_time_ms, members));
     findings.extend(host.tls.as_ref().map(|tls| certificates::of_listeners(tls, host.clock.unix_ms())));
     findings.extend(peer_findings(host, &health));
@@ -148,7 +151,7 @@ fn ready(findings: &[Finding]) -> bool {
 }
 
 fn findings(host: &Host, health: &Health, initialized: bool, log_time_ms: i64) -> Vec<Finding> {
-    let mut findings = log_findings(health, initialized);
+    let mut findings = log::findings(health, initialized, host.has_better_peer.load(Ordering::Relaxed));
     findings.extend(vital_findings(host, health, log_time_ms));
     findings.extend(serving_findings(host, health, log_time_ms));
     if host.advertised.is_some() {
@@ -179,117 +182,6 @@ fn vital_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Finding
                 .then(|| format!("evaluations use a state {behind_ms} ms behind the one applied here")),
             format!("{} ms behind the state applied here", behind_ms.max(0)),
             "see 'tasks' and 'publication'; give the node more CPU, or restart it",
-        ),
-    ]
-}
-
-/// The fix for every failure caused by not being in a cluster.
-const OUTSIDE: &str = "available once the node has joined; see 'membership'";
-
-/// Whether this node has not joined yet, or was excluded.
-fn is_outside(health: &Health) -> bool {
-    health.excluded.is_some() || (health.cluster == 0 && health.joins.is_some())
-}
-
-/// The checks of the replicated log.
-fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
-    let applied = format!("applied {}", health.applied);
-    let is_outside = is_outside(health);
-    vec![
-        Finding::new(
-            "log",
-            true,
-            health
-                .halted
-                .as_ref()
-                .map(ToString::to_string)
-                .or_else(|| health.stopped.as_ref().map(|why| format!("raft has stopped: {why}"))),
-            applied,
-            // A halted state machine reaches the same entry after a restart, unlike a log stopped by a disk
-            // error.
-            match health.halted {
-                None => {
-                    "evaluation continues from the last good state; see 'disk' and the process log; if \
-                     'disk' is healthy, restart the node"
-                }
-                Some(_) => {
-                    "evaluation continues from the last good state; keep the data folder, upgrade to a \
-                     release that fixes the failure, or restore the last backup from before this position \
-                     into a new cluster (featureops restore)"
-                }
-            },
-        ),
-        Finding::new(
-            "disk",
-            true,
-            health.disk_error.clone().map(|why| match health.waits {
-                Some(Waits::Tries { attempts }) => {
-                    format!("{why} ({attempts} failed attempts to reopen)")
-                }
-                _ => why,
-            }),
-            format!("log up to {}", health.last_log.unwrap_or_default()),
-            match health.waits {
-                Some(Waits::Person) => {
-                    "writes are rejected, but evaluation continues; fix the reported problem, then restart \
-                     the node"
-                }
-                _ if health.disk_error.as_deref().is_some_and(is_file_bound) => {
-                    "writes are rejected, but evaluation continues; raise the file size limit (`ulimit \
-                     -f`, LimitFSIZE in systemd, or `prlimit --fsize` for a running process), and the node \
-                     recovers within seconds"
-                }
-                _ => {
-                    "writes are rejected, but evaluation continues; free up disk space, and the node \
-                     recovers within seconds"
-                }
-            },
-        ),
-        Finding::new(
-            "leader",
-            // A partitioned node, or one restarted without a quorum, keeps evaluating for the clients that
-            // can reach it.
-            false,
-            // A node without its disk takes no part in Raft, so blame the disk and not the peers.
-            health
-                .missing
-                .clone()
-                .or_else(|| health.leader.is_none().then(|| "no leader is known".to_owned()))
-                .filter(|_| health.disk_error.is_none()),
-            match health.leader {
-                Some(leader) => format!("node {leader} leads term {}", health.term),
-                None => "not checked while the disk is not writable; see 'disk'".to_owned(),
-            },
-            if is_outside {
-                OUTSIDE
-            } else {
-                "check that a majority of the nodes are running and can reach each other"
-            },
-        ),
-        Finding::new(
-            "identity",
-            true,
-            (!initialized).then(|| "the cluster is not initialized yet".to_owned()),
-            "initialized".to_owned(),
-            if is_outside {
-                OUTSIDE
-            } else {
-                "wait for the first start to finish; if it does not, see 'log', 'disk' and 'leader'"
-            },
-        ),
-        Finding::new(
-            "clock",
-            false,
-            health.clock_off_ms.map(|off_ms| {
-                let way = if off_ms < 0 { "behind" } else { "ahead of" };
-                format!(
-                    "the wall clock is {} ms {way} the monotonic clock, which cluster time follows",
-                    off_ms.unsigned_abs()
-                )
-            }),
-            "trusted".to_owned(),
-            "fix the machine's clock; if it is right (the machine was suspended, or its clock was set), \
-             restart the node to adopt the new time",
         ),
     ]
 }

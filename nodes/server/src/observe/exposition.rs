@@ -7,6 +7,7 @@ use featureops_actors::supervisor::Standing;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{Connector, Decision, decision};
+use featureops_serving::relay::Relay;
 use featureops_state::State;
 use featureops_state::telemetry::DROPS;
 use prometheus_client::encoding::prometheus_text;
@@ -116,6 +117,43 @@ pub fn exposition(host: &Host) -> String {
 }
 
 /// The values of one scrape. The encoder appends `_total` to the names of counters.
+/// A relay in Prometheus text.
+pub(crate) fn of_relay(host: &Host, relay: &Relay) -> String {
+    let (mut metrics, counters) = (Metrics::new(), &relay.counters);
+    let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let (position, is_current) = crate::replication::freshness::status(host);
+    metrics.counters("evaluations", "evaluations by reason", "reason", host.observation.evaluations());
+    metrics.gauge("connections", "open connections", read(&host.observation.connections));
+    metrics.counter(
+        "turned_away",
+        "requests rejected by authentication or rate limits",
+        read(&host.observation.turned_away),
+    );
+    metrics.gauge(
+        "relay_current",
+        "1 if a current node has confirmed the rules in the last seconds",
+        u8::from(is_current),
+    );
+    metrics.gauge("relay_position", "the log position of the rules", position);
+    metrics.gauge("relay_queued_bytes", "the size of the events that wait on disk", relay.queued_bytes());
+    metrics.counter(
+        "relay_dropped_events",
+        "exposures that found no room, and events that the cluster rejected",
+        read(&counters.dropped_events),
+    );
+    metrics.counter(
+        "relay_refused_events",
+        "events that were not acknowledged, because they could not be queued",
+        read(&counters.refused_events),
+    );
+    metrics.counter(
+        "relay_forwarded_reads",
+        "requests for which a node was asked",
+        read(&counters.forwarded_reads),
+    );
+    metrics.text()
+}
+
 struct Metrics(Registry);
 
 impl Metrics {

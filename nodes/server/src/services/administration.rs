@@ -5,9 +5,10 @@ use std::sync::Arc;
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::{
     AuditRecord, AutonomyLevel, AutonomyLevels, BudgetsStatus, Flag, GetBudgetsRequest, GetNodeHealthRequest,
-    GetOversightRequest, ListAuditRequest, ListAuditResponse, NodeHealth, Oversight, RaiseAlarmRequest,
-    RaiseAlarmResponse, ResumeFlagRequest, SetBudgetsRequest, SetFlagAutonomyRequest, SetOversightRequest,
-    TailAuditRequest, ThinnedExperiment, TripFlagRequest, VerifyAuditRequest, VerifyAuditResponse,
+    GetOversightRequest, GetTripReachRequest, ListAuditRequest, ListAuditResponse, NodeHealth, Oversight,
+    RaiseAlarmRequest, RaiseAlarmResponse, ResumeFlagRequest, SetBudgetsRequest, SetFlagAutonomyRequest,
+    SetOversightRequest, TailAuditRequest, ThinnedExperiment, TripFlagRequest, TripReach, VerifyAuditRequest,
+    VerifyAuditResponse,
 };
 use featureops_proto::{Collection, environment_of};
 pub use featureops_serving::alarms::raise_alarm;
@@ -72,6 +73,13 @@ impl AdministrationService for Administration {
         Ok(Response::new(
             self.0.replica.read(|state| super::flag::with_dependents(state, from.grant.as_deref(), flag)),
         ))
+    }
+
+    async fn get_trip_reach(
+        &self,
+        request: Request<GetTripReachRequest>,
+    ) -> Result<Response<TripReach>, Status> {
+        super::reach::of_trip(&self.0, &request.get_ref().name).await.map(Response::new)
     }
 
     async fn resume_flag(&self, request: Request<ResumeFlagRequest>) -> Result<Response<Flag>, Status> {

@@ -172,6 +172,17 @@ fn guarded_metrics(state: &featureops_state::State, environment: &str) -> Vec<(S
     flags.filter_map(|(_, flag)| state.guard_plan(environment, &flag)).map(metrics).collect()
 }
 
+/// Why an event was not counted. Traits need no metric.
+fn detail_for(name: &str, verdict: i32) -> &'static str {
+    let is_traits = name == featureops_text::internal::segment::TRAITS_EVENT
+        && verdict == featureops_proto::v1::Verdict::UnknownMetric as i32;
+    if is_traits {
+        "these are users' traits, which the history keeps for breakdowns; no metric is needed"
+    } else {
+        detail(verdict)
+    }
+}
+
 #[tonic::async_trait]
 impl HistoryService for Histories {
     async fn get_history(&self, _: Request<GetHistoryRequest>) -> Result<Response<History>, Status> {
@@ -299,7 +310,7 @@ impl HistoryService for Histories {
             for reason in &mut event.reasons {
                 let is_read = reason.verdict() == featureops_proto::v1::Verdict::Unused
                     && !event.guarded_flags.is_empty();
-                (if is_read { "only guardrails read it" } else { detail(reason.verdict) })
+                (if is_read { "only guardrails read it" } else { detail_for(&event.name, reason.verdict) })
                     .clone_into(&mut reason.detail);
             }
         }
@@ -317,7 +328,9 @@ impl HistoryService for Histories {
         let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
         let mut events = self.0.replica.read(|state| state.received_events(environment)).recent;
         events.retain(|event| event.sequence > request.after);
-        events.iter_mut().for_each(|event| detail(event.verdict).clone_into(&mut event.detail));
+        events
+            .iter_mut()
+            .for_each(|event| detail_for(&event.name, event.verdict).clone_into(&mut event.detail));
         Ok(Response::new(TailEventsResponse { events }))
     }
 

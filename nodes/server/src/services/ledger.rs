@@ -214,6 +214,14 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
             forcing.join(", ")
         ));
     }
+    let naming = state.definitions_that_name(unit, NAMED_MAX);
+    if !naming.is_empty() {
+        stays_until.push(format!(
+            "these definitions store the unit's key in plain text in a condition until you remove it there; flags also keep \
+             it in their history for 100 versions: {}",
+            naming.join(", ")
+        ));
+    }
     EraseUnitResponse {
         experiments: erased.experiments,
         stays: erased.stays,

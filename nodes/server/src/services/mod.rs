@@ -38,6 +38,7 @@ pub mod metric;
 pub mod model;
 pub mod overview;
 mod promotion;
+mod reach;
 pub(crate) mod rollout;
 pub mod schedule;
 pub mod segment;

@@ -41,7 +41,15 @@ pub enum Flags<'a> {
 }
 
 /// Completes a context for one flag, or for all if `key` is `None`. Attributes that it already has are kept.
+///
+/// A relay asks a node for the answers that it cannot give by itself instead.
 pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &mut Struct) {
+    if let Some(relay) = host.connectors.relay() {
+        if let Some(missing) = relay.missing_answers(host, flags, key, context) {
+            Box::pin(relay.fetch_answers(host, missing, context)).await;
+        }
+        return;
+    }
     let Some(store) = &host.connectors.features else { return };
     let is_missing = |name: &str| store.provides(name) && !context.fields.contains_key(name);
     if !any_uses(&host.publisher.load(), flags, key, &is_missing) {
@@ -69,7 +77,7 @@ pub async fn enrich_flagd(
     key: &str,
     context: &mut Option<Struct>,
 ) {
-    if host.connectors.features.is_some()
+    if is_configured(host)
         && let Ok(scope) = host.fronts.scope(headers, extensions, "")
     {
         let complete = host.fronts.overlay.over(context.take(), headers);
@@ -117,8 +125,9 @@ pub(crate) fn provides(host: &Host, attribute: &str) -> bool {
     host.connectors.features.as_ref().is_some_and(|store| store.provides(attribute))
 }
 
+/// Whether an evaluation may have to wait for [`enrich`].
 pub(crate) fn is_configured(host: &Host) -> bool {
-    host.connectors.features.is_some()
+    host.connectors.features.is_some() || host.connectors.relay().is_some()
 }
 
 fn any_uses(

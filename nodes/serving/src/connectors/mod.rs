@@ -24,6 +24,7 @@ use featureops_state::connectors::{KAFKA_IN, KAFKA_OUT, WAREHOUSE};
 use featureops_state::store::CLUSTER;
 
 use crate::host::Host;
+use crate::relay::Relay;
 
 const REDIS: &str = "redis";
 /// A running connector writes its checkpoint more often than this.
@@ -66,6 +67,7 @@ pub struct Connectors {
     settings: Settings,
     features: Option<Arc<FeatureStore>>,
     destination: Option<Destination>,
+    relay: Option<Arc<Relay>>,
 }
 
 impl Connectors {
@@ -78,7 +80,19 @@ impl Connectors {
         if let Some(store) = &features {
             store.check_connection().await;
         }
-        Ok(Self { settings: settings.clone(), features, destination })
+        Ok(Self { settings: settings.clone(), features, destination, relay: None })
+    }
+
+    /// A relay's only connection is that to its cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_relay(relay: Arc<Relay>) -> Self {
+        Self { settings: Settings::default(), features: None, destination: None, relay: Some(relay) }
+    }
+
+    #[inline]
+    pub(crate) fn relay(&self) -> Option<&Relay> {
+        self.relay.as_deref()
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_core::publish::publisher::Published;
+use featureops_core::replication::freshness;
 use featureops_evaluation::{CompiledFlag, Snapshot};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,6 +20,8 @@ use crate::host::Host;
 
 /// Shortest time between two messages about changes on one stream.
 const PACE: Duration = Duration::from_secs(1);
+/// How often a stream looks whether the server is current, and tells the featureops providers.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Clients keep STATIC results across a lost connection, so a new stream first reports the changes of this
 /// period.
 const RECENT_MS: i64 = 24 * 60 * 60 * 1_000;
@@ -50,7 +53,9 @@ impl Change {
 pub struct Follower {
     host: Arc<Host>,
     scope: Scope,
-    positions: watch::Receiver<u64>,
+    revisions: watch::Receiver<u64>,
+    /// Whether the server was current when the client last heard of it.
+    is_current: bool,
     /// The publication that the client last heard of.
     told: Arc<Published>,
     told_at: Option<Instant>,
@@ -60,9 +65,10 @@ impl Follower {
     /// Begins with what is published now.
     #[must_use]
     pub fn new(host: Arc<Host>, scope: Scope) -> Self {
-        let positions = host.publisher.positions();
+        let revisions = host.publisher.revisions();
         let told = Arc::clone(&host.publisher.load());
-        Self { host, scope, positions, told, told_at: None }
+        let is_current = freshness::is_current(&host, told.snapshot.log_time_ms());
+        Self { host, scope, revisions, is_current, told, told_at: None }
     }
 
     /// The publication that the client last heard of.
@@ -98,20 +104,28 @@ impl Follower {
     }
 
     /// Waits for all changes since the last call, at least a second after it. Cancel-safe.
+    ///
+    /// When the server turns stale or current, all flags change, because their metadata says which it is.
     pub async fn next(&mut self) -> BTreeMap<String, Change> {
         if let Some(told_at) = self.told_at {
             tokio::time::sleep_until(told_at + PACE).await;
         }
         loop {
-            self.positions.borrow_and_update();
+            self.revisions.borrow_and_update();
             let now = Arc::clone(&self.host.publisher.load());
-            let changes = between(&self.scope, &self.told, &now);
+            let mut changes = between(&self.scope, &self.told, &now);
+            let is_current = freshness::is_current(&self.host, now.snapshot.log_time_ms());
+            if std::mem::replace(&mut self.is_current, is_current) != is_current {
+                for flag in self.scope.select(&now).sorted() {
+                    changes.entry(flag.key().to_owned()).or_insert(Change::Update);
+                }
+            }
             self.told = now;
             if !changes.is_empty() {
                 self.told_at = Some(Instant::now());
                 return changes;
             }
-            if self.positions.changed().await.is_err() {
+            if let Ok(Err(_)) = tokio::time::timeout(HEARTBEAT, self.revisions.changed()).await {
                 // The publisher is gone: nothing changes any more.
                 std::future::pending::<()>().await;
             }

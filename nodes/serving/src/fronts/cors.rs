@@ -15,12 +15,13 @@ const TRACK: &str = "/featureops.v1.TrackingService/";
 
 /// The request headers that these clients need beyond the CORS-safelisted ones.
 const ALLOWED: HeaderValue = HeaderValue::from_static(
-    "authorization, cache-control, connect-protocol-version, connect-timeout-ms, content-type, flagd-selector, grpc-timeout, \
-     if-none-match, last-event-id, traceparent, tracestate, x-api-key, x-grpc-web, x-user-agent",
+    "authorization, cache-control, connect-protocol-version, connect-timeout-ms, content-type, featureops-type, flagd-selector, \
+     grpc-timeout, if-none-match, last-event-id, traceparent, tracestate, x-api-key, x-grpc-web, x-user-agent",
 );
 /// The response headers that these clients need beyond the CORS-safelisted ones.
-const EXPOSED: HeaderValue =
-    HeaderValue::from_static("etag, grpc-message, grpc-status, grpc-status-details-bin, retry-after");
+const EXPOSED: HeaderValue = HeaderValue::from_static(
+    "etag, featureops-position, featureops-stale, grpc-message, grpc-status, grpc-status-details-bin, retry-after",
+);
 const METHODS: HeaderValue = HeaderValue::from_static("GET, POST");
 /// Seconds for which a browser may cache a preflight: the most that any does.
 const MAX_AGE_S: HeaderValue = HeaderValue::from_static("7200");

@@ -4,7 +4,7 @@
 //! ```text
 //!   provider_ready             at once
 //!   configuration_change       what changed in the last day, then every change (see `changes`)
-//!   keep_alive                 after 20 s of silence
+//!   keep_alive                 after 20 s of silence, with the position and whether it is current
 //!   provider_shutdown          when the node drains
 //!   DEADLINE_EXCEEDED          when the stream reaches its time limit
 //! ```
@@ -37,13 +37,20 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(20);
 pub struct Event {
     /// flagd's name for the event.
     pub name: &'static str,
-    /// Only of `configuration_change`.
+    /// Only of `configuration_change` and `keep_alive`.
     pub data: Option<Struct>,
 }
 
 impl Event {
     const fn bare(name: &'static str) -> Self {
         Self { name, data: None }
+    }
+
+    fn keep_alive(host: &Host) -> Self {
+        let (position, is_current) = featureops_core::replication::freshness::status(host);
+        let fields =
+            [("position".to_owned(), (position as f64).into()), ("current".to_owned(), is_current.into())];
+        Self { name: "keep_alive", data: Some(Struct { fields: fields.into() }) }
     }
 
     /// `{"flags": {key: {"type": "write" | "update" | "delete"}}}`, in as many messages as clients can take.
@@ -76,12 +83,13 @@ pub fn stream<T: From<Event> + Send + Unpin + 'static>(
     let follower = Follower::new(Arc::clone(host), scope);
     // A capacity of one suffices, because unsent changes accumulate in the follower's diff.
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(run(follower, sender, host.fronts.settings.stream_deadline));
+    tokio::spawn(run(Arc::clone(host), follower, sender, host.fronts.settings.stream_deadline));
     let last = T::from(Event::bare("provider_shutdown"));
     Ok(until_drain(host, ReceiverStream::new(receiver), Some(last)))
 }
 
 async fn run<T: From<Event>>(
+    host: Arc<Host>,
     mut follower: Follower,
     sender: Sender<Result<T, Status>>,
     deadline: Option<Duration>,
@@ -103,7 +111,7 @@ async fn run<T: From<Event>>(
                 return;
             }
             changes = follower.next() => Event::changes(&changes),
-            () = tokio::time::sleep(KEEP_ALIVE) => vec![Event::bare("keep_alive")],
+            () = tokio::time::sleep(KEEP_ALIVE) => vec![Event::keep_alive(&host)],
         };
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::usage::read::{is_read_only_in_bulk, keyless_evaluations};
+use featureops_core::usage::read::{is_read_only_in_bulk, keyless_evaluations, wrong_type_reads};
 use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
 use featureops_proto::{Collection, Name};
 use featureops_text::format::plural;
@@ -100,6 +100,14 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
             plural(count, "evaluation")
         );
         status.hygiene.push(HygieneFinding { id: "missing_targeting_key".to_owned(), text, blocks: false });
+    }
+    let mistyped = |flag: &str| host.replica.read(|state| wrong_type_reads(state, environment, flag));
+    if let Some(count @ 1..) = live.map(|experiment| mistyped(&experiment.flag)) {
+        let text = format!(
+            "since yesterday, {} asked for another type than the flag has; those users got the code default and are in no arm. Read the flag with the method for its type",
+            plural(count, "evaluation")
+        );
+        status.hygiene.push(HygieneFinding { id: "wrong_type".to_owned(), text, blocks: false });
     }
     if let Some(text) = name.as_ref().and_then(|name| mismatches(host).remove(name)) {
         status.hygiene.push(HygieneFinding { id: "variant_mismatch".to_owned(), text, blocks: false });

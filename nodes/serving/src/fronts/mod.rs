@@ -36,11 +36,12 @@ use featureops_core::access::grant::granted;
 use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
 use featureops_core::usage;
-use featureops_evaluation::{CompiledFlag, Context, Evaluation, RECEIPT_ATTRIBUTE, evaluate_flag};
+use featureops_evaluation::{CompiledFlag, Evaluation, RECEIPT_ATTRIBUTE, Snapshot};
 use featureops_proto::v1::{EvaluationError, Reason};
 use prost_types::{Struct, Value};
 use tonic::Status;
 
+use crate::answer::{Answer, Question};
 use crate::connectors::features;
 use crate::fronts::context::Overlay;
 use crate::fronts::outcome::{Failure, Outcome};
@@ -53,6 +54,9 @@ use crate::transport::slice::Walk;
 
 /// The metadata key that explains a tripped flag's result.
 const REASON_ATTRIBUTE: &str = "featureopsReason";
+
+/// The metadata key that marks an answer of a server that may have missed changes.
+const STALE_ATTRIBUTE: &str = "featureopsStale";
 
 /// The state that a node's protocol adapters share.
 pub struct Fronts {
@@ -111,15 +115,17 @@ pub fn resolve<T>(
     attributes: &Struct,
     read: impl FnOnce(&Value) -> Option<T>,
 ) -> Result<Resolved<T>, Failure> {
-    resolve_of_flag(host, scope, key, attributes, |_, value| read(value))
+    resolve_of_flag(host, scope, key, attributes, |_, value| read(value), |_, _, _| {})
 }
 
+/// `inspect` sees each evaluation that has an answer.
 fn resolve_of_flag<T>(
     host: &Host,
     scope: &Scope,
     key: &str,
     attributes: &Struct,
     read: impl FnOnce(&CompiledFlag, &Value) -> Option<T>,
+    inspect: impl FnOnce(&Snapshot, &CompiledFlag, &Evaluation<'_>),
 ) -> Result<Resolved<T>, Failure> {
     let span = EvaluationSpan::start(key);
     let published = host.publisher.load();
@@ -134,7 +140,10 @@ fn resolve_of_flag<T>(
     };
     let view = View::new(host, &published, flag.environment());
     let context = view.context(attributes);
-    let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
+    let question =
+        Question { host, snapshot: &published.snapshot, view: &view, attributes, context: &context };
+    let answer = question.answer(flag);
+    let evaluation = answer.evaluation;
     usage::evaluated(&view, key, &context, &evaluation);
     let (served, disabled) = match Outcome::of(&evaluation) {
         Outcome::Served(variant, value) => match read(flag, value) {
@@ -142,6 +151,7 @@ fn resolve_of_flag<T>(
             None => {
                 host.observation.evaluated(Reason::Error);
                 span.fail(EvaluationError::TypeMismatch);
+                usage::wrong_type(&view, key, 1);
                 return Err(Failure::TypeMismatch);
             }
         },
@@ -154,13 +164,14 @@ fn resolve_of_flag<T>(
         }
     };
     host.observation.evaluated(evaluation.reason);
-    view.report(key, &context, &evaluation);
+    question.report(flag, &answer);
     span.record(&evaluation);
+    inspect(&published.snapshot, flag, &evaluation);
     Ok(Resolved {
         served,
         reason: outcome::reason(evaluation.reason),
         disabled,
-        metadata: metadata(host, scope.selector(), flag, &view, &context, &evaluation),
+        metadata: metadata(&question, scope.selector(), flag, &answer, view.is_current()),
     })
 }
 
@@ -215,16 +226,17 @@ async fn resolve_each(
     for environment in selection.environments() {
         usage::evaluated_all(&view.of(environment), &context);
     }
-    let whole = Selector::default();
+    let (whole, is_current) = (Selector::default(), view.is_current());
     let mut walk = Walk::new(attributes, extensions);
     for flag in selection.sorted() {
         let view = view.of(flag.environment());
-        let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
-        host.observation.evaluated(evaluation.reason);
-        view.report_in_bulk(flag, &context, &evaluation);
-        let metadata = metadata(host, &whole, flag, &view, &context, &evaluation);
-        take(flag, &evaluation, metadata);
-        walk.passed(flag, &evaluation).await?;
+        let question =
+            Question { host, snapshot: &published.snapshot, view: &view, attributes, context: &context };
+        let answer = question.answer(flag);
+        host.observation.evaluated(answer.evaluation.reason);
+        question.report_in_bulk(flag, &answer);
+        take(flag, &answer.evaluation, metadata(&question, &whole, flag, &answer, is_current));
+        walk.passed(flag, &answer.evaluation).await?;
     }
     Ok(())
 }
@@ -232,12 +244,11 @@ async fn resolve_each(
 /// A result's metadata, with later sources winning: the selector, the environment, the flag, and then the
 /// receipt or trip. `None` if all are empty.
 fn metadata(
-    host: &Host,
+    question: &Question<'_>,
     selector: &Selector,
     flag: &CompiledFlag,
-    view: &View<'_>,
-    context: &Context<'_>,
-    evaluation: &Evaluation<'_>,
+    answer: &Answer<'_>,
+    is_current: bool,
 ) -> Option<Struct> {
     let mut fields = BTreeMap::new();
     selector.describe(&mut fields);
@@ -248,13 +259,17 @@ fn metadata(
             fields.extend(own.fields.iter().map(|(key, value)| (key.clone(), value.clone())));
         }
     }
-    if let Some(receipt) = view.receipt(context, evaluation) {
+    if let Some(receipt) = question.receipt(answer) {
         fields.insert(RECEIPT_ATTRIBUTE.to_owned(), Value::from(receipt));
     }
-    if evaluation.reason == Reason::Tripped {
+    if !is_current {
+        fields.insert(STALE_ATTRIBUTE.to_owned(), Value::from(true));
+    }
+    if answer.evaluation.reason == Reason::Tripped {
         fields.insert(REASON_ATTRIBUTE.to_owned(), Value::from(Reason::Tripped.as_str_name()));
     }
-    if let Some(status) = features::degraded(host, flag.environment(), flag.key(), context) {
+    if let Some(status) = features::degraded(question.host, flag.environment(), flag.key(), question.context)
+    {
         fields.insert(features::STATUS_ATTRIBUTE.to_owned(), Value::from(status));
     }
     (!fields.is_empty()).then_some(Struct { fields })

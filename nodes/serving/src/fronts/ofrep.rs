@@ -4,6 +4,7 @@
 //!   POST /ofrep/v1/evaluate/flags/{key}[/]    one result, or its error with the status from the outcome table
 //!   POST /ofrep/v1/evaluate/flags[/]          all flags by key; ETag over the results, 304 if unchanged
 //!   GET  /ofrep/v1/events[?selector=..]       server-sent events: see `sse`
+//!   POST /ofrep/v1/check                      not in OFREP: whether a provider's token and environment are valid
 //! ```
 //!
 //! The ETag covers the results, not the configuration. The same flags give another context different results,
@@ -21,11 +22,12 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use featureops_core::limits::{CONTEXT_OBJECTS_MAX, FLAGD_REQUEST_BYTES_MAX};
-use featureops_evaluation::{CompiledFlag, Evaluation, RECEIPT_ATTRIBUTE};
+use featureops_core::refusal::clip;
+use featureops_evaluation::{CompiledFlag, Evaluation, RECEIPT_ATTRIBUTE, Snapshot};
 use percent_encoding::percent_decode_str;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
@@ -44,6 +46,8 @@ use crate::transport::reply::{self, json};
 
 /// Seconds after which a rejected client may retry.
 const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+/// The type that a featureops provider asks for.
+const TYPE: HeaderName = HeaderName::from_static("featureops-type");
 /// Bytes of a key that is looked up.
 const KEY_BYTES_MAX: usize = 1_024;
 
@@ -54,6 +58,7 @@ pub fn routes(host: &Arc<Host>) -> Router {
         .route("/ofrep/v1/evaluate/flags/", post(all))
         .route("/ofrep/v1/evaluate/flags/{key}", post(one))
         .route("/ofrep/v1/evaluate/flags/{key}/", post(one))
+        .route("/ofrep/v1/check", post(check))
         .route(EVENTS, get(sse::events))
         .with_state(Arc::clone(host))
 }
@@ -106,11 +111,16 @@ pub(crate) async fn answer_one(host: &Host, key: &str, parts: &Parts, body: Body
         Ok(asked) => asked,
         Err(refusal) => return refusal.response(Some(key)),
     };
+    let (wanted, mut recall) = (parts.headers.get(TYPE).map(HeaderValue::as_bytes), None);
     let read = |flag: &CompiledFlag, value: &Value| {
-        is_present(value).then(|| (value.clone(), answer::is_float(flag, value)))
+        let fits = is_present(value) && wanted.is_none_or(|name| answer::has_type(value, name));
+        fits.then(|| (value.clone(), answer::is_float(flag, value)))
+    };
+    let inspect = |snapshot: &Snapshot, flag: &CompiledFlag, evaluation: &Evaluation<'_>| {
+        recall = wanted.and_then(|_| answer::recall(snapshot, flag, evaluation));
     };
     let resolved = match key.len() {
-        0..=KEY_BYTES_MAX => resolve_of_flag(host, &asked.scope, key, &asked.attributes, read),
+        0..=KEY_BYTES_MAX => resolve_of_flag(host, &asked.scope, key, &asked.attributes, read, inspect),
         _ => Err(Failure::NotFound),
     };
     match resolved {
@@ -119,12 +129,38 @@ pub(crate) async fn answer_one(host: &Host, key: &str, parts: &Parts, body: Body
                 served.as_ref().map(|((value, is_float), variant)| (variant.as_str(), value, *is_float));
             let mut body = Vec::with_capacity(256);
             answer::write(&mut body, key, reason, served, scalars(metadata).as_ref());
+            answer::add_recall(&mut body, recall.as_ref());
             json_response(body)
+        }
+        Err(Failure::TypeMismatch) if wanted.is_some() => {
+            let details = format!("flag `{}` does not have the requested type", clip(key));
+            Refusal { status: StatusCode::BAD_REQUEST, code: Some("TYPE_MISMATCH"), details }
+                .response(Some(key))
         }
         Err(failure) => {
             let (status, code, details) = failure.ofrep(key);
             Refusal { status, code: Some(code), details }.response(Some(key))
         }
+    }
+}
+
+async fn check(State(host): State<Arc<Host>>, request: Request) -> Response {
+    let (parts, body) = request.into_parts();
+    let scope =
+        host.fronts.scope(&parts.headers, &parts.extensions, "").map_err(|fault| Refusal::selector(&fault));
+    let environment = read(body).await.and(scope).and_then(|scope| {
+        scope.environment(&host.publisher.load(), &host.fronts.settings.environments).map_err(|name| Refusal {
+            status: StatusCode::BAD_REQUEST,
+            code: Some("UNKNOWN_ENVIRONMENT"),
+            details: format!(
+                "the environment '{}' does not exist here, or the token does not cover it; see 'featureops environment list'",
+                clip(&name)
+            ),
+        })
+    });
+    match environment {
+        Ok(environment) => json(StatusCode::OK, &serde_json::json!({ "environment": environment })),
+        Err(refusal) => refusal.response(None),
     }
 }
 
@@ -165,19 +201,22 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
     let selection = asked.scope.select(&published);
     let (mut body, mut digest, mut digested) = (Vec::with_capacity(32 << 10), Xxh3::new(), 0);
     body.extend_from_slice(br#"{"flags":["#);
+    let is_own = parts.headers.contains_key(TYPE);
     let add = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<Struct>| {
         if body.last() != Some(&b'[') {
             body.push(b',');
         }
         let (start, mut metadata) = (body.len(), scalars(metadata));
         write_entry(&mut body, flag, evaluation, metadata.as_ref());
+        let recall = is_own.then(|| answer::recall(&published.snapshot, flag, evaluation)).flatten();
+        answer::add_recall(&mut body, recall.as_ref());
         // A receipt changes with time, but an older one is as good while user, generation and signing key stay.
         if let Some(arm) = evaluation.assignment
             && metadata.as_mut().is_some_and(|metadata| metadata.fields.remove(RECEIPT_ATTRIBUTE).is_some())
         {
             let user = asked.attributes.fields.get("targetingKey").map(Json);
             let (mut stable, key) = (Vec::new(), published.receipt_keys.first().map(|key| key.id()));
-            answer::append(&mut stable, &(user, arm.experiment, arm.generation, key));
+            answer::append(&mut stable, &(user, arm.experiment, arm.generation, key, recall));
             write_entry(&mut stable, flag, evaluation, metadata.as_ref());
             digest.update(body.get(digested..start).unwrap_or_default());
             digest.update(&stable);
@@ -193,7 +232,7 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
     body.extend_from_slice(br#"],"metadata":"#);
     answer::append(&mut body, &Object(scalars(selection.metadata(&asked.scope)).as_ref()));
     body.extend_from_slice(br#","eventStreams":"#);
-    let endpoint = Endpoint { request_uri: sse::uri(&asked.scope) };
+    let endpoint = Endpoint { request_uri: sse::uri_with_ticket(&asked.scope, &parts.extensions) };
     answer::append(
         &mut body,
         &[EventStream { r#type: "sse", endpoint, inactivity_delay_sec: INACTIVITY_DELAY_S }],
@@ -310,7 +349,12 @@ async fn asked(host: &Host, parts: &Parts, body: Body, key: Option<&str>) -> Res
     let body = read(body).await?;
     let context = context(&body)?;
     let mut attributes = host.fronts.overlay.over(context, &parts.headers);
-    if features::is_configured(host) {
+    if let Some(relay) = host.connectors.relay() {
+        // Most requests need no node, and then no future.
+        if let Some(missing) = relay.missing_answers(host, Flags::Scope(&scope), key, &mut attributes) {
+            Box::pin(relay.fetch_answers(host, missing, &attributes)).await;
+        }
+    } else if features::is_configured(host) {
         Box::pin(features::enrich(host, Flags::Scope(&scope), key, &mut attributes)).await;
     }
     Ok(Asked { scope, attributes })

@@ -227,6 +227,20 @@ impl Scope {
         &self.selector
     }
 
+    /// The environment whose flags win, or else the name that matches none. Those of the node's `view` always exist.
+    pub(super) fn environment(&self, published: &Published, view: &[String]) -> Result<String, String> {
+        let exists = |id: &&String| view.contains(id) || published.registry.environment(id).is_some();
+        if let Some(id) = self.select(published).environments().iter().rfind(exists) {
+            return Ok(id.clone());
+        }
+        let name = self.selector.source.as_ref().or(self.environments.last()).cloned().unwrap_or_default();
+        let is_granted =
+            |id: &str| !self.confined && self.granted.iter().all(|own| own.iter().any(|own| own == id));
+        // One without flags is in no selection yet.
+        let mut known = published.registry.environments().map(|(id, _)| id);
+        known.find(|id| is_granted(id) && source_of(published, id) == name).map(str::to_owned).ok_or(name)
+    }
+
     /// The environments that are seen in this publication.
     #[must_use]
     pub fn select<'a>(&'a self, published: &'a Published) -> Selection<'a> {

@@ -6,6 +6,9 @@
 //!   data: {"type":"refetchEvaluation","etag":"4f..","lastModified":1790000000}
 //!
 //!   : keep-alive                                   after 20 s of silence
+//!
+//!   event: status                                  instead, every 2 s, if the query has `heartbeat=true`
+//!   data: {"position":123,"current":true}
 //! ```
 //!
 //! The id is a digest of what the client sees, and is the same on every node. No replay buffer is needed: a
@@ -17,20 +20,22 @@ use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{Extensions, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use featureops_core::access::grant::granted;
 use featureops_core::publish::publisher::Published;
+use featureops_core::replication::freshness;
 use featureops_core::streaming::until_drain;
 use featureops_evaluation::{CompiledFlag, Snapshot};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use tokio::sync::mpsc::{self, Sender};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::fronts::changes::Follower;
+use crate::fronts::changes::{Follower, HEARTBEAT};
 use crate::fronts::events::{KEEP_ALIVE, expiry};
 use crate::fronts::ofrep::{Refusal, query};
 use crate::fronts::selector::{HEADER, Scope};
@@ -103,10 +108,21 @@ pub fn uri(scope: &Scope) -> String {
     format!("{EVENTS}?selector={}", utf8_percent_encode(&selector.text(), ESCAPED))
 }
 
+/// The same with the ticket of the caller's token, if it has one.
+pub(super) fn uri_with_ticket(scope: &Scope, extensions: &Extensions) -> String {
+    let uri = uri(scope);
+    match granted(extensions).map(|grant| grant.ticket()).filter(|ticket| !ticket.is_empty()) {
+        Some(ticket) => format!("{uri}{}ticket={ticket}", if uri.contains('?') { '&' } else { '?' }),
+        None => uri,
+    }
+}
+
 /// The endpoint. A browser's event source sends no headers, so the selector may stand in the query.
 pub async fn events(State(host): State<Arc<Host>>, request: Request) -> Response {
     let (mut parts, _) = request.into_parts();
-    let asked = query(&parts).remove("selector");
+    let mut query = query(&parts);
+    let (asked, has_heartbeat) =
+        (query.remove("selector"), query.get("heartbeat").is_some_and(|own| own == "true"));
     if let Some(selector) = asked.and_then(|selector| HeaderValue::try_from(selector).ok()) {
         parts.headers.entry(HEADER).or_insert(selector);
     }
@@ -127,7 +143,7 @@ pub async fn events(State(host): State<Arc<Host>>, request: Request) -> Response
         return (headers, [retry.as_bytes(), &greeting(&follower, last)].concat()).into_response();
     }
     let (sender, receiver) = mpsc::channel(1);
-    tokio::spawn(run(Arc::clone(&host), follower, last, sender));
+    tokio::spawn(run(Arc::clone(&host), follower, last, has_heartbeat, sender));
     // An event stream has no status to end with: it ends, and the client comes back.
     let stream = until_drain(&host, ReceiverStream::new(receiver).map(Ok), None);
     let frames = stream.take_while(Result::is_ok).filter_map(Result::ok).map(Ok::<Bytes, Infallible>);
@@ -159,9 +175,22 @@ fn greeting(follower: &Follower, last: Option<String>) -> Bytes {
     }
 }
 
-async fn run(host: Arc<Host>, mut follower: Follower, last: Option<String>, sender: Sender<Bytes>) {
+fn status(host: &Host) -> Bytes {
+    let (position, current) = freshness::status(host);
+    format!("event: status\ndata: {{\"position\":{position},\"current\":{current}}}\n\n").into()
+}
+
+async fn run(
+    host: Arc<Host>,
+    mut follower: Follower,
+    last: Option<String>,
+    has_heartbeat: bool,
+    sender: Sender<Bytes>,
+) {
     let deadline = host.fronts.settings.stream_deadline.map(|deadline| Instant::now() + deadline);
     let mut next = greeting(&follower, last);
+    let mut heartbeats = tokio::time::interval(HEARTBEAT);
+    heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         if sender.send(next).await.is_err() {
             return;
@@ -170,6 +199,7 @@ async fn run(host: Arc<Host>, mut follower: Follower, last: Option<String>, send
             () = sender.closed() => return,
             () = expiry(deadline) => return,
             _ = follower.next() => frame(&Version::of(follower.told(), follower.scope())),
+            _ = heartbeats.tick(), if has_heartbeat => status(&host),
             () = tokio::time::sleep(KEEP_ALIVE) => Bytes::from_static(b": keep-alive\n\n"),
         };
     }

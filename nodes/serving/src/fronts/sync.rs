@@ -8,27 +8,23 @@
 //! ahead comes again with its own publication. A client that takes 4 MiB a message, as most do by default, has to be told
 //! to take more, or to ask for a part by a selector: the node says so in its log when a document grows beyond.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod document;
+mod providers;
+
 use std::sync::Arc;
 
-use featureops_core::limits::SYNC_SCOPES_MAX;
-use featureops_core::publish::publisher::{Published, READ_MAX};
+use featureops_core::publish::publisher::Published;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
-use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
-use featureops_evaluation::flagd::{SyncForm, left_out_of};
-use featureops_evaluation::internal::local_limits;
-use featureops_proto::v1::Flag;
-use featureops_proto::{Collection, Name};
-use featureops_state::MAX_SEGMENTS;
+use featureops_proto::v1::RelayRules;
 use prost_types::Struct;
-use tokio::sync::Mutex;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::fronts::changes::{Follower, between};
+use crate::cache::Latest;
+use crate::fronts::changes::Follower;
 use crate::fronts::events::{expired, expiry};
 use crate::fronts::in_process;
 use crate::fronts::outcome::bad_selector;
@@ -50,15 +46,12 @@ pub struct Sync(pub Arc<Host>);
 /// The documents that were made, by who sees them.
 #[derive(Default)]
 pub struct Documents {
-    /// A lock each, so that a hundred streams wait for one export and make none themselves.
-    made: parking_lot::Mutex<BTreeMap<Scope, Arc<Mutex<Option<Made>>>>>,
+    made: Latest<Scope, Arc<str>>,
+    for_providers: Latest<Scope, providers::Rules>,
+    /// By environment, with their digest.
+    pub(crate) for_relays: Latest<String, (RelayRules, u64)>,
     pub(super) clients: in_process::Clients,
     pub(crate) mismatches: super::mismatches::Mismatches,
-}
-
-struct Made {
-    of: Arc<Published>,
-    document: Arc<str>,
 }
 
 impl Documents {
@@ -73,25 +66,15 @@ impl Documents {
         of: &Arc<Published>,
     ) -> Result<Arc<str>, Status> {
         usage::synced(host, scope.select(of).environments());
-        let place = {
-            let mut made = self.made.lock();
-            if made.len() >= SYNC_SCOPES_MAX && !made.contains_key(scope) {
-                // What streams still follow is made again at the next change: dear, and right.
-                made.pop_first();
-            }
-            Arc::clone(made.entry(scope.clone()).or_default())
-        };
-        let mut made = place.lock().await;
-        if let Some(made) = made.as_mut() {
-            let newer = made.of.snapshot.position() >= of.snapshot.position();
-            if newer || between(scope, &made.of, of).is_empty() {
-                return Ok(Arc::clone(&made.document));
-            }
-        }
-        // Of what is published by now, which is no older.
-        let now = Arc::clone(&host.publisher.load());
-        let (exporter, seen, wanted) = (Arc::clone(host), Arc::clone(&now), scope.clone());
-        let document: Arc<str> = host.beside(move || export(&exporter, &wanted, &seen)).await?.into();
+        let made = self.made.get(scope, of.registry.revision(), Self::make(host, scope)).await?;
+        Ok(Arc::clone(&*made))
+    }
+
+    async fn make(host: &Arc<Host>, scope: &Scope) -> Result<Arc<str>, Status> {
+        let (exporter, wanted) = (Arc::clone(host), scope.clone());
+        let export =
+            move || document::export(&exporter, &wanted, &Arc::clone(&exporter.publisher.load()), None);
+        let document: Arc<str> = host.beside(export).await?.into();
         if document.len() > CLIENT_BYTES_DEFAULT {
             tracing::warn!(
                 bytes = document.len(),
@@ -100,89 +83,8 @@ impl Documents {
                  selectors"
             );
         }
-        *made = Some(Made { of: now, document: Arc::clone(&document) });
         Ok(document)
     }
-}
-
-/// Writes the document of a scope, page by page.
-fn export(host: &Host, scope: &Scope, published: &Published) -> String {
-    let selection = scope.select(published);
-    let mut document = String::from("{\"flags\":{");
-    for environment in selection.environments() {
-        let shared = host.replica.read(|state| state.environment(environment));
-        let segments = host.replica.read(|state| state.segments(environment, "", MAX_SEGMENTS));
-        let form = SyncForm::of(&shared).with_segments(&segments);
-        let mut after = String::new();
-        loop {
-            let (page, below) = host.replica.read(|state| {
-                let page = state.flags(environment, &after, READ_MAX, false);
-                let below = state.rested_on(environment, &page);
-                (page, below)
-            });
-            let others = |id: &str| below.get(id);
-            let required: Vec<Flag> = below.values().cloned().collect();
-            let left_out = left_out_of(&required, &shared, &segments);
-            for flag in &page {
-                let Some(id) = id(flag) else { continue };
-                // Another environment's flag may stand over it, or the selector leave it out. One that State has and the
-                // publication not yet comes with the next.
-                let seen = selection.find(id).is_some_and(|seen| seen.environment() == environment);
-                if let Some(mut written) = seen.then(|| form.flag(flag, &others)).flatten() {
-                    if flag.trip.is_none()
-                        && with_prerequisites(flag, &below)
-                            .iter()
-                            .any(|own| is_closed(own) || !left_out(own).is_empty() || !form.says_rules(own))
-                    {
-                        mark_incomplete(&mut written);
-                    }
-                    let comma = if document.ends_with('{') { "" } else { "," };
-                    document.push_str(&format!("{comma}{}:{written}", serde_json::Value::from(id)));
-                }
-            }
-            match page.last().and_then(id) {
-                // The next page begins strictly later, so this ends.
-                Some(last) if page.len() >= READ_MAX && last > after.as_str() => after = last.to_owned(),
-                _ => break,
-            }
-        }
-    }
-    document.push_str("}}");
-    document
-}
-
-/// The flag, and those that it depends on directly or indirectly.
-fn with_prerequisites<'f>(flag: &'f Flag, others: &'f BTreeMap<String, Flag>) -> Vec<&'f Flag> {
-    let (mut found, mut waiting, mut seen) = (Vec::new(), vec![flag], BTreeSet::new());
-    while let Some(flag) = waiting.pop() {
-        waiting.extend(
-            flag.prerequisites
-                .iter()
-                .filter(|own| seen.insert(&own.flag))
-                .filter_map(|own| others.get(&own.flag)),
-        );
-        found.push(flag);
-    }
-    found
-}
-
-/// Tells the featureops providers to evaluate the flag on a node, because its exported rules lack a list, a prerequisite,
-/// or who enrolled before an experiment closed.
-fn mark_incomplete(definition: &mut serde_json::Value) {
-    let metadata = definition
-        .as_object_mut()
-        .map(|fields| fields.entry("metadata").or_insert_with(|| serde_json::json!({})));
-    if let Some(metadata) = metadata.and_then(serde_json::Value::as_object_mut) {
-        metadata.insert("featureopsIncomplete".to_owned(), true.into());
-    }
-}
-
-fn is_closed(flag: &Flag) -> bool {
-    flag.allocation.as_ref().is_some_and(|own| own.enrollment_closed)
-}
-
-fn id(flag: &Flag) -> Option<&str> {
-    Name::parse(&flag.name, Collection::Flags).ok().map(|name| name.id)
 }
 
 impl Sync {
@@ -193,7 +95,15 @@ impl Sync {
     }
 
     fn static_context(&self) -> Option<Struct> {
-        Some(self.0.fronts.overlay.values().clone())
+        Some(static_context(&self.0))
+    }
+}
+
+/// The attributes that override every context. A relay has its node's.
+fn static_context(host: &Host) -> Struct {
+    match featureops_core::mirror::rules(host) {
+        Some(rules) => rules.context.clone().unwrap_or_default(),
+        None => host.fronts.overlay.values().clone(),
     }
 }
 
@@ -206,10 +116,18 @@ impl FlagSyncService for Sync {
         request: Request<SyncFlagsRequest>,
     ) -> Result<Response<Self::SyncFlagsStream>, Status> {
         let reports_exposures = request.get_ref().provider_id == OWN_SDK;
+        let header = |name| request.metadata().get(name).and_then(|value| value.to_str().ok());
+        let digest = (reports_exposures && header("featureops-sync") == Some("2"))
+            .then(|| header("featureops-rules").unwrap_or_default().to_owned());
         let scope = self.scope(request, |message| message.selector)?;
-        let follower = Follower::new(Arc::clone(&self.0), scope);
-        let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(run(Arc::clone(&self.0), follower, self.static_context(), reports_exposures, sender));
+        let (host, (sender, receiver)) = (Arc::clone(&self.0), mpsc::channel(1));
+        match digest {
+            Some(digest) => tokio::spawn(run_with_heartbeat(host, scope, digest, sender)),
+            None => {
+                let follower = Follower::new(Arc::clone(&host), scope);
+                tokio::spawn(run(host, follower, self.static_context(), reports_exposures, sender))
+            }
+        };
         Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
     }
 
@@ -234,26 +152,24 @@ impl FlagSyncService for Sync {
     }
 }
 
-/// Adds `featureops.limits`, which tells the featureops providers how each flag hashes and when to ask a node.
-fn with_limits(host: &Host, scope: &Scope, document: &str) -> Arc<str> {
-    let published = host.publisher.load();
-    let selection = scope.select(&published);
-    let is_added_here = |name: &str| {
-        host.fronts.settings.context_headers.values().any(|own| own == name)
-            || crate::connectors::features::provides(host, name)
-    };
-    let limits = selection.sorted().into_iter().filter_map(|flag| {
-        let mut limits = local_limits(&published.snapshot, flag, &published.registry)?;
-        limits.needs_node |= published.snapshot.depends_on(flag, &is_added_here, &|_| false)
-            || is_added_here(TARGETING_KEY_ATTRIBUTE);
-        Some((flag.key(), limits))
-    });
-    let own = serde_json::json!({ "limits": limits.collect::<BTreeMap<_, _>>() });
-    format!("{},\"featureops\":{own}}}", document.strip_suffix('}').unwrap_or(document)).into()
-}
-
 /// The `provider_id` of the featureops providers.
 const OWN_SDK: &str = "featureops-sdk";
+
+async fn run_with_heartbeat(
+    host: Arc<Host>,
+    scope: Scope,
+    digest: String,
+    sender: Sender<Result<SyncFlagsResponse, Status>>,
+) {
+    let deadline = host.fronts.settings.stream_deadline.map(|deadline| Instant::now() + deadline);
+    let ended = tokio::select! {
+        ended = providers::run(&host, &scope, digest, &sender) => ended,
+        () = expiry(deadline) => Err(expired()),
+    };
+    if let Err(status) = ended {
+        let _ = sender.send(Err(status)).await;
+    }
+}
 
 async fn run(
     host: Arc<Host>,
@@ -271,7 +187,8 @@ async fn run(
         match host.fronts.documents.get(&host, follower.scope(), follower.told()).await {
             Ok(document) => {
                 let document = if reports_exposures {
-                    with_limits(&host, follower.scope(), &document)
+                    let (published, lists) = (Arc::clone(&host.publisher.load()), Default::default());
+                    providers::with_limits(&host, follower.scope(), &published, &document, &lists).into()
                 } else {
                     document
                 };

@@ -18,7 +18,7 @@ use featureops_core::refusal::{self, clip};
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
-use featureops_evaluation::{Context, Evaluation, accept_numeric_key, evaluate, evaluate_all, explain};
+use featureops_evaluation::{Context, Evaluation, accept_numeric_key, evaluate, explain};
 use featureops_proto::v1::{
     EvaluateAllRequest, EvaluateAllResponse, EvaluateRequest, EvaluateResponse, EvaluationError,
     ExplainRequest, ExplainResponse, Reason, ValueType,
@@ -28,6 +28,7 @@ use prost_types::Struct;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::answer::{Answer, Question};
 use crate::connectors::features::{self, Flags};
 use crate::host::Host;
 use crate::spans::EvaluationSpan;
@@ -42,7 +43,7 @@ const KEY_BYTES_MAX: usize = 128;
 pub struct Evaluations(pub Arc<Host>);
 
 /// The answer as a message.
-fn response(
+pub(super) fn response(
     host: &Host,
     view: &View<'_>,
     flag: &str,
@@ -63,6 +64,16 @@ fn response(
         flag: echo(flag),
         ..EvaluateResponse::from(evaluation)
     }
+}
+
+/// The same with what a relay has from a node.
+fn response_to(question: &Question<'_>, flag: &str, answer: &Answer<'_>) -> EvaluateResponse {
+    let mut response = response(question.host, question.view, flag, question.context, &answer.evaluation);
+    if let Some(kept) = &answer.kept {
+        (response.receipt, response.propensity_basis_points) =
+            (kept.receipt().unwrap_or_default(), kept.propensity());
+    }
+    response
 }
 
 /// Echoes the requested key so that a client can match the response. It is truncated only if it is too long
@@ -118,7 +129,7 @@ fn message(error: EvaluationError, flag: &str, environment: &str) -> String {
 
 impl Evaluations {
     /// The caller's context, completed from the feature store.
-    async fn attributes(
+    pub(super) async fn attributes(
         &self,
         environment: &str,
         flag: Option<&str>,
@@ -152,7 +163,8 @@ impl Evaluations {
         let span = EvaluationSpan::start(&request.flag);
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
-        let context = view.context(request.context.get_or_insert_default());
+        let attributes = &*request.context.get_or_insert_default();
+        let context = view.context(attributes);
         let snapshot = &published.snapshot;
         let is_hidden =
             grant.is_some_and(|grant| view.flag(&request.flag).is_some_and(|flag| grant.hides(flag)));
@@ -160,14 +172,24 @@ impl Evaluations {
             let unknown = evaluate(snapshot, view.environment(), "", &context, view.now_ms());
             return response(&self.0, &view, &request.flag, &Context::empty(), &unknown);
         }
-        let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
-            .expecting(expected);
-        span.record(&evaluation);
-        usage::evaluated(&view, &request.flag, &context, &evaluation);
-        if !request.no_exposure {
-            view.report(&request.flag, &context, &evaluation);
+        let question = Question { host: &self.0, snapshot, view: &view, attributes, context: &context };
+        let flag = view.flag(&request.flag);
+        let unknown = || evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms());
+        let mut answer =
+            flag.map_or_else(|| Answer { evaluation: unknown(), kept: None }, |flag| question.answer(flag));
+        answer.evaluation = answer.evaluation.expecting(expected);
+        span.record(&answer.evaluation);
+        usage::evaluated(&view, &request.flag, &context, &answer.evaluation);
+        if answer.evaluation.error == Some(EvaluationError::TypeMismatch) {
+            usage::wrong_type(&view, &request.flag, 1);
+            answer.kept = None;
         }
-        response(&self.0, &view, &request.flag, &context, &evaluation)
+        match flag {
+            _ if request.no_exposure => {}
+            Some(flag) => question.report(flag, &answer),
+            None => view.report(&request.flag, &context, &answer.evaluation),
+        }
+        response_to(&question, &request.flag, &answer)
     }
 }
 
@@ -222,17 +244,23 @@ impl EvaluationService for Evaluations {
         usage::evaluated_all(&view, &context);
         let mut walk = Walk::new(&attributes, &extensions);
         let mut evaluations = Vec::new();
-        for (flag, evaluation) in
-            evaluate_all(&published.snapshot, view.environment(), &context, view.now_ms())
-        {
+        let question = Question {
+            host: &self.0,
+            snapshot: &published.snapshot,
+            view: &view,
+            attributes: &attributes,
+            context: &context,
+        };
+        for flag in published.snapshot.flags(view.environment()) {
             if grant.is_some_and(|grant| !grant.covers_flag(flag.key()) || grant.hides(flag)) {
                 continue;
             }
+            let answer = question.answer(flag);
             if !request.no_exposure {
-                view.report_in_bulk(flag, &context, &evaluation);
+                question.report_in_bulk(flag, &answer);
             }
-            evaluations.push(response(&self.0, &view, flag.key(), &context, &evaluation));
-            walk.passed(flag, &evaluation).await?;
+            evaluations.push(response_to(&question, flag.key(), &answer));
+            walk.passed(flag, &answer.evaluation).await?;
         }
         Ok(Response::new(EvaluateAllResponse { evaluations }))
     }
@@ -269,6 +297,9 @@ impl EvaluationService for Evaluations {
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
         let (_, extensions, mut request) = request.into_parts();
         check(granted(&extensions), &request.environment, &request.flag)?;
+        if self.0.connectors.relay().is_some() {
+            return Err(Status::unimplemented("a relay cannot explain an evaluation; ask a node"));
+        }
         let attributes =
             self.attributes(&request.environment, Some(&request.flag), request.context.take()).await?;
         let published = self.0.publisher.load();

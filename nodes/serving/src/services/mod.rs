@@ -2,5 +2,6 @@
 
 pub mod evaluation;
 pub mod facts;
+pub(crate) mod relay;
 pub(crate) mod segment;
 pub mod tracking;

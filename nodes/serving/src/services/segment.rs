@@ -3,6 +3,7 @@
 //! Every address takes one message, a list or a batch, and reads each message's `type`.
 
 pub(crate) mod messages;
+mod pixel;
 mod settings;
 
 use std::io::Read as _;
@@ -12,15 +13,16 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::routing::post;
+use axum::routing::{get, post};
 use base64::Engine as _;
 use featureops_core::access::grant::Grant;
 use featureops_core::access::{Admitted, Now, rules};
 use featureops_core::paths::SEGMENT;
-use featureops_core::paths::internal::BEACON;
+use featureops_core::paths::internal::{BEACON, PIXEL};
 use featureops_core::refusal;
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::Verdict;
+use featureops_proto::v1::token::Role;
 use featureops_text::internal::segment::{Body, Call};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
@@ -52,9 +54,14 @@ pub(crate) fn routes(host: &Arc<Host>) -> Router {
             Err(status) => plain(&status),
         }
     };
+    let pixel = |State(host): State<Arc<Host>>, request: Request| async move {
+        let received = async { Box::pin(receive(host, pixel::with_body(request)?)).await };
+        received.await.map_or_else(|status| plain(&status), |_| pixel::image())
+    };
     let paths = SEGMENT.into_iter().chain([BEACON]).flat_map(|path| [path.to_owned(), format!("{path}/")]);
     paths
         .fold(settings::routes(), |router, path| router.route(&path, post(handler)))
+        .route(&format!("{PIXEL}{{call}}"), get(pixel))
         .with_state(Arc::clone(host))
 }
 
@@ -148,6 +155,13 @@ async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
     let bytes = read(&request.headers, body, MAX_BATCH_BYTES).await?;
     let body = Body::read(&bytes).map_err(invalid)?;
     let grant = authenticate(&host, &request, &body)?;
+    // Everyone who sees the image can read its address, and any page can load it.
+    if request.uri.path().starts_with(PIXEL)
+        && !grant.as_ref().is_some_and(|own| own.roles().contains(&Role::Browser))
+    {
+        let message = "a tracking pixel's writeKey must be a token with the role browser".to_owned();
+        return Err(refusal::permission_denied("ROLE_MISSING", message));
+    }
     let environment = environment(&request.headers, grant.as_deref())?;
     let published = arc_swap::Guard::into_inner(host.publisher.load());
     if !published.registry.intake().is_available() {
@@ -165,6 +179,11 @@ async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
     // The budget has only counted the bytes on the wire, and many requests may wait for the log at once.
     let (mut rejected, mut held) = (Vec::<(usize, String)>::new(), Vec::new());
     for (index, message) in body.messages().enumerate() {
+        if message.as_ref().is_ok_and(|own| own.is_withheld(body.batch.as_ref())) {
+            let reason = r#"skipped, because its integrations exclude featureops; to count it, add "featureops": true"#;
+            rejected.push((index, reason.to_owned()));
+            continue;
+        }
         let added = message.and_then(|message| {
             let skew_ms = message.skew_ms(body.batch.as_ref(), now_ms);
             converted.add(&message, Arrival { index, route, skew_ms, time_ms: None })

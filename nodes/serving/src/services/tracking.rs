@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::http::HeaderMap;
 use featureops_api::rpc::tracking_service_server::TrackingService;
-use featureops_core::access::grant::{check, granted};
+use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::events::Envelope;
 use featureops_core::ingest::properties::fit;
 use featureops_core::limits::{ATTRIBUTES_MAX, EVENTS_MAX};
@@ -11,7 +12,7 @@ use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, RECEIPT_ATTRIBUTE, evaluate_flag};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, evaluate_flag};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, ReportActivityRequest,
@@ -26,6 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connectors::features::{self, Flags};
 use crate::host::Host;
+use crate::relay::Relay;
 use crate::services::facts::Facts;
 
 pub struct Tracking(pub Arc<Host>);
@@ -60,7 +62,13 @@ async fn exposure(
         features::enrich(host, Flags::Environment(view.environment()), Some(&local.flag), attributes).await;
     }
     let (context, intake) = (Context::new(attributes), published.registry.intake());
-    let (key, unit) = (published.registry.experiment_key(number)?.to_owned(), context.unit()?.to_owned());
+    // An account's exposure needs no user. This stand-in is no real user's key.
+    let account = || {
+        let name = intake.unit_attribute(number)?;
+        Some(format!("\0{name}={}", Id::of(attributes.fields.get(name))?.as_str()))
+    };
+    let key = published.registry.experiment_key(number)?.to_owned();
+    let unit = context.unit().map(str::to_owned).or_else(account)?;
     let receipt = context.receipt_text().unwrap_or_default().to_owned();
     // Segments and the history may read any attribute.
     let mut attributes = attributes.fields.clone();
@@ -99,7 +107,7 @@ fn note_identity(view: &View<'_>, local: &LocalEvaluation, envelope: &mut Envelo
 const MAX_TRANSIT_MS: i64 = 2_000;
 
 /// Moves times from the sender's clock to the node's.
-fn correct_times(request: &mut ReportActivityRequest, now_ms: i64) {
+pub(crate) fn correct_times(request: &mut ReportActivityRequest, now_ms: i64) {
     let Some(skew_ms) = request.send_time.as_ref().map(|sent| now_ms.saturating_sub(unix_ms(sent))) else {
         return;
     };
@@ -131,8 +139,27 @@ fn apply_overlay(overlay: &Struct, outcome: &mut Outcome) {
     }
 }
 
+/// For a request that names none.
+pub(super) fn default_environment(grant: Option<&Arc<Grant>>) -> &str {
+    match grant.and_then(|grant| grant.environments()) {
+        Some([only]) => only,
+        _ => "production",
+    }
+}
+
 impl Tracking {
-    fn validate(&self, request: &ReportActivityRequest) -> Result<(), Status> {
+    /// Checks the batch and its caller's scope, and fills in the environment.
+    fn validate(
+        &self,
+        request: &mut ReportActivityRequest,
+        grant: Option<&Arc<Grant>>,
+    ) -> Result<(), Status> {
+        let relay = self.0.connectors.relay();
+        if request.environment.is_empty() {
+            request.environment =
+                relay.map_or_else(|| default_environment(grant), Relay::environment).to_owned();
+        }
+        check(grant, &request.environment, "")?;
         if !(16..=128).contains(&request.batch_id.len()) {
             let fix = "must be a random string of 16 to 128 bytes, such as a UUID";
             return Err(refusal::invalid("batch_id", &request.batch_id, fix));
@@ -142,31 +169,29 @@ impl Tracking {
             let fix = format!("events are too many; send at most {EVENTS_MAX} per batch");
             return Err(refusal::invalid("outcomes", events, fix));
         }
-        if self.0.replica.read(|state| state.feature_level() < BATCH_ID_LEVEL) {
+        if relay.is_none() && self.0.replica.read(|state| state.feature_level() < BATCH_ID_LEVEL) {
             let message =
                 format!("SDK tracking needs feature level {BATCH_ID_LEVEL}; see 'featureops upgrade plan'");
             return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
         }
         Ok(())
     }
-}
 
-#[tonic::async_trait]
-impl TrackingService for Tracking {
-    async fn report_activity(
+    /// Records a batch on a node. `is_counted`: its evaluations are a relay's, whose usage counts arrive separately.
+    pub(super) async fn record(
         &self,
-        request: Request<ReportActivityRequest>,
-    ) -> Result<Response<ReportActivityResponse>, Status> {
-        let (headers, extensions, mut request) = request.into_parts();
-        let grant = granted(&extensions);
-        check(grant, &request.environment, "")?;
-        self.validate(&request)?;
+        mut request: ReportActivityRequest,
+        headers: &HeaderMap,
+        grant: Option<&Arc<Grant>>,
+        is_counted: bool,
+    ) -> Result<ReportActivityResponse, Status> {
+        self.validate(&mut request, grant)?;
         correct_times(&mut request, self.0.plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms()));
         let ReportActivityRequest { environment, batch_id, mut evaluations, mut outcomes, .. } = request;
         let environment = featureops_core::request::environment(&environment, "environment")?;
         evaluations.retain(|local| grant.is_none_or(|grant| grant.covers_flag(&local.flag)));
 
-        let overlay = self.0.fronts.overlay.over(None, headers.as_ref());
+        let overlay = self.0.fronts.overlay.over(None, headers);
         outcomes.iter_mut().for_each(|outcome| apply_overlay(&overlay, outcome));
         let published = arc_swap::Guard::into_inner(self.0.publisher.load());
         let (view, empty) = (View::new(&self.0, &published, environment), Struct::default());
@@ -200,7 +225,7 @@ impl TrackingService for Tracking {
             let service = Facts(Arc::clone(&self.0));
             let answer = Box::pin(service.take_events(batch, &envelope, grant)).await?;
             if answer.duplicate {
-                return Ok(Response::new(ReportActivityResponse { duplicate: true, ..response }));
+                return Ok(ReportActivityResponse { duplicate: true, ..response });
             }
             response.verdicts.extend(answer.verdicts.into_iter().filter_map(|verdict| {
                 Some(EventVerdict { index: verdict.index.checked_sub(first_outcome)?, ..verdict })
@@ -209,12 +234,33 @@ impl TrackingService for Tracking {
         // Last, so that the retry of a failed batch does not count its usage again.
         for (local, is_in_process) in evaluations.iter().zip(in_process) {
             let context = view.context(local.context.as_ref().unwrap_or(&empty));
+            if is_counted {
+                usage::relayed::sample(&view, &local.flag, &context);
+                continue;
+            }
             usage::reported(&view, local, &context);
             // Anybody can send a browser token's reports.
             if !grant.is_some_and(|grant| grant.roles().contains(&Role::Browser)) && is_in_process {
                 self.0.fronts.documents.mismatches.compare(&view, &published.snapshot, local, &context);
             }
         }
-        Ok(Response::new(response))
+        Ok(response)
+    }
+}
+
+#[tonic::async_trait]
+impl TrackingService for Tracking {
+    async fn report_activity(
+        &self,
+        request: Request<ReportActivityRequest>,
+    ) -> Result<Response<ReportActivityResponse>, Status> {
+        let (headers, extensions, mut request) = request.into_parts();
+        let grant = granted(&extensions);
+        let Some(relay) = self.0.connectors.relay() else {
+            return self.record(request, headers.as_ref(), grant, false).await.map(Response::new);
+        };
+        self.validate(&mut request, grant)?;
+        relay.track(&self.0, request, grant.map(Arc::as_ref)).await?;
+        Ok(Response::new(ReportActivityResponse::default()))
     }
 }

@@ -216,6 +216,32 @@ fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static s
     Ok(Format { signal, json, compression: compression(text(headers, "content-encoding"))? })
 }
 
+/// OTLP over HTTP answers in the request's encoding.
+pub(crate) fn expects_protobuf<B>(request: &axum::http::Request<B>) -> bool {
+    TELEMETRY
+        .iter()
+        .zip(SIGNALS)
+        .any(|(path, signal)| *path == request.uri().path() && signal != Signal::RemoteWrite)
+        && text(request.headers(), "content-type").is_some_and(|own| own.starts_with(PROTOBUF))
+}
+
+/// Writes a refusal in JSON as `google.rpc.Status`.
+pub(crate) async fn error_as_protobuf(
+    response: axum::http::Response<tonic::body::Body>,
+) -> axum::http::Response<tonic::body::Body> {
+    #[derive(Default, serde::Deserialize)]
+    struct Refused {
+        message: String,
+    }
+    let (mut head, body) = response.into_parts();
+    let json = axum::body::to_bytes(Body::new(body), usize::from(u16::MAX)).await.unwrap_or_default();
+    let Refused { message } = serde_json::from_slice(&json).unwrap_or_default();
+    head.headers.remove(header::CONTENT_LENGTH);
+    head.headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static(PROTOBUF));
+    let status = prost::Message::encode_to_vec(&tonic_types::Status { message, ..Default::default() });
+    axum::http::Response::from_parts(head, tonic::body::Body::new(Body::from(status)))
+}
+
 async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Response {
     let format = match http_format(signal, request.headers()) {
         Ok(format) => format,

@@ -11,6 +11,7 @@ use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
 use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
 use featureops_api::rpc::fact_service_server::FactServiceServer;
+use featureops_api::rpc::relay_service_server::RelayServiceServer;
 use featureops_api::rpc::tracking_service_server::TrackingServiceServer;
 use featureops_core::limits::{EVALUATION_BYTES_MAX, FLAGD_REQUEST_BYTES_MAX, SYNC_BYTES_MAX};
 use tonic::service::Routes;
@@ -27,6 +28,7 @@ use crate::fronts::sync::Sync;
 use crate::host::Host;
 use crate::services::evaluation::Evaluations;
 use crate::services::facts::Facts;
+use crate::services::relay::Relays;
 use crate::services::tracking::Tracking;
 
 fn flagd_evaluation(host: &Arc<Host>, routes: Routes) -> (Straight, Routes) {
@@ -64,14 +66,12 @@ pub fn flagd_ports(host: &Arc<Host>, health: &Routes, management: Router) -> [Fr
 #[must_use]
 pub fn main_port(host: &Arc<Host>, services: Routes, plain: Router) -> Front {
     let bytes = host.limits.request_bytes;
-    let evaluation = EvaluationServiceServer::new(Evaluations(host.clone()))
-        .max_decoding_message_size(bytes.min(EVALUATION_BYTES_MAX));
-    let (flagd, services) = flagd_evaluation(host, services);
+    let (straight, services) = for_applications(host, services);
+    // A relay adds times and rights to a batch of the largest size.
+    let relays = RelayServiceServer::new(Relays(host.clone())).max_decoding_message_size(bytes + (1 << 20));
     let services = services
-        .add_service(evaluation.clone())
         .add_service(FactServiceServer::new(Facts(host.clone())).max_decoding_message_size(bytes))
-        .add_service(TrackingServiceServer::new(Tracking(host.clone())).max_decoding_message_size(bytes))
-        .add_service(flagd_sync(host));
+        .add_service(relays);
     // Inside of gRPC-web: whatever dialect it came in, a request is looked at as gRPC.
     let scoped = axum::middleware::from_fn_with_state(Arc::clone(host), scope::check);
     let grpc =
@@ -87,7 +87,36 @@ pub fn main_port(host: &Arc<Host>, services: Routes, plain: Router) -> Front {
         .merge(crate::services::segment::routes(host))
         .merge(ofrep::routes(host))
         .fallback(nothing_here);
-    Front::new(Arc::clone(host), Straight { own: Some(evaluation), ..flagd }, router)
+    Front::new(Arc::clone(host), straight, router)
+}
+
+/// The gRPC services that nodes and relays have in common.
+fn for_applications(host: &Arc<Host>, services: Routes) -> (Straight, Routes) {
+    let bytes = host.limits.request_bytes;
+    let evaluation = EvaluationServiceServer::new(Evaluations(host.clone()))
+        .max_decoding_message_size(bytes.min(EVALUATION_BYTES_MAX));
+    let (flagd, services) = flagd_evaluation(host, services);
+    let services = services
+        .add_service(evaluation.clone())
+        .add_service(TrackingServiceServer::new(Tracking(host.clone())).max_decoding_message_size(bytes))
+        .add_service(flagd_sync(host));
+    (Straight { own: Some(evaluation), ..flagd }, services)
+}
+
+/// A relay's main port.
+#[doc(hidden)]
+#[must_use]
+pub fn relay_port(host: &Arc<Host>, services: Routes, plain: Router) -> Front {
+    const ONLY: &str = "a relay serves only evaluation, flagd's sync and TrackingService/ReportActivity; send this to a node";
+    let elsewhere = |headers: HeaderMap| async move {
+        match is_grpc(&headers) {
+            true => tonic::Status::unimplemented(ONLY).into_http::<axum::body::Body>(),
+            false => super::reply::refused(StatusCode::NOT_FOUND, "NOT_FOUND".to_owned(), ONLY.to_owned()),
+        }
+    };
+    let (straight, services) = for_applications(host, services);
+    let grpc = services.into_axum_router().reset_fallback().layer(tonic_web::GrpcWebLayer::new());
+    Front::new(Arc::clone(host), straight, grpc.merge(plain).merge(ofrep::routes(host)).fallback(elsewhere))
 }
 
 async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {

@@ -48,8 +48,19 @@ pub const FIELDS: [(&str, &str); 12] = [
     ("context", "context"),
     ("traits", "traits"),
 ];
-const FIXED: [&str; 8] =
-    ["type", "name", "userId", "previousId", "sentAt", "receivedAt", "writeKey", "batch"];
+const FIXED: [&str; 11] = [
+    "type",
+    "name",
+    "userId",
+    "previousId",
+    "sentAt",
+    "receivedAt",
+    "writeKey",
+    "batch",
+    "integrations.featureops",
+    "integrations.All",
+    "integrations",
+];
 
 /// In the order of [`FIELDS`] and [`FIXED`].
 #[derive(Clone, Copy)]
@@ -74,6 +85,9 @@ enum Field {
     ReceivedAt,
     WriteKey,
     Batch,
+    ForUs,
+    ForAll,
+    Integrations,
 }
 
 /// Attributes, and where a context has them. The first holds any number.
@@ -283,6 +297,21 @@ impl<'a> Message<'a> {
 
     fn text(&self, field: Field) -> Option<Cow<'a, str>> {
         self.all(field).find_map(scalar)
+    }
+
+    /// Whether its `integrations`, or else its batch's, keep it from featureops. One that Segment forwards is meant for it.
+    #[must_use]
+    pub fn is_withheld(&self, batch: Option<&Self>) -> bool {
+        let json = |field| self.json(field).or_else(|| batch?.json(field));
+        // The browser library knows a node under Segment's own name.
+        let names_us = || {
+            let all = json(Field::Integrations)
+                .and_then(|own| serde_json::from_str::<BTreeMap<String, &RawValue>>(own).ok());
+            all.is_some_and(|all| all.get("Segment.io").is_some_and(|own| own.get() != "false"))
+        };
+        self.json(Field::ReceivedAt).is_none()
+            && json(Field::ForUs)
+                .map_or_else(|| json(Field::ForAll) == Some("false") && !names_us(), |own| own == "false")
     }
 
     /// The list of messages, if this is a batch.

@@ -52,7 +52,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         let metrics = html! {
             @for key in event.metrics.iter().take(5) { p { (cx.link("metrics", key)) } }
             @for key in event.guarded_flags.iter().take(5) { small { "Guardrail of " (cx.link("flags", key)) } }
-            @if event.metrics.is_empty() && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
+            @if event.metrics.is_empty() && !event.name.starts_with('(') && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
         };
         row![html! { strong { (event.name) } }, text::count(event.received), text::count(event.counted), reasons, metrics, cx.time(event.last_time)]
     });

@@ -67,7 +67,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         (_, "trip") => cx
             .write(v1::TripFlagRequest { name, reason, ..Default::default() })
             .await
-            .and(cx.done("Everyone now gets the safe variant")),
+            .and(cx.done("The kill switch is on")),
         (_, "resume") => {
             change::one(
                 cx,
@@ -186,10 +186,26 @@ pub async fn trip_reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
     })
 }
 
+async fn trip_reach(cx: &Context, flag: &v1::Flag) -> Markup {
+    use featureops_text::reach;
+    match cx.read(v1::GetTripReachRequest { name: flag.name.clone() }).await {
+        Ok(found) => html! {
+            p { (text::sentence(&reach::summary(&found))) "." }
+            @for line in reach::unconfirmed(&found) { p { strong { (text::sentence(&line)) "." } } }
+        },
+        Err(_) => {
+            html! { p { "It is not known which nodes and relays have applied this. Reload the page to ask again." } }
+        }
+    }
+}
+
 async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     Ok(html! {
         @if let Some(trip) = &flag.trip {
-            (ui::banner(Tone::Bad, &format!("Everyone gets the safe variant, {}", flag.safe_variant()), trip_reason(cx, trip).await?))
+            (ui::banner(Tone::Bad, &format!("This flag serves only its safe variant, {}", flag.safe_variant()), html! {
+                (trip_reason(cx, trip).await?)
+                (trip_reach(cx, flag).await)
+            }))
         }
         @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the default in their code. Restore a version from its history to bring it back.")) }
         @if !flag.warnings.is_empty() { (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings))) }

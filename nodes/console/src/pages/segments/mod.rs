@@ -1,5 +1,6 @@
 //! Segments: the list, and the editor for one segment's conditions and listed users.
 
+mod named;
 mod upload;
 
 use super::changes::submit::{self as change, Change};
@@ -28,7 +29,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .await?;
     let rows = page.segments.iter().map(|segment| {
         let groups = html! { @for clause in segment.clauses.iter().take(3) { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } } };
-        row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, text::count(segment.unit_count), used_by(cx, segment, 3), cx.time(segment.update_time)]
+        row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, text::count(named::count(segment)), used_by(cx, segment, 3), cx.time(segment.update_time)]
     });
     let empty = ui::empty(
         "No segments yet",
@@ -83,7 +84,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let about = card(
         "About",
         html! { dl.facts {
-            (fact("Listed users", text::count(segment.unit_count)))
+            (fact("Listed users", text::count(named::count(&segment))))
             (fact("Used by", used_by(cx, &segment, 20)))
             (fact("Updated", cx.time(segment.update_time)))
         } },
@@ -106,11 +107,9 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
     let mut groups = if cx.is_editing() {
         submitted_groups(cx)
     } else {
-        segment
-            .clauses
-            .iter()
-            .map(|clause| clause.conditions.iter().map(ConditionForm::of).collect())
-            .collect()
+        let named = named::find(segment).map(|(at, _)| at);
+        let others = segment.clauses.iter().enumerate().filter(|(at, _)| Some(*at) != named);
+        others.map(|(_, clause)| clause.conditions.iter().map(ConditionForm::of).collect()).collect()
     };
     for (index, group) in groups.iter_mut().enumerate() {
         conditions::rearrange(group, &prefix(index), cx.action());
@@ -124,6 +123,7 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
                 @if is_new { (cx.field("key", "Key").example("beta-testers").required()) }
                 (cx.field("description", "Description").initial(&segment.description))
             }))
+            (named::fields(cx, segment))
             (known.suggestions())
             @for (index, group) in groups.iter().enumerate() { fieldset.card.rule aria-label={ "Group " (index + 1) } {
                 (hidden("group", ""))
@@ -131,8 +131,8 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
                 (conditions::fields(cx, known, &prefix(index), group, ""))
             } }
             (submit("add-group", "+ Add a group of conditions", "add"))
-            (card("Listed users", html! {
-                p.muted { "The list holds the keys that your application sends as " code { "targetingKey" } ". It is stored as hashes, so it cannot be shown." }
+            (card("Long list", html! {
+                p.muted { "For more users, or keys that must stay private. This list is stored as hashes, so it cannot be shown, and providers must ask a node about it." }
                 (ui::file_picker("Upload a CSV or text file", "add"))
                 (cx.field("add", "Users to add").example("One key per line").area())
                 (cx.field("column", "Column with the keys").example("Automatic").hint("For a table: the column's heading or number."))
@@ -160,7 +160,8 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
     let clause = |(index, group): (usize, &Vec<ConditionForm>)| {
         Ok(v1::SegmentClause { conditions: conditions::parse(group, &prefix(index))? })
     };
-    let clauses = submitted_groups(cx).iter().enumerate().map(clause).collect::<Result<_>>()?;
+    let mut clauses = submitted_groups(cx).iter().enumerate().map(clause).collect::<Result<_>>()?;
+    named::insert(cx, stored, &mut clauses)?;
     let draft = v1::Segment {
         name: name.clone(),
         clauses,

@@ -13,7 +13,7 @@ use crate::publish::{fingerprint, membership};
 
 impl Publisher {
     /// Compiles a flag against its environment and computes its fingerprint.
-    fn take(&self, flag: Flag, registry: &Registry, seen: &mut Seen) {
+    pub(super) fn take(&self, flag: Flag, registry: &Registry, seen: &mut Seen) {
         let Ok(name) = Name::parse(&flag.name, Collection::Flags) else { return };
         let environment = registry.environment(name.environment);
         let compiled = match environment {

@@ -1,9 +1,11 @@
 //! Writes one flag's answer straight into the response, because a bulk response has hundreds of them.
 
-use featureops_evaluation::{CompiledFlag, as_float};
+use featureops_evaluation::internal::{audience, stale_limit};
+use featureops_evaluation::{CompiledFlag, Evaluation, Snapshot, as_float};
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::fronts::json::{Json, Object};
 
@@ -51,6 +53,44 @@ pub fn write(
     body.extend_from_slice(br#","metadata":"#);
     append(body, &Object(metadata));
     body.push(b'}');
+}
+
+/// Whether a value has the type that a featureops provider names. An unknown name accepts any.
+pub fn has_type(value: &Value, name: &[u8]) -> bool {
+    match (name, &value.kind) {
+        (b"boolean", kind) => matches!(kind, Some(Kind::BoolValue(_))),
+        (b"string", kind) => matches!(kind, Some(Kind::StringValue(_))),
+        (b"number", kind) => matches!(kind, Some(Kind::NumberValue(_))),
+        (b"integer", kind) => matches!(kind, Some(Kind::NumberValue(number)) if number.fract() == 0.0),
+        (b"object", kind) => matches!(kind, Some(Kind::StructValue(_) | Kind::ListValue(_))),
+        _ => true,
+    }
+}
+
+/// The field `featureops`, which tells a provider for whom and how long it may serve the answer in an outage.
+pub fn recall(
+    snapshot: &Snapshot,
+    flag: &CompiledFlag,
+    evaluation: &Evaluation<'_>,
+) -> Option<serde_json::Value> {
+    let mut fields = serde_json::Map::new();
+    fields.extend(audience(flag, evaluation).map(|own| ("audience".to_owned(), json!(own))));
+    if let Some(limit) = stale_limit(snapshot, flag) {
+        fields.insert("staleAfterMs".to_owned(), limit.after_ms.into());
+        let safe = limit.safe.map(|(variant, value)| json!({ "variant": variant, "value": Json(value) }));
+        fields.extend(safe.map(|safe| ("safe".to_owned(), safe)));
+    }
+    (!fields.is_empty()).then_some(fields.into())
+}
+
+/// Adds that field to the answer that ends the body.
+pub fn add_recall(body: &mut Vec<u8>, recall: Option<&serde_json::Value>) {
+    if let Some(recall) = recall {
+        body.pop();
+        body.extend_from_slice(br#","featureops":"#);
+        append(body, recall);
+        body.push(b'}');
+    }
 }
 
 #[cfg(test)]

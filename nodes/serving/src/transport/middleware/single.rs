@@ -13,7 +13,7 @@ use futures_util::future::poll_immediate;
 use hyper::body::Incoming;
 use tower::Service as _;
 
-use super::{Front, Plain, Straight, allowed, as_flagd, late, pass_over, plain_evaluation};
+use super::{Front, Plain, Straight, add_freshness, allowed, as_flagd, late, pass_over, plain_evaluation};
 use crate::fronts::{cors, ofrep};
 use crate::transport::budget::Account;
 use crate::transport::meter::{Form, meter};
@@ -65,6 +65,7 @@ impl Front {
             (Plain::V2, Straight { v2: Some(v2), .. }) => v2.clone().call(request),
             _ => return refuse(unknown_method(request.uri().path()), account),
         };
+        let host = Arc::clone(&self.host);
         Box::pin(async move {
             // A request that has arrived whole needs no timer.
             let Ok(response) = match poll_immediate(&mut answer).await {
@@ -74,7 +75,8 @@ impl Front {
                 }
             };
             account.let_go();
-            let response = if service == Plain::Own { response } else { as_flagd(response) };
+            let mut response = if service == Plain::Own { response } else { as_flagd(response) };
+            add_freshness(&host, response.headers_mut());
             Ok(Outgoing::of(response, account, None, None))
         })
     }
@@ -111,6 +113,7 @@ impl Front {
             account.let_go();
             let mut response = response
                 .map_or_else(|| late(allowed, false), |response| response.map(tonic::body::Body::new));
+            add_freshness(&host, response.headers_mut());
             if cors::varies(&host.fronts.settings.cors_origins, parts.uri.path()) {
                 response.headers_mut().append(header::VARY, HeaderValue::from_static("origin"));
             }

@@ -1,0 +1,66 @@
+//! A relay's copy of one environment. It takes the place of the replicated state for evaluation and access control.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use featureops_proto::log::TokenRecord;
+use featureops_proto::unix_ms;
+use featureops_proto::v1::{RelayRules, RulesUpdate};
+
+use crate::Core;
+
+/// A node's heartbeats come every second.
+const CONFIRMED_MS: u64 = 3_500;
+
+#[derive(Default)]
+pub(crate) struct Mirror {
+    rules: ArcSwap<RelayRules>,
+    /// The monotonic time until which the rules count as current.
+    current_until_ms: AtomicU64,
+}
+
+impl Mirror {
+    pub(crate) fn is_current(&self, monotonic_ms: u64) -> bool {
+        monotonic_ms < self.current_until_ms.load(Ordering::Relaxed)
+    }
+}
+
+/// Serves what a node has sent. The first call makes this process a relay.
+pub fn apply(core: &Core, update: RulesUpdate) {
+    let mirror = core.mirror.get_or_init(Mirror::default);
+    let rules = update.rules.map(Arc::new);
+    if let Some(rules) = &rules {
+        mirror.rules.store(Arc::clone(rules));
+        let records = rules.callers.iter().filter_map(|caller| {
+            let token = caller.token.as_ref()?;
+            Some(TokenRecord {
+                token: token.name.trim_start_matches("tokens/").to_owned(),
+                key_id: token.key_id.clone(),
+                secret_hash: caller.secret_hash.clone(),
+                definition: Some(token.clone()),
+                ..TokenRecord::default()
+            })
+        });
+        core.access.publish_records(records.collect::<Vec<_>>().iter());
+    }
+    core.publisher.publish_mirror(
+        rules.as_deref(),
+        update.position,
+        update.log_time.as_ref().map_or(0, unix_ms),
+    );
+    let until_ms = if update.current { core.clock.monotonic_ms() + CONFIRMED_MS } else { 0 };
+    mirror.current_until_ms.store(until_ms, Ordering::Relaxed);
+}
+
+/// `None` on a node.
+#[must_use]
+pub fn rules(core: &Core) -> Option<Arc<RelayRules>> {
+    core.mirror.get().map(|mirror| mirror.rules.load_full())
+}
+
+/// Whether any flag reads attributes that only nodes can look up.
+#[must_use]
+pub fn has_enriched_flags(core: &Core) -> bool {
+    core.mirror.get().is_some_and(|mirror| !mirror.rules.load().enriched_flags.is_empty())
+}

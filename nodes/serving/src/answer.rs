@@ -1,0 +1,63 @@
+//! One flag's answer and what it reports, for every protocol, on a node and in a relay.
+
+use featureops_core::publish::view::View;
+use featureops_evaluation::{CompiledFlag, Context, Evaluation, Snapshot, evaluate_flag};
+use prost_types::Struct;
+
+use crate::host::Host;
+use crate::relay::answers::Kept;
+
+/// A request's view and context.
+#[derive(Clone, Copy)]
+pub struct Question<'a> {
+    pub host: &'a Host,
+    pub snapshot: &'a Snapshot,
+    pub view: &'a View<'a>,
+    pub attributes: &'a Struct,
+    pub context: &'a Context<'a>,
+}
+
+pub struct Answer<'a> {
+    pub evaluation: Evaluation<'a>,
+    /// In a relay, if the answer needs a node.
+    pub kept: Option<Kept>,
+}
+
+impl<'a> Question<'a> {
+    #[inline]
+    pub fn answer(&self, flag: &'a CompiledFlag) -> Answer<'a> {
+        match self.host.connectors.relay() {
+            None => Answer {
+                evaluation: evaluate_flag(self.snapshot, flag, self.context, self.view.now_ms()),
+                kept: None,
+            },
+            Some(relay) => relay.answer(self, flag),
+        }
+    }
+
+    #[inline]
+    pub fn receipt(&self, answer: &Answer<'_>) -> Option<String> {
+        match &answer.kept {
+            None => self.view.receipt(self.context, &answer.evaluation),
+            Some(kept) => kept.receipt(),
+        }
+    }
+
+    /// Records the exposure, link and holdouts that a read of one flag implies.
+    #[inline]
+    pub fn report(&self, flag: &CompiledFlag, answer: &Answer<'_>) {
+        match self.host.connectors.relay() {
+            None => self.view.report(flag.key(), self.context, &answer.evaluation),
+            Some(relay) => relay.report(self, flag, answer),
+        }
+    }
+
+    /// The same for a flag of a bulk evaluation.
+    #[inline]
+    pub fn report_in_bulk(&self, flag: &CompiledFlag, answer: &Answer<'_>) {
+        match self.host.connectors.relay() {
+            None => self.view.report_in_bulk(flag, self.context, &answer.evaluation),
+            Some(relay) => relay.report_in_bulk(self, flag, answer),
+        }
+    }
+}

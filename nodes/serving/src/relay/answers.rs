@@ -1,0 +1,314 @@
+//! A relay's answers: from the rules where those decide, otherwise a node's, and in an outage the best that the rules give.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use featureops_core::publish::view::View;
+use featureops_core::{mirror, usage};
+use featureops_evaluation::internal::{
+    Need, evaluate_alone, may_need_node, shipped_experiments, with_variant,
+};
+use featureops_evaluation::{
+    ANONYMOUS_ID_ATTRIBUTE, CompiledFlag, Context, Evaluation, RECEIPT_ATTRIBUTE, Snapshot,
+    TARGETING_KEY_ATTRIBUTE, evaluate_flag,
+};
+use featureops_proto::timestamp;
+use featureops_proto::v1::{
+    EvaluateResponse, EvaluationError, LocalEvaluation, Reason, RelayRules, ResolveFlagsRequest,
+};
+use parking_lot::Mutex;
+use prost::Message as _;
+use prost_types::Struct;
+use prost_types::value::Kind;
+use tonic::Code;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use super::upstream::within;
+use super::{Relay, is_enriched};
+use crate::answer::{Answer, Question};
+use crate::connectors::features::Flags;
+use crate::host::Host;
+
+/// After this time a node is asked again, and the exposure is reported again.
+const FRESH_MS: u64 = 60_000;
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// After a failure, requests do not wait for a node for this long.
+const PAUSE_MS: u64 = 2_000;
+const SHARDS: usize = 16;
+/// Each shard has two generations of this size, so the cache holds 65,536 to 131,072 answers.
+const GENERATION: usize = 4_096;
+
+type Generation = BTreeMap<u128, Arc<Entry>>;
+
+struct Entry {
+    /// `None` for the relay's own approximation.
+    of_node: Option<NodeAnswer>,
+    time_ms: u64,
+    is_reported: AtomicBool,
+}
+
+struct NodeAnswer {
+    variant: Option<String>,
+    reason: Reason,
+    receipt: String,
+    propensity: Option<u32>,
+}
+
+/// The cache's entry behind an answer.
+pub struct Kept(Arc<Entry>);
+
+impl Kept {
+    pub fn receipt(&self) -> Option<String> {
+        self.0.of_node.as_ref().map(|own| &own.receipt).filter(|own| !own.is_empty()).cloned()
+    }
+
+    pub fn propensity(&self) -> Option<u32> {
+        self.0.of_node.as_ref()?.propensity
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Answers {
+    /// The younger and the older generation.
+    shards: [Mutex<[Generation; 2]>; SHARDS],
+    paused_until_ms: AtomicU64,
+}
+
+impl Answers {
+    fn get(&self, key: u128) -> Option<Arc<Entry>> {
+        self.shards
+            .get(key as usize % SHARDS)?
+            .lock()
+            .iter()
+            .find_map(|generation| generation.get(&key).cloned())
+    }
+
+    fn put(&self, key: u128, of_node: Option<NodeAnswer>, time_ms: u64) -> Arc<Entry> {
+        let entry = Arc::new(Entry { of_node, time_ms, is_reported: AtomicBool::new(false) });
+        if let Some(shard) = self.shards.get(key as usize % SHARDS) {
+            let [young, old] = &mut *shard.lock();
+            if young.len() >= GENERATION {
+                *old = std::mem::take(young);
+            }
+            young.insert(key, Arc::clone(&entry));
+        }
+        entry
+    }
+}
+
+impl Entry {
+    const fn is_fresh(&self, now_ms: u64) -> bool {
+        now_ms < self.time_ms + FRESH_MS
+    }
+}
+
+/// A hash of some attributes.
+fn hash_of<'n>(attributes: &Struct, names: impl Iterator<Item = &'n str>, seed: u64) -> u128 {
+    let mut bytes = Vec::with_capacity(128);
+    for name in names {
+        match attributes.fields.get(name) {
+            Some(value) => drop(value.encode_length_delimited(&mut bytes)),
+            None => bytes.push(0),
+        }
+    }
+    xxh3_128_with_seed(&bytes, seed)
+}
+
+/// The relay's own evaluation and, if a node's answer is needed, its key in the cache.
+fn evaluate<'s>(
+    rules: &RelayRules,
+    (snapshot, flag): (&'s Snapshot, &'s CompiledFlag),
+    (attributes, context): (&Struct, &Context<'_>),
+    now_ms: i64,
+) -> (Evaluation<'s>, Option<u128>) {
+    let (evaluation, need) = evaluate_alone(snapshot, flag, context, now_ms);
+    let identity = [TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE]
+        .into_iter()
+        .chain(flag.unit_attribute());
+    // Every change of the flag ends its entries, also one that restores an earlier definition.
+    let seed = flag.face() ^ flag.face_position();
+    let key = match if is_enriched(rules, flag) && evaluation.reason != Reason::Stale {
+        Need::Context
+    } else {
+        need
+    } {
+        Need::Nothing => None,
+        Need::Identity => Some(hash_of(attributes, identity, seed)),
+        _ => Some(xxh3_128_with_seed(&attributes.encode_to_vec(), seed)),
+    };
+    (evaluation, key)
+}
+
+/// The flags to ask a node about: key, version and key in the cache.
+pub struct Missing(Vec<(String, u64, u128)>);
+
+impl Relay {
+    /// Adds the node's context values for flagd's protocols and OFREP, and finds the answers to fetch before the evaluation.
+    pub(crate) fn missing_answers(
+        &self,
+        host: &Host,
+        flags: Flags<'_>,
+        key: Option<&str>,
+        attributes: &mut Struct,
+    ) -> Option<Missing> {
+        let (rules, published) = (mirror::rules(host)?, host.publisher.load());
+        if let (Flags::Scope(_), Some(values)) = (flags, &rules.context) {
+            attributes.fields.extend(values.fields.iter().map(|(name, value)| (name.clone(), value.clone())));
+        }
+        let (snapshot, is_candidate) =
+            (&published.snapshot, |flag: &&CompiledFlag| may_need_node(flag) || is_enriched(&rules, flag));
+        let mut candidates: Vec<&CompiledFlag> = match key {
+            Some(key) => vec![snapshot.get(&self.environment, key).filter(is_candidate)?],
+            None => snapshot.flags(&self.environment).filter(is_candidate).collect(),
+        };
+        if let Flags::Scope(scope) = flags {
+            let selection = scope.select(&published);
+            candidates.retain(|flag| selection.find(flag.key()).is_some());
+        }
+        let (view, now_ms) = (View::new(host, &published, &self.environment), host.clock.monotonic_ms());
+        if now_ms < self.answers.paused_until_ms.load(Ordering::Relaxed) {
+            return None;
+        }
+        let context = Context::new(attributes);
+        let missing = candidates.into_iter().filter_map(|flag| {
+            let key = evaluate(&rules, (snapshot, flag), (attributes, &context), view.now_ms()).1?;
+            let is_known =
+                self.answers.get(key).is_some_and(|own| own.of_node.is_some() && own.is_fresh(now_ms));
+            (!is_known).then(|| (flag.key().to_owned(), flag.flag_version(), key))
+        });
+        Some(Missing(missing.collect())).filter(|missing| !missing.0.is_empty())
+    }
+
+    pub(crate) async fn fetch_answers(&self, host: &Host, Missing(missing): Missing, attributes: &Struct) {
+        // Without contact with the cluster, one request at a time waits to see whether a node answers all the same.
+        if !featureops_core::replication::freshness::status(host).1 {
+            self.answers.paused_until_ms.store(host.clock.monotonic_ms() + PAUSE_MS, Ordering::Relaxed);
+        }
+        self.counters.forwarded_reads.fetch_add(1, Ordering::Relaxed);
+        let flags = missing.iter().map(|(flag, ..)| flag.clone()).collect();
+        let request = self.upstream.request(ResolveFlagsRequest {
+            parent: self.parent(),
+            flags,
+            context: Some(attributes.clone()),
+        });
+        let answered =
+            within(ASK_TIMEOUT, async { self.upstream.client()?.resolve_flags(request).await }).await;
+        let now_ms = host.clock.monotonic_ms();
+        let paused_until_ms = match &answered {
+            // One caller's oversized context says nothing about the node.
+            Err(status) if !matches!(status.code(), Code::InvalidArgument | Code::OutOfRange) => {
+                now_ms + PAUSE_MS
+            }
+            _ => 0,
+        };
+        self.answers.paused_until_ms.store(paused_until_ms, Ordering::Relaxed);
+        let answers = answered.map(|own| own.into_inner().evaluations).unwrap_or_default();
+        let mut answers: BTreeMap<String, EvaluateResponse> =
+            answers.into_iter().map(|own| (own.flag.clone(), own)).collect();
+        for (flag, version, key) in missing {
+            let is_usable = |own: &EvaluateResponse| {
+                own.flag_version >= version
+                    && own.error() == EvaluationError::Unspecified
+                    && own.reason() != Reason::Stale
+            };
+            if let Some(own) = answers.remove(&flag).filter(is_usable) {
+                let (reason, propensity) = (own.reason(), own.propensity_basis_points);
+                self.answers.put(
+                    key,
+                    Some(NodeAnswer { variant: own.variant, reason, receipt: own.receipt, propensity }),
+                    now_ms,
+                );
+            }
+        }
+    }
+
+    pub(crate) fn answer<'a>(&self, question: &Question<'a>, flag: &'a CompiledFlag) -> Answer<'a> {
+        let Question { host, snapshot, view, attributes, context } = *question;
+        if !may_need_node(flag) && !mirror::has_enriched_flags(host) {
+            return Answer { evaluation: evaluate_flag(snapshot, flag, context, view.now_ms()), kept: None };
+        }
+        let rules = mirror::rules(host).unwrap_or_default();
+        let (own, key) = evaluate(&rules, (snapshot, flag), (attributes, context), view.now_ms());
+        let Some(key) = key else { return Answer { evaluation: own, kept: None } };
+        let (entry, now_ms) = (self.answers.get(key), host.clock.monotonic_ms());
+        let of_node = entry.as_ref().and_then(|entry| entry.of_node.as_ref());
+        if let Some(evaluation) =
+            of_node.and_then(|answer| with_variant(flag, answer.variant.as_deref(), answer.reason))
+        {
+            return Answer { evaluation, kept: entry.map(Kept) };
+        }
+        if own.error.is_some() {
+            return Answer { evaluation: own, kept: None };
+        }
+        let entry = entry.filter(|own| own.of_node.is_none() && own.is_fresh(now_ms));
+        let entry = entry.unwrap_or_else(|| self.answers.put(key, None, now_ms));
+        Answer { evaluation: Evaluation { reason: Reason::Stale, ..own }, kept: Some(Kept(entry)) }
+    }
+
+    fn queue_read(&self, question: &Question<'_>, flag: &str, answer: &Answer<'_>, no_exposure: bool) {
+        let mut context = question.attributes.clone();
+        context.fields.remove(RECEIPT_ATTRIBUTE);
+        context.fields.extend(
+            answer
+                .kept
+                .as_ref()
+                .and_then(Kept::receipt)
+                .map(|own| (RECEIPT_ATTRIBUTE.to_owned(), Kind::StringValue(own).into())),
+        );
+        self.reads.add(LocalEvaluation {
+            flag: flag.to_owned(),
+            variant: answer.evaluation.variant.unwrap_or_default().to_owned(),
+            context: Some(context),
+            no_exposure,
+            event_time: Some(timestamp(question.view.now_ms())),
+            ..LocalEvaluation::default()
+        });
+    }
+
+    /// Whether the context links two ids that no node has heard of lately.
+    fn is_new_link(&self, question: &Question<'_>) -> bool {
+        if question.context.anonymous_id().is_none() || question.context.unit().is_none() {
+            return false;
+        }
+        let key =
+            hash_of(question.attributes, [TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE].into_iter(), 0);
+        let now_ms = question.host.clock.monotonic_ms();
+        let is_new = self.answers.get(key).is_none_or(|own| !own.is_fresh(now_ms));
+        if is_new {
+            self.answers.put(key, None, now_ms);
+        }
+        is_new
+    }
+
+    /// A node turns the read into an exposure, a link and what holdouts did, as for an in-process provider's.
+    pub(crate) fn report(&self, question: &Question<'_>, flag: &CompiledFlag, answer: &Answer<'_>) {
+        let is_first = |entry: &Entry| {
+            !entry.is_reported.load(Ordering::Relaxed) && !entry.is_reported.swap(true, Ordering::Relaxed)
+        };
+        match &answer.kept {
+            Some(kept) if is_first(&kept.0) => {
+                let is_assigned = kept.propensity().is_some() || answer.evaluation.assignment.is_some();
+                self.queue_read(question, flag.key(), answer, !is_assigned);
+            }
+            None if self.is_new_link(question) || self.reads.wants_sample() => {
+                self.queue_read(question, flag.key(), answer, true)
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn report_in_bulk(&self, question: &Question<'_>, flag: &CompiledFlag, answer: &Answer<'_>) {
+        usage::note_missing_key(question.view, flag, question.context, &answer.evaluation);
+        let exposes = |number| {
+            mirror::rules(question.host)
+                .is_some_and(|rules| rules.bulk_experiments.binary_search(&number).is_ok())
+        };
+        if flag.experiment().into_iter().chain(shipped_experiments(flag)).any(exposes) {
+            self.report(question, flag, answer);
+        } else if flag.experiment().is_some() && self.is_new_link(question) {
+            self.queue_read(question, "", answer, true);
+        }
+    }
+}

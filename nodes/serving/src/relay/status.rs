@@ -1,0 +1,84 @@
+//! Tells the cluster which trips a relay serves, what it has dropped, and how often each flag was read.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use featureops_actors::supervisor;
+use featureops_core::publish::view::View;
+use featureops_core::{mirror, usage};
+use featureops_proto::v1::{RelayStatus, ReportRelayRequest};
+use featureops_proto::{Collection, id_of, unix_ms};
+use featureops_state::relays::MAX_TRIPS;
+use tokio::time::Instant;
+
+use super::Relay;
+use crate::host::Host;
+
+const COUNTS_INTERVAL: Duration = Duration::from_secs(10);
+/// An unchanged status is repeated this often, which shows that the relay is alive.
+const STATUS_INTERVAL: Duration = Duration::from_secs(300);
+const RETRY: Duration = Duration::from_millis(250);
+
+fn status(relay: &Relay, host: &Host) -> RelayStatus {
+    let (rules, published) = (mirror::rules(host).unwrap_or_default(), host.publisher.load());
+    let trips = rules.flags.iter().filter_map(|flag| {
+        let key = id_of(&flag.name, Collection::Flags);
+        // The rules are stored before they are published.
+        published.snapshot.get(&relay.environment, key).filter(|own| own.is_tripped())?;
+        Some((key.to_owned(), flag.trip.as_ref()?.time.as_ref().map_or(0, unix_ms)))
+    });
+    let mut trips: Vec<_> = trips.collect();
+    trips.sort_by_key(|(_, time_ms)| std::cmp::Reverse(*time_ms));
+    RelayStatus {
+        id: relay.folder.id().to_owned(),
+        name: relay.name.clone(),
+        trips: trips.into_iter().take(MAX_TRIPS).collect(),
+        dropped_events: relay.counters.dropped_events.load(Ordering::Relaxed),
+        queued_bytes: relay.queued_bytes(),
+    }
+}
+
+/// Returns whether a node took it. Otherwise the counts are kept for the next report.
+async fn send(relay: &Relay, host: &Host, status: Option<RelayStatus>, leaving: bool) -> bool {
+    let counts = usage::relayed::take(host);
+    if status.is_none() && counts.is_empty() {
+        return true;
+    }
+    let report = ReportRelayRequest {
+        parent: relay.parent(),
+        status,
+        leaving,
+        counts: counts.clone(),
+        ..Default::default()
+    };
+    let is_taken = relay.upstream.report(report).await.is_ok();
+    if !is_taken {
+        usage::relayed::add(&View::new(host, &host.publisher.load(), &relay.environment), &counts);
+    }
+    is_taken
+}
+
+pub(super) async fn keep_reporting(relay: Arc<Relay>, host: Arc<Host>) {
+    let (mut revisions, mut told) = (host.publisher.revisions(), None::<(RelayStatus, Instant)>);
+    loop {
+        revisions.borrow_and_update();
+        let now = status(&relay, &host);
+        let is_news = told.as_ref().is_none_or(|(before, at)| {
+            (&before.trips, before.dropped_events) != (&now.trips, now.dropped_events)
+                || at.elapsed() >= STATUS_INTERVAL
+        });
+        if !send(&relay, &host, is_news.then(|| now.clone()), false).await {
+            supervisor::sleep(RETRY).await;
+            continue;
+        }
+        if is_news {
+            told = Some((now, Instant::now()));
+        }
+        let _ = supervisor::idle(tokio::time::timeout(COUNTS_INTERVAL, revisions.changed())).await;
+    }
+}
+
+pub(super) async fn leave(relay: &Relay, host: &Host) {
+    send(relay, host, Some(status(relay, host)), true).await;
+}

@@ -1,0 +1,85 @@
+//! The nodes that a relay follows. All its calls go to the one whose rules it is following.
+
+use std::time::Duration;
+
+use featureops_actors::supervisor::idle;
+use featureops_api::rpc::relay_service_client::RelayServiceClient;
+use featureops_proto::v1::{ReportRelayRequest, ReportRelayResponse};
+use tokio::sync::watch;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+const MAX_RULES_BYTES: usize = 256 << 20;
+const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub struct Upstream {
+    nodes: Vec<(String, Channel)>,
+    bearer: Option<MetadataValue<Ascii>>,
+    /// How often the relay has moved to the next node.
+    moves: watch::Sender<usize>,
+}
+
+impl Upstream {
+    /// `nodes` are URLs with their channels.
+    #[must_use]
+    pub fn new(nodes: Vec<(String, Channel)>, bearer: Option<MetadataValue<Ascii>>) -> Self {
+        Self { nodes, bearer, moves: watch::Sender::new(0) }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    fn node(&self) -> Option<&(String, Channel)> {
+        self.nodes.get(self.moves.borrow().checked_rem(self.nodes.len())?)
+    }
+
+    pub(super) fn url(&self) -> &str {
+        self.node().map_or("", |(url, _)| url)
+    }
+
+    pub(super) fn move_on(&self) {
+        self.moves.send_modify(|moves| *moves += 1);
+    }
+
+    pub(super) fn client(&self) -> Result<RelayServiceClient<Channel>, Status> {
+        let (_, channel) =
+            self.node().ok_or_else(|| Status::invalid_argument("the relay has no upstream address"))?;
+        Ok(RelayServiceClient::new(channel.clone()).max_decoding_message_size(MAX_RULES_BYTES))
+    }
+
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(bearer) = &self.bearer {
+            request.metadata_mut().insert("authorization", bearer.clone());
+        }
+        request
+    }
+
+    /// Ends early if the relay leaves the node meanwhile.
+    pub(super) async fn report(&self, report: ReportRelayRequest) -> Result<ReportRelayResponse, Status> {
+        let (mut moves, mut client) = (self.moves.subscribe(), self.client()?);
+        let answered = async {
+            tokio::select! {
+                answer = client.report_relay(self.request(report)) => answer.map(tonic::Response::into_inner),
+                _ = moves.changed() => Err(Status::unavailable("the relay has moved to another node")),
+            }
+        };
+        idle(within(REPORT_TIMEOUT, answered)).await
+    }
+}
+
+pub(super) async fn within<T>(
+    time: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let late = |_| Err(Status::deadline_exceeded(format!("no answer within {:.1} s", time.as_secs_f64())));
+    tokio::time::timeout(time, call).await.unwrap_or_else(late)
+}
+
+/// A failure with its deepest cause, which for a connection says more than "transport error".
+pub(super) fn describe(status: &Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}

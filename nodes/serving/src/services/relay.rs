@@ -1,0 +1,238 @@
+//! A node's side of a relay: streams one environment's rules, answers what needs a node, and records forwarded events.
+
+mod rules;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{Extensions, HeaderMap};
+use featureops_api::rpc::relay_service_server::RelayService;
+use featureops_core::access::grant::{Grant, check, granted};
+use featureops_core::publish::view::View;
+use featureops_core::replication::freshness;
+use featureops_core::streaming::{Streamed, until_drain};
+use featureops_core::{refusal, request, store, usage};
+use featureops_evaluation::evaluate_flag;
+use featureops_proto::log::TokenRecord;
+use featureops_proto::v1::{
+    EvaluateAllResponse, RelayStatus, RelayedBatch, ReportRelayRequest, ReportRelayResponse,
+    ResolveFlagsRequest, RulesUpdate, Verdict, WatchRulesRequest,
+};
+use featureops_proto::{ErrorCode, timestamp};
+use featureops_state::relays::LEVEL;
+use featureops_state::store::{delete_record, put_record};
+use futures_util::future::join_all;
+use prost_types::Timestamp;
+use tokio::sync::mpsc::{self, Sender};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status};
+
+use super::evaluation::{Evaluations, response};
+use super::tracking::{Tracking, default_environment};
+use crate::host::Host;
+use crate::transport::slice::Walk;
+
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// The shortest time between two updates.
+const PACE: Duration = Duration::from_millis(250);
+/// Batches in one report.
+pub(crate) const MAX_BATCHES: usize = 256;
+/// The verdicts that a provider would log as a mistake of its application.
+const MISTAKES: [Verdict; 7] = [
+    Verdict::UnknownMetric,
+    Verdict::MissingUnit,
+    Verdict::NonFinite,
+    Verdict::OutOfScale,
+    Verdict::Oversized,
+    Verdict::NoRoom,
+    Verdict::MissingValue,
+];
+
+pub struct Relays(pub Arc<Host>);
+
+impl Relays {
+    fn environment(&self, parent: &str, extensions: &Extensions) -> Result<String, Status> {
+        let grant = granted(extensions);
+        let environment = if parent.is_empty() {
+            default_environment(grant)
+        } else {
+            request::environment(parent, "parent")?
+        };
+        check(grant, environment, "")?;
+        if self.0.replica.read(|state| state.feature_level() < LEVEL) {
+            let message = format!("a relay needs feature level {LEVEL}; see 'featureops upgrade plan'");
+            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        }
+        if environment != default_environment(None)
+            && self.0.publisher.load().registry.environment(environment).is_none()
+        {
+            return Err(refusal::not_found("parent", &format!("environments/{environment}")));
+        }
+        Ok(environment.to_owned())
+    }
+
+    /// An error is one that a later attempt may not meet.
+    async fn record(
+        &self,
+        environment: &str,
+        batch: RelayedBatch,
+        sent: Option<Timestamp>,
+    ) -> Result<ReportRelayResponse, Status> {
+        let mut activity = batch.activity.unwrap_or_default();
+        (activity.environment, activity.send_time) = (environment.to_owned(), sent);
+        let grant =
+            Grant::of(&TokenRecord { definition: batch.caller, ..TokenRecord::default() }).map(Arc::new);
+        let names: Vec<String> = activity.outcomes.iter().map(|own| refusal::clip(&own.metric)).collect();
+        let events = (names.len() + activity.evaluations.len()) as u64;
+        match Tracking(Arc::clone(&self.0))
+            .record(activity, &HeaderMap::new(), grant.as_ref(), batch.counted)
+            .await
+        {
+            Ok(answer) => {
+                let lost: Vec<_> = answer
+                    .verdicts
+                    .iter()
+                    .filter(|own| !own.stored && MISTAKES.contains(&own.verdict()))
+                    .collect();
+                let problem = lost
+                    .first()
+                    .and_then(|own| Some(format!("'{}': {}", names.get(own.index as usize)?, own.detail)));
+                Ok(ReportRelayResponse {
+                    rejected_events: lost.len() as u64,
+                    problem: problem.unwrap_or_default(),
+                })
+            }
+            Err(status)
+                if matches!(
+                    status.code(),
+                    Code::InvalidArgument | Code::OutOfRange | Code::PermissionDenied
+                ) =>
+            {
+                Ok(ReportRelayResponse { rejected_events: events, problem: status.message().to_owned() })
+            }
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn note(&self, environment: &str, status: &RelayStatus, is_leaving: bool) -> Result<(), Status> {
+        let command = match is_leaving {
+            true => delete_record::<RelayStatus>(environment, &status.id, ""),
+            false => put_record(environment, &status.id, status, ""),
+        };
+        store::propose(&self.0.replica, "relays", command).await.map(drop)
+    }
+}
+
+async fn send_rules(
+    host: &Arc<Host>,
+    environment: String,
+    mut digest: u64,
+    sender: &Sender<Result<RulesUpdate, Status>>,
+) -> Result<(), Status> {
+    let mut revisions = host.publisher.revisions();
+    loop {
+        revisions.borrow_and_update();
+        let (position, log_time_ms, revision) = {
+            let published = host.publisher.load();
+            (published.snapshot.position(), published.snapshot.log_time_ms(), published.registry.revision())
+        };
+        let made = async {
+            let (reader, environment) = (Arc::clone(host), environment.clone());
+            host.beside(move || rules::read(&reader, &environment)).await
+        };
+        let latest = host
+            .fronts
+            .documents
+            .for_relays
+            .get(&environment, revision + host.access.revision(), made)
+            .await?;
+        let rules = (std::mem::replace(&mut digest, latest.1) != latest.1).then(|| latest.0.clone());
+        let current = freshness::is_current(host, host.publisher.load().snapshot.log_time_ms());
+        let update = RulesUpdate { position, log_time: Some(timestamp(log_time_ms)), current, digest, rules };
+        if sender.send(Ok(update)).await.is_err() {
+            return Ok(());
+        }
+        let next = tokio::time::Instant::now() + PACE;
+        if tokio::time::timeout(HEARTBEAT, revisions.changed()).await.is_ok() {
+            tokio::time::sleep_until(next).await;
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl RelayService for Relays {
+    type WatchRulesStream = Streamed<RulesUpdate>;
+
+    async fn watch_rules(
+        &self,
+        request: Request<WatchRulesRequest>,
+    ) -> Result<Response<Self::WatchRulesStream>, Status> {
+        let environment = self.environment(&request.get_ref().parent, request.extensions())?;
+        let (host, digest, (sender, receiver)) =
+            (Arc::clone(&self.0), request.get_ref().digest, mpsc::channel(1));
+        tokio::spawn(async move {
+            if let Err(status) = send_rules(&host, environment, digest, &sender).await {
+                let _ = sender.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
+    }
+
+    async fn resolve_flags(
+        &self,
+        request: Request<ResolveFlagsRequest>,
+    ) -> Result<Response<EvaluateAllResponse>, Status> {
+        let (_, extensions, ResolveFlagsRequest { parent, flags, context }) = request.into_parts();
+        let environment = self.environment(&parent, &extensions)?;
+        let only = flags.first().filter(|_| flags.len() == 1).map(String::as_str);
+        let attributes = Evaluations(Arc::clone(&self.0)).attributes(&environment, only, context).await?;
+        let published = Arc::clone(&self.0.publisher.load());
+        let view = View::new(&self.0, &published, &environment);
+        let (context, mut walk, mut evaluations) =
+            (view.context(&attributes), Walk::new(&attributes, &extensions), Vec::new());
+        for flag in flags
+            .iter()
+            .collect::<std::collections::BTreeSet<_>>()
+            .into_iter()
+            .filter_map(|key| view.flag(key))
+        {
+            let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
+            // The relay has the values.
+            let answer = response(&self.0, &view, flag.key(), &context, &evaluation);
+            evaluations.push(featureops_proto::v1::EvaluateResponse { value: None, ..answer });
+            walk.passed(flag, &evaluation).await?;
+        }
+        Ok(Response::new(EvaluateAllResponse { evaluations }))
+    }
+
+    async fn report_relay(
+        &self,
+        request: Request<ReportRelayRequest>,
+    ) -> Result<Response<ReportRelayResponse>, Status> {
+        let (_, extensions, report) = request.into_parts();
+        let environment = self.environment(&report.parent, &extensions)?;
+        if report.batches.len() > MAX_BATCHES {
+            return Err(refusal::invalid(
+                "batches",
+                report.batches.len(),
+                format!("are too many; send at most {MAX_BATCHES}"),
+            ));
+        }
+        if let Some(status) = &report.status {
+            self.note(&environment, status, report.leaving).await?;
+        }
+        let mut total = ReportRelayResponse::default();
+        for answer in
+            join_all(report.batches.into_iter().map(|own| self.record(&environment, own, report.send_time)))
+                .await
+        {
+            let answer = answer?;
+            total.rejected_events += answer.rejected_events;
+            if total.problem.is_empty() {
+                total.problem = answer.problem;
+            }
+        }
+        usage::relayed::add(&View::new(&self.0, &self.0.publisher.load(), &environment), &report.counts);
+        Ok(Response::new(total))
+    }
+}
