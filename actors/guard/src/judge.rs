@@ -23,6 +23,8 @@ use crate::{exact, query};
 const ALPHAS: [(GuardAction, f64); 2] = [(GuardAction::Rollback, 0.01), (GuardAction::StepDown, 0.05)];
 /// Standard errors clustered by user that the test of means also needs, and that are enough by themselves.
 const USER_Z: (f64, f64) = (3.5, 7.0);
+/// The part of a difference that may come from the periods' weights before the plain sums prove nothing.
+const CONFOUNDED: f64 = 0.25;
 /// The log evidence of harm that is beyond doubt.
 const CERTAIN: f64 = 30.0;
 /// Evidence is discounted with the time since the flag's change, by at most this much, so that false alarms do not add up over weeks.
@@ -188,6 +190,15 @@ fn harm_since(
     })
 }
 
+/// Whether a change of the share explains a part of the difference between the plain sums since an onset.
+fn is_confounded(series: &GuardSeries, onset: i64) -> bool {
+    let has_means = |rule: &GuardRule| rule.bound.is_none() && crate::quantile_of(rule).is_none();
+    reading(series, onset).filter(|own| own.rule.as_ref().is_some_and(has_means)).is_some_and(|own| {
+        (expected_by_period(series, onset, own.expected) - own.expected) / (own.value - own.expected)
+            > CONFOUNDED
+    })
+}
+
 /// The harm that the strongest suitable test finds.
 fn strongest(
     inputs: &GuardInputs,
@@ -207,7 +218,8 @@ fn strongest(
     if reaches(USER_Z.0) != Some(false) {
         tests.push(of_means);
     }
-    if reaches(USER_Z.1) == Some(true) {
+    if reaches(USER_Z.1) == Some(true) && !(inputs.version >= 4 && is_confounded(series, series.user_z_from))
+    {
         tests.push((CERTAIN, series.user_z_from));
     }
     if let Some(counts) = counts(series) {

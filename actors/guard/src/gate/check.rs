@@ -220,7 +220,11 @@ pub fn check(
                 && compared >= MIN_EVENTS.max(treated.events / 2.0)
         }
     };
-    let is_widespread = quantile_of(rule).is_some() || harm - tolerated > clustered(1.0) * HARM_Z.1 / Z;
+    let is_widespread = match quantile_of(rule) {
+        // Two slow requests of one user would be a small sample's whole tail.
+        Some(_) => treated.cell.events >= RARE_ROUTE.0,
+        None => harm - tolerated > clustered(1.0) * HARM_Z.1 / Z,
+    };
     check.harmful = is_latest && gross_part > 1.0 && is_widespread && is_shown();
     // Gross harm that comes in bursts shows only as a raised failure rate or mean.
     let (part, z) = if is_route { RAISED.1 } else { RAISED.0 };

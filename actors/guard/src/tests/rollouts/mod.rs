@@ -24,7 +24,7 @@ fn seeds(quick: u64, full: u64) -> Range<u64> {
         let (first, end) = text.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let first = featureops_testkit::count(10_008, 30_000);
+    let first = featureops_testkit::count(10_008, 40_000);
     chosen.unwrap_or(first..first + featureops_testkit::count(quick, full))
 }
 
@@ -175,7 +175,7 @@ fn late_harm_steps_back_until_a_control_convicts_the_variant() {
 
 #[test]
 fn a_share_that_changes_during_an_outage_does_not_convict_the_variant() {
-    for seed in [20_264, 20_897, 21_200] {
+    for seed in [20_264, 20_897, 21_200, 30_299, 30_983] {
         let outcome = roll_out(Case::harmless(seed), 300);
         assert_ne!(outcome.end, End::LostTraffic, "{seed}: {outcome:?}");
     }
