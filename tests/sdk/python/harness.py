@@ -8,13 +8,15 @@ import shlex
 import socket
 import socketserver
 import subprocess
+import sys
 import tempfile
 import threading
 import time
 import unittest
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, ClassVar, Literal
+from unittest.mock import patch
 
 import requests
 from featureops import FeatureOpsProvider
@@ -26,6 +28,7 @@ from openfeature.event import ProviderEvent
 BINARY = os.environ["FEATUREOPS_BIN"]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
 DEADLINE_SECONDS = 90
+LONG = bool(os.environ.get("FEATUREOPS_LONG"))
 Mode = Literal["up", "down", "hung", "unanswered"]
 
 logging.getLogger("featureops").addHandler(logging.NullHandler())
@@ -61,8 +64,13 @@ class Relay(socketserver.ThreadingTCPServer):
         self.target, self.mode, self.connections = target, mode, 0
         self.breaks = 0
         """How many of the next requests have their connection closed."""
+        self.sent, self.received = bytearray(), 0
+        """What clients have sent, and how many bytes the node has answered."""
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+
+    def evaluations(self, flag: str) -> int:
+        return self.sent.count(f"POST /ofrep/v1/evaluate/flags/{flag} ".encode())
 
     def finish_request(self, request: Any, client_address: object) -> None:
         self.connections += 1
@@ -76,6 +84,10 @@ class Relay(socketserver.ThreadingTCPServer):
                     if self.breaks and source is request:
                         self.breaks -= 1
                         return
+                    if source is request:
+                        self.sent += data
+                    else:
+                        self.received += len(data)
                     if self.mode != "hung":
                         (node if source is request else request).sendall(data)
 
@@ -136,13 +148,35 @@ class NodeTest(unittest.TestCase):
         self.addCleanup(setattr, relay, "mode", "down")
         return relay
 
-    def provider(self, url: str | list[str] = "", **options: Any) -> FeatureOpsProvider:
+    def edge(self) -> tuple[str, Relay]:
+        """The address of a real `featureops relay`, and its link to the node. Without that link it turns stale."""
+        link, port = self.relay(), free_port()
+        token = self.cli(f"token create edge-{port} --role relay --in production")["secret"]
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        command = [BINARY, "relay", "--upstream", link.url, "--data", folder, "--listen", f"127.0.0.1:{port}"]
+        process = subprocess.Popen(command, env=ENVIRONMENT | {"FEATUREOPS_TOKEN": token}, stdout=subprocess.DEVNULL)
+        self.addCleanup(self.enterContext(process).kill)
+        self.expect_current(f"http://127.0.0.1:{port}", True)
+        return f"http://127.0.0.1:{port}", link
+
+    def expect_current(self, url: str, expected: bool) -> None:
+        def is_current() -> bool | None:
+            with suppress(requests.ConnectionError):
+                response = requests.post(f"{url}/ofrep/v1/check", headers={"authorization": f"Bearer {self.token}"})
+                return "featureops-stale" not in response.headers if response.ok else None
+            return None
+
+        eventually(is_current, expected)
+
+    def provider(self, url: str | list[str] = "", *, extra: bool = True, **options: Any) -> FeatureOpsProvider:
+        """Without `extra`, it is made as if `in-process` were not installed, so it keeps no rules."""
         self.addCleanup(api.shutdown)
         self.events: list[str] = []
         for event in (ProviderEvent.PROVIDER_STALE, ProviderEvent.PROVIDER_ERROR, ProviderEvent.PROVIDER_READY):
             name = event.value.removeprefix("PROVIDER_")
             api.add_handler(event, self.recorder(name))
-        return FeatureOpsProvider(url or self.url, **{"token": self.token, "timeout": 30, **options})
+        with nullcontext() if extra else patch.dict(sys.modules, {"featureops.sync": None}):
+            return FeatureOpsProvider(url or self.url, **{"token": self.token, "timeout": 30, **options})
 
     def recorder(self, name: str) -> Callable[[Any], None]:
         events = self.events

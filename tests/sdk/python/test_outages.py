@@ -31,7 +31,8 @@ def forgetful_node(url: str, token: str, flag: str) -> Iterator[str]:
             headers = {"authorization": f"Bearer {token}"}
             flags = requests.post(f"{url}/ofrep/v1/evaluate/flags", json=request, headers=headers).json()["flags"]
             self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n")
-            self.wfile.write(json.dumps(next(one for one in flags if one["key"] == flag)).encode())
+            answer = next(one for one in flags if one["key"] == flag)
+            self.wfile.write(json.dumps({"environment": "production"} if "check" in self.path else answer).encode())
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
@@ -55,7 +56,7 @@ class Outages(NodeTest):
     def test_exposures_that_a_node_lost_are_reported_again(self) -> None:
         flag = self.experiment("replay")
         with forgetful_node(self.url, self.token, flag) as url:
-            _, client = self.connect([url, self.url])
+            _, client = self.connect([url, self.url], extra=False)
             served = serve(client, flag, users(flag, 8))
         self.expect_counts(flag, {})
         served |= serve(client, flag, ["replay-last"])
@@ -63,7 +64,7 @@ class Outages(NodeTest):
 
     def test_last_known_values_and_events_through_an_outage(self) -> None:
         flag, relay = self.experiment("outage"), self.relay()
-        provider, client = self.connect(relay.url)
+        provider, client = self.connect(relay.url, extra=False)
         served = serve(client, flag, users(flag))
         relay.mode = "down"
         self.assertEqual(serve(client, flag, served), served)
@@ -92,7 +93,7 @@ class Outages(NodeTest):
 
     def test_the_cache_keeps_only_the_latest_values(self) -> None:
         flag, relay = self.experiment("bounded"), self.relay()
-        _, client = self.connect(relay.url, cache_bytes=2_000)
+        _, client = self.connect(relay.url, cache_bytes=2_000, extra=False)
         served = list(serve(client, flag, users(flag)).values())
         relay.mode = "down"
         recalled = list(serve(client, flag, users(flag)).values())
@@ -100,10 +101,11 @@ class Outages(NodeTest):
         relay.mode = "up"
 
     def test_a_rejected_token_is_an_error(self) -> None:
-        provider, client = self.connect(token=None)
+        provider, client = self.provider(token=None), api.get_client()
+        self.assertRaisesRegex(ProviderNotReadyError, "401", api.set_provider_and_wait, provider)
         self.assertIn("401", client.get_boolean_details("any", False).error_message or "")
         client.track("orders", EvaluationContext("ada"))
-        eventually(lambda: (self.events, provider.dropped), (["READY", "ERROR"], 1))
+        eventually(lambda: (self.events, provider.dropped), (["ERROR"], 1))
 
     def test_async_evaluations_leave_the_loop_free(self) -> None:
         flag, relay = self.experiment("async"), self.relay()
@@ -133,7 +135,7 @@ class Outages(NodeTest):
 
     def test_an_evaluation_is_repeated_once_if_its_kept_connection_breaks(self) -> None:
         relay = self.relay()
-        _, client = self.connect(relay.url)
+        _, client = self.connect(relay.url, extra=False)
         for at, (breaks, is_answered) in enumerate([(0, True), (1, True), (1, True), (2, False)]):
             relay.breaks = breaks
             # A key that was asked before would get its remembered answer.

@@ -78,12 +78,14 @@ class Values(NodeTest):
     def test_values_have_the_type_that_was_asked_for(self) -> None:
         self.cli("flag set factor --type number --variant full=3.0 --variant less=2.5 --default full")
         self.cli("""flag set theme --type object --variant dark='{"size":2}' --default dark""")
+        self.cli("""flag set regions --type object --variant some='["eu",{"us":2}]' --default some""")
         self.cli("flag set retired --type boolean --variant on=true --default on --disabled")
         for in_process in (False, True):
             _, client = self.connect(in_process=in_process)
             self.assertEqual(repr(client.get_float_value("factor", 0.5)), "3.0")
             self.assertEqual(repr(client.get_integer_value("factor", 0)), "3")
             self.assertEqual(client.get_object_value("theme", {}), {"size": 2})
+            self.assertEqual(client.get_object_value("regions", []), ["eu", {"us": 2}])
             self.assertEqual(client.get_boolean_details("factor", False).error_code, ErrorCode.TYPE_MISMATCH)
             self.assertEqual(client.get_boolean_details("no/such flag", False).error_code, ErrorCode.FLAG_NOT_FOUND)
             retired = client.get_boolean_details("retired", False)

@@ -1,4 +1,4 @@
-"""Runs the provider under uWSGI, gevent and Celery. Only the full check installs them and names this file."""
+"""Runs the provider under uWSGI, gevent, uvicorn and Celery. Only the full check installs them and names this file."""
 
 import socket
 import subprocess
@@ -80,6 +80,18 @@ class Workers(NodeTest):
         )
         served = self.variants(flag, ["ada", "ben", f"{flag}-master"])
         self.assertEqual(self.start(flag, [sys.executable, "-c", script]).wait(DEADLINE_SECONDS), 0)
+        self.expect_counts(flag, served)
+
+    def test_uvicorn_loses_no_event_on_sigterm_with_shutdown_in_the_lifespan(self) -> None:
+        flag, served = self.experiment("uvicorn"), {}
+        listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        url, line = f"http://127.0.0.1:{listener.getsockname()[1]}", f"-m uvicorn --fd {listener.fileno()} asgi:app"
+        for run in range(3):
+            server = self.start(flag, [sys.executable, *line.split(), "--log-level", "error"], listener.fileno())
+            for user in (f"{flag}-{run}-{number}" for number in range(100)):
+                served[user] = requests.get(f"{url}/{user}", timeout=DEADLINE_SECONDS).text
+            server.terminate()
+            server.wait(DEADLINE_SECONDS)
         self.expect_counts(flag, served)
 
     def test_celery_children_flush_when_they_are_replaced(self) -> None:

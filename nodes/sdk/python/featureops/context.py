@@ -15,6 +15,7 @@ from openfeature.evaluation_context import EvaluationContext
 from .log import warn
 
 RECEIPT = "featureopsReceipt"
+EVENT_ID = "featureopsEventId"
 IDS = ("targetingKey", "anonymousId")
 MAX_ATTRIBUTES = 63
 MAX_ATTRIBUTE_BYTES = 6_000

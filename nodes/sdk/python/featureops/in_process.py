@@ -1,92 +1,61 @@
-"""Keeps the rules for in-process evaluation current, by following a node's sync stream.
+"""Keeps the rules for in-process evaluation current, by following the sync stream of a current server."""
 
-The stream is read over HTTP: flagd's gRPC client sends no token, knows one address, and does not survive a fork.
-"""
-
-import json
-import struct
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import suppress
-from typing import Any
+from contextlib import closing
 
 from openfeature.exception import ProviderNotReadyError
-from requests import Response
 
-from .nodes import FAILURES, Nodes, Unavailable, pauses
+from .nodes import Unavailable, pauses
 from .process import is_uwsgi_loader
-from .rules import Rules
 from .status import Status
+from .sync import Sync
 
-PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags"
-# The stream has no heartbeat. The node ends it after this time, and one that does not has stopped responding.
-STREAM_SECONDS = 30
-HEADERS = {"content-type": "application/connect+json", "connect-timeout-ms": str(STREAM_SECONDS * 1_000)}
-# A Connect message starts with its flags and its length.
-PREFIX = struct.Struct(">BI")
-MESSAGE = b'{"providerId":"featureops-sdk"}'
-REQUEST = PREFIX.pack(0, len(MESSAGE)) + MESSAGE
-MAX_MESSAGE_BYTES = 256 << 20
 # A worker that starts its stream on first use has rules as old as its fork. It waits this long for the current ones.
 CATCH_UP_SECONDS = 1
-
-
-def _messages(response: Response) -> Iterator[dict[str, Any]]:
-    """The stream's messages. The last one has the `error` that ended it."""
-    response.raise_for_status()
-    buffer = bytearray()
-    for chunk in response.iter_content(None):
-        buffer += chunk
-        while len(buffer) >= PREFIX.size:
-            end = PREFIX.size + PREFIX.unpack_from(buffer)[1]
-            if end > MAX_MESSAGE_BYTES:
-                raise ValueError("not a sync message")
-            if end > len(buffer):
-                break
-            yield json.loads(buffer[PREFIX.size : end])
-            del buffer[:end]
+# Limits the search for another server. With the 6 s in which a stream is found dead, that stays below 10 s.
+SEARCH_SECONDS = 3
 
 
 class InProcess:
-    def __init__(self, nodes: Nodes, status: Status, timeout: float) -> None:
-        self._nodes, self._status, self._timeout = nodes, status, timeout
-        self._rules: Rules | None = None
-        self._context: dict[str, Any] = {}
-        self._problem = "the provider is not initialized"
-        self._loaded = threading.Event()
+    def __init__(self, sync: Sync, status: Status, timeout: float) -> None:
+        self.sync, self._nodes, self._status, self._timeout = sync, sync.nodes, status, timeout
+        self.problem: Unavailable | None = Unavailable("the provider is not initialized")
+        # Set once waiting longer would not help the start.
+        self._settled = threading.Event()
         self._catch_up_until = 0.0
         self._stop: threading.Event | None = None
 
-    @property
-    def has_rules(self) -> bool:
-        return self._rules is not None
-
     def start(self) -> None:
         if self._stop is None:
-            self._loaded, self._stop = threading.Event(), threading.Event()
+            self._settled, self._stop = threading.Event(), threading.Event()
+            self.problem = Unavailable("no answer in time")
             if is_uwsgi_loader():
-                self._run(self._stop, follow=False)
+                self._connect(self._stop, follow=False)
             else:
                 threading.Thread(target=self._run, args=[self._stop], name="featureops", daemon=True).start()
 
     def wait(self) -> None:
-        if not self._loaded.wait(0 if is_uwsgi_loader() else self._timeout):
-            self._status.failed(Unavailable(self._problem), has_values=False)
-            raise ProviderNotReadyError(f"cannot load the flags ({self._problem}); retrying")
+        """Raises if a server refuses the provider, or if there are no rules, not even saved ones."""
+        self._settled.wait(0 if is_uwsgi_loader() else self._timeout)
+        if problem := self.problem:
+            has_rules = self.sync.snapshot is not None
+            if not self._settled.is_set():
+                self._status.failed("rules", problem, has_values=has_rules)
+            if problem.refusal or not has_rules:
+                raise ProviderNotReadyError(f"cannot load the flags ({problem}); retrying")
 
     def stop(self) -> None:
         if self._stop:
             self._stop.set()
         self._stop = None
+        self._status.forget("rules")
 
     def after_fork(self) -> None:
-        self._nodes.reset()
         if self._stop:
             self.restart()
 
     def after_patch(self) -> None:
-        self._nodes.reset()
         if self._stop:
             self._stop.set()
             self.restart()
@@ -97,55 +66,52 @@ class InProcess:
 
     def catch_up(self) -> None:
         if (remaining := self._catch_up_until - time.monotonic()) > 0:
-            self._loaded.wait(remaining)
+            self._settled.wait(remaining)
 
-    def answer(self, flag: str, fields: dict[str, Any], *, approximate: bool = False) -> dict[str, Any] | None:
-        """None if it takes a node."""
-        if self._rules is None:
-            return {
-                "errorCode": "PROVIDER_NOT_READY",
-                "errorDetails": f"the flags are not loaded yet ({self._problem})",
-            }
-        return self._rules.answer(flag, fields | self._context, approximate=approximate)
-
-    def _run(self, stop: threading.Event, *, follow: bool = True) -> None:
+    def _run(self, stop: threading.Event) -> None:
         waits = pauses()
         while not stop.is_set():
-            try:
-                # The first message must come within `timeout`, but later ones need not, so they take another request.
-                self._nodes.post(PATH, lambda: REQUEST, self._load, self._timeout, HEADERS)
-            except Unavailable as error:
-                self._problem = str(error)
-                if not stop.is_set():
-                    self._status.failed(error, has_values=self.has_rules)
-            else:
-                if stop.is_set():
-                    return
-                self._status.succeeded()
-                self._loaded.set()
-                if follow:
-                    self._follow(stop)
-                waits = pauses(first=1)
-            if not follow:
-                return
+            if self._connect(stop):
+                waits = pauses(first=0.5)
             stop.wait(next(waits))
 
-    def _load(self, response: Response) -> None:
-        self._apply(next(_messages(response), {}))
+    def _connect(self, stop: threading.Event, *, follow: bool = True) -> bool:
+        """Follows the best server for as long as it is current. Returns whether it was.
 
-    def _follow(self, stop: threading.Event) -> None:
-        """Applies changes until the stream ends."""
-        url, timeout = self._nodes.current + PATH, STREAM_SECONDS + self._timeout
-        with suppress(*FAILURES), self._nodes.send(url, REQUEST, timeout, HEADERS) as response:
-            for message in _messages(response):
-                if stop.is_set():
-                    return
-                self._apply(message)
+        Of a stale server it takes only the first status and the rules, so that the next call tries the others again.
+        """
+        was_current, earlier = False, self.sync.snapshot
+        try:
+            url = self._nodes.check(min(self._timeout, SEARCH_SECONDS) if earlier else self._timeout).url
+        except Unavailable as error:
+            self._report(stop, error)
+            return False
+        try:
+            with closing(self.sync.follow(url)) as stamps:
+                for stamp in stamps:
+                    # Another server may be current, so a stream that turns stale or breaks is no outage yet.
+                    if stop.is_set() or (was_current and not stamp.is_current):
+                        break
+                    self._report(stop, None if stamp.is_current else Unavailable.behind(url))
+                    held, was_current = self.sync.snapshot, stamp.is_current
+                    if held and earlier and (changed := held.rules.changed_since(earlier.rules)):
+                        self._status.flags_changed(changed)
+                    earlier = held
+                    if not (follow and was_current):
+                        break
+        except Unavailable as error:
+            self._nodes.leave(url)
+            if not was_current:
+                self._report(stop, error)
+        return was_current
 
-    def _apply(self, message: dict[str, Any]) -> None:
-        rules, self._context = message["flagConfiguration"], message.get("syncContext") or {}
-        earlier = self._rules
-        if earlier is None or rules != earlier.text:
-            self._rules = Rules(rules)
-            if earlier and (changed := self._rules.changed_since(earlier)):
-                self._status.flags_changed(changed)
+    def _report(self, stop: threading.Event, problem: Unavailable | None) -> None:
+        if stop.is_set():
+            return
+        self.problem, has_rules = problem, self.sync.snapshot is not None
+        if problem:
+            self._status.failed("rules", problem, has_values=has_rules)
+        else:
+            self._status.succeeded("rules")
+        if has_rules or (problem and problem.refusal):
+            self._settled.set()

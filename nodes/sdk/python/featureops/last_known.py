@@ -1,46 +1,74 @@
-"""The latest answers of the nodes, to serve while none can be reached."""
+"""The latest answers of the nodes, to serve while none can be reached and to spare in-process providers a request."""
 
 import hashlib
+import json
 import threading
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from cachetools import LRUCache
 
+from .answers import Read
+from .context import encode
+from .freshness import Stamp
+
 # About what Python needs for an entry besides the answer.
-ENTRY_BYTES = 300
+ENTRY_BYTES = 500
+EVERYONE, WITH_KEY = "everyone", "everyoneWithKey"
 
 
-def _is_for_everyone(answer: Mapping[str, Any]) -> bool:
+class Known(NamedTuple):
+    # Bytes, so that an application that changes an object value cannot change the cache.
+    content: bytes
+    stamp: Stamp
+    # Of the rules that the provider held when it asked.
+    digest: str
+
+    def answer(self, silence: float) -> dict[str, Any]:
+        """The answer, or the safe one if no server has been current for longer than the flag's `--stale-after`."""
+        answer: dict[str, Any] = json.loads(self.content)
+        extension = answer.get("featureops", {})
+        if silence * 1_000 > extension.get("staleAfterMs", float("inf")):
+            return {"reason": "STALE", **extension.get("safe", {})}
+        return answer
+
+
+def _audience(answer: Mapping[str, Any]) -> str | None:
     """A flag that is static, off, tripped or gone gives every context the same answer."""
-    return (
+    is_for_everyone = (
         answer.get("reason") in ("STATIC", "DISABLED")
         or answer.get("errorCode") == "FLAG_NOT_FOUND"
         or answer.get("metadata", {}).get("featureopsReason") == "TRIPPED"
     )
+    return EVERYONE if is_for_everyone else answer.get("featureops", {}).get("audience")
+
+
+def _audiences(read: Read) -> list[str | bytes]:
+    """Those that the context belongs to, the widest first. The last is only itself."""
+    own = hashlib.sha256(encode(read.fields).encode()).digest()
+    return [EVERYONE, WITH_KEY, own] if "targetingKey" in read.fields else [EVERYONE, own]
 
 
 class LastKnown:
-    """Holds answers as bytes, so that an application that changes an object value cannot change the cache."""
-
     def __init__(self, max_bytes: int) -> None:
         self._lock = threading.Lock()
-        self._answers = LRUCache[tuple[str, bytes], bytes](max_bytes, lambda content: len(content) + ENTRY_BYTES)
+        self._answers = LRUCache[tuple[str, str | bytes], Known](max_bytes, lambda own: len(own.content) + ENTRY_BYTES)
 
     def after_fork(self) -> None:
         """A thread that was writing at the fork may have left the cache half updated."""
         if self._lock.locked():
             self._lock, self._answers = threading.Lock(), LRUCache(self._answers.maxsize, self._answers.getsizeof)
 
-    def put(self, flag: str, context: bytes, answer: Mapping[str, Any], content: bytes) -> None:
-        shared, own = (flag, b""), (flag, hashlib.sha256(context).digest())
+    def put(self, read: Read, answer: Mapping[str, Any], known: Known) -> None:
+        audiences, audience = _audiences(read), _audience(answer)
         with self._lock:
-            self._answers.pop(shared, None)
-            self._answers.pop(own, None)
-            if len(content) + ENTRY_BYTES <= self._answers.maxsize:
-                self._answers[shared if _is_for_everyone(answer) else own] = content
+            for outdated in [*audiences, WITH_KEY] if audience == EVERYONE else audiences:
+                self._answers.pop((read.flag, outdated), None)
+            if len(known.content) + ENTRY_BYTES <= self._answers.maxsize:
+                self._answers[read.flag, audience if audience and audience in audiences else audiences[-1]] = known
 
-    def get(self, flag: str, context: bytes) -> bytes | None:
-        """An answer for everyone is newer than any other, so a trip also holds for users who have not seen it yet."""
+    def get(self, read: Read) -> Known | None:
+        """An answer for a wider audience is the newer one, so a trip also holds for users who have not seen it yet."""
+        audiences = _audiences(read)
         with self._lock:
-            return self._answers.get((flag, b"")) or self._answers.get((flag, hashlib.sha256(context).digest()))
+            return next(filter(None, (self._answers.get((read.flag, audience)) for audience in audiences)), None)

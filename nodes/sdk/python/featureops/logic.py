@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple, NoReturn
 
 from .hashing import bucket
-from .versions import compare_versions
+from .versions import FOUR_PARTS, compare_versions
 
 # Takes the context with `$flagd`, or an item of a list.
 Rule = Callable[[Any], Any]
@@ -27,7 +27,7 @@ class Inexact(Exception):
 
 class Setting(NamedTuple):
     flag: str
-    # None inside a loop, where the context is out of reach.
+    # Of `fractional`: 0 if it is unknown, and None inside a loop, where the context is out of reach.
     version: int | None
 
 
@@ -115,7 +115,8 @@ def _merge(*values: Any) -> list[Any]:
 def _version(*values: Any) -> bool | None:
     if None in values:
         return None
-    return compare_versions(*values) if all(isinstance(value, str) for value in values) else _inexact()
+    is_plain = all(isinstance(value, str) and not FOUR_PARTS.match(value) for value in values)
+    return compare_versions(*values) if is_plain else _inexact()
 
 
 # The least and the most arguments of each, and its function.
@@ -159,7 +160,7 @@ def _variable(operands: list[Any], setting: Setting) -> Rule:
     if not isinstance(path, str) or len(operands) > 2 or path == "$flagd":
         raise Inexact
     if not path:
-        return _inexact() if setting.version else lambda item: item
+        return (lambda item: item) if setting.version is None else _inexact()
     otherwise = _compile(fallback, setting)
     return lambda scope: otherwise(scope) if (value := look_up(scope, path)) is None else value
 

@@ -1,27 +1,58 @@
-"""Sends a request to the first node that answers."""
+"""Sends a request to the first current server that answers."""
 
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 import requests
 from requests.adapters import HTTPAdapter
 from urllib3.exceptions import ProtocolError
 
+from .freshness import Stamp
+
 T = TypeVar("T")
 CONNECTIONS = 32
+CHECK_PATH = "/ofrep/v1/check"
 # What a lost connection raises, and an answer that is not a node's.
 # TLS raises RecursionError if gevent patched `ssl` after its import.
 FAILURES = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 class Unavailable(Exception):
-    """No node gave an answer. `rejected`: one refused the token. `busy`: one timed out or asked for a pause."""
+    """No current server gave an answer.
 
-    def __init__(self, message: str, *, rejected: bool = False, busy: bool = False) -> None:
+    `refusal` is the HTTP status with which one refused the token, or 400 for an unknown environment.
+    `busy`: one timed out or asked for a pause. `stale`: one answers, but it has lost touch with the leader.
+    """
+
+    def __init__(self, message: str, *, refusal: int = 0, busy: bool = False, stale: bool = False) -> None:
         super().__init__(message)
-        self.rejected, self.busy = rejected, busy
+        self.refusal, self.busy, self.stale = refusal, busy, stale
+
+    @classmethod
+    def behind(cls, url: str) -> "Unavailable":
+        return cls(f"{url} has lost touch with the leader", stale=True)
+
+
+def raise_for_outage(response: requests.Response) -> None:
+    """Raises for a response after which another server is worth trying."""
+    status = response.status_code
+    if status >= 500 or status in (401, 403, 408, 429):
+        sentence = response.text
+        with suppress(*FAILURES):
+            sentence = str(response.json().get("errorDetails") or response.json()["message"])
+        refusal = status if status in (401, 403) else 0
+        raise Unavailable(f"HTTP {status} {sentence[:300].strip()}", refusal=refusal, busy=status in (408, 429))
+
+
+def _read_check(response: requests.Response) -> None:
+    answer = response.json()
+    if answer.get("errorCode") == "UNKNOWN_ENVIRONMENT":
+        raise Unavailable(answer["errorDetails"], refusal=400)
+    if "environment" not in answer:
+        raise Unavailable(f"HTTP {response.status_code} {response.text[:300].strip()}")
 
 
 def parse_urls(url: str | Sequence[str]) -> list[str]:
@@ -45,8 +76,8 @@ def _is_broken(error: Exception) -> bool:
 
 
 class Nodes:
-    """Stays with a node until it fails. Each kind of request has its own instance, because a node without a quorum
-    still evaluates but takes no events."""
+    """Stays with a server until it fails or is stale. Each kind of request has its own instance, because a node
+    without a quorum still evaluates but takes no events."""
 
     def __init__(self, urls: Sequence[str], headers: Mapping[str, str]) -> None:
         self._urls, self._headers = urls, {"content-type": "application/json", **headers}
@@ -67,6 +98,14 @@ class Nodes:
     def send(self, url: str, body: bytes, timeout: float, headers: Mapping[str, str]) -> requests.Response:
         return self._session.post(url, body, headers={**self._headers, **headers}, timeout=timeout, stream=True)
 
+    def leave(self, url: str) -> None:
+        """Makes the next request try this server last."""
+        self.current = self._urls[(self._urls.index(url) + 1) % len(self._urls)]
+
+    def check(self, timeout: float, on_failure: Callable[[], None] | None = None) -> Stamp:
+        """Finds the best server that accepts the token and the environment. It records no usage."""
+        return self.post(CHECK_PATH, lambda: b"{}", _read_check, timeout, None, on_failure, repeatable=True)[1]
+
     def post(
         self,
         path: str,
@@ -77,36 +116,50 @@ class Nodes:
         on_failure: Callable[[], None] | None = None,
         *,
         repeatable: bool = False,
-    ) -> T:
-        """Tries each node once. The nodes share `timeout`, so that one that hangs leaves time for the others.
+        accept_stale: bool = False,
+    ) -> tuple[T, Stamp]:
+        """Tries each server once. They share `timeout`, so that one that hangs leaves time for the others.
 
-        `on_failure` is called when a node may have died. A `repeatable` request is sent once more if a kept connection
-        breaks, because a node or a proxy may close an idle one just as it is used.
+        If none is current, the answer is the stale one with the highest position. With `accept_stale`, a stale answer
+        of the server in use is enough. `on_failure` is called when a server may lose what it has queued.
+        A `repeatable` request is sent once more if a kept connection breaks, because a node or a proxy may close an
+        idle one just as it is used.
         """
         deadline, first = time.monotonic() + timeout, self._urls.index(self.current)
         urls = [*self._urls[first:], *self._urls[:first]]
-        problems, statuses = [], set()
+        problems: list[tuple[str, Unavailable]] = []
+        answers: list[tuple[T, Stamp]] = []
         for tried, url in enumerate(urls):
             share = max((deadline - time.monotonic()) / (len(urls) - tried), 0.001)
             try:
                 with self.send(url + path, body(), share, headers or {}) as response:
-                    if response.status_code < 500 and response.status_code not in (401, 403, 408, 429):
-                        answer = read(response)
-                        self.current = url
-                        self._connected.add(url)
-                        return answer
-                    statuses.add(response.status_code)
-                    problems.append(f"{url}: HTTP {response.status_code} {response.text[:300].strip()}")
-                    if response.status_code < 500:
-                        continue
+                    raise_for_outage(response)
+                    answer, stamp = read(response), Stamp.of(url, response.headers)
+            except Unavailable as error:
+                problems.append((url, error))
+                if error.refusal or error.busy:
+                    continue
             except FAILURES as error:
-                if isinstance(error, requests.Timeout):
-                    statuses.add(408)
-                elif repeatable and url in self._connected and _is_broken(error):
+                if repeatable and url in self._connected and _is_broken(error):
                     urls.insert(tried + 1, url)
                     repeatable = False
                 self._connected.discard(url)
-                problems.append(f"{url}: {type(error).__name__}")
+                problems.append((url, Unavailable(type(error).__name__, busy=isinstance(error, requests.Timeout))))
+            else:
+                self._connected.add(url)
+                if stamp.is_current:
+                    self.current = url
+                if stamp.is_current or (accept_stale and tried == 0):
+                    return answer, stamp
+                answers.append((answer, stamp))
             if on_failure:
                 on_failure()
-        raise Unavailable("; ".join(problems), rejected=bool(statuses & {401, 403}), busy=bool(statuses & {408, 429}))
+        if answers:
+            answer, stamp = max(answers, key=lambda own: own[1].position)
+            self.current = stamp.url
+            return answer, stamp
+        raise Unavailable(
+            "; ".join(f"{url}: {problem}" for url, problem in problems),
+            refusal=max(problem.refusal for _, problem in problems),
+            busy=any(problem.busy for _, problem in problems),
+        )

@@ -10,26 +10,35 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
-from openfeature.exception import ProviderNotReadyError
+from openfeature.exception import ErrorCode, ProviderNotReadyError
 from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType
 from openfeature.hook import Hook
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 from openfeature.track import TrackingEventDetails
 
-from .context import flatten, with_text_keys
-from .nodes import CONNECTIONS, Nodes, parse_urls
+from .answers import Kind, Read
+from .context import flatten, text, with_text_keys
+from .log import logger
+from .nodes import CONNECTIONS, Nodes, Unavailable, parse_urls
 from .process import Runtime, WorkerExit
-from .remote import Kind, Remote, details_of
+from .remote import Remote
 from .reporter import Reporter
-from .status import Status, renew_lock
+from .start import Start
+from .status import ERROR, READY, Status, renew_lock
+from .usage import Usage
 
 if TYPE_CHECKING:
     from .in_process import InProcess
+    from .sync import Sync
+
+# How long a start waits for a server to check the token and the environment.
+CHECK_SECONDS = 2
 
 T = TypeVar("T")
 Object = Sequence[FlagValueType] | Mapping[str, FlagValueType]
@@ -77,6 +86,9 @@ class FeatureOpsProvider(AbstractProvider):
     `in_process` evaluates here, on rules that follow the nodes. `local` takes another provider that does so.
     `timeout` limits an evaluation, the first load of the rules and the flush at exit, in seconds.
     `cache_bytes` limits the last known values, which are served while no node answers.
+    `rules_file` keeps the latest rules, for a start while no node answers. It needs the extra `in-process`.
+
+    The start fails if a server refuses the token or does not know the environment.
     """
 
     def __init__(
@@ -90,22 +102,37 @@ class FeatureOpsProvider(AbstractProvider):
         timeout: float = 5,
         max_queue: int = 10_000,
         cache_bytes: int = 16 << 20,
+        rules_file: str | os.PathLike[str] | None = None,
     ) -> None:
         super().__init__()
         if in_process and local:
             raise ValueError("pass either in_process or local, not both")
+        if rules_file and local:
+            raise ValueError("pass either rules_file or local, not both")
         urls = parse_urls(url)
         headers = {"authorization": f"Bearer {token.strip()}"} if token else {}
         if environment:
             headers["flagd-selector"] = f"source={environment}"
         self._timeout = timeout
         self._status = Status(self.emit)
-        self._reporter = Reporter(Nodes(urls, headers), environment or "production", max_queue)
-        self._remote = Remote(Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes)
+        self._reporter = Reporter(Nodes(urls, headers), environment or "", max_queue, timeout)
+        self._usage = Usage(self._reporter)
         self._urls, self._headers = urls, headers
         self._local = local
         self._local_has_grpc = local is not None and _has_grpc(local)
-        self._in_process = self._follow_rules() if in_process else None
+        self._sync: Sync | None = None
+        self._in_process: InProcess | None = None
+        if in_process or rules_file:
+            self._sync = self._new_sync(rules_file, environment)
+        elif not local:
+            # Without the extra, an outage has only the last known values.
+            with suppress(ImportError):
+                self._sync = self._new_sync()
+        if in_process and self._sync:
+            self._follow(self._sync)
+        refresh = self._sync.refresh if self._sync and not in_process else None
+        self._remote = Remote(Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes, refresh)
+        self._start: Start | None = None
         self._pool = ThreadPoolExecutor(CONNECTIONS, "featureops")
         self._lock = threading.Lock()
         self._is_open = self._is_initializing = False
@@ -119,7 +146,10 @@ class FeatureOpsProvider(AbstractProvider):
         return self._reporter.dropped
 
     def flush(self, timeout: float = 5) -> bool:
-        """Waits until a node has answered for every earlier event. Returns False on timeout."""
+        """Waits until a node has answered for every earlier event.
+
+        Returns False on timeout, or if an event was dropped since the previous flush.
+        """
         self._adopt()
         return self._reporter.flush(timeout)
 
@@ -157,23 +187,41 @@ class FeatureOpsProvider(AbstractProvider):
     def get_provider_hooks(self) -> list[Hook]:
         # OpenFeature asks for these even while it takes the provider for not ready.
         self._adopt()
+        if start := self._start:
+            start.wait(2 * CHECK_SECONDS)
+            self._start = None
         return self._local.get_provider_hooks() if self._local else []
 
     def attach(self, on_emit: Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]) -> None:
         super().attach(on_emit)
+        self._adopt()
         self._is_initializing = True
+        self._start = None if self._in_process or self._local else Start()
 
     def initialize(self, evaluation_context: EvaluationContext) -> None:
-        self._status.assume(ProviderEvent.PROVIDER_READY)
-        self._open()
+        self._adopt()
+        self._status.starting()
+        event = READY
         try:
+            self._open()
+            if self._local and not self._in_process:
+                self._local.attach(self._forward)
+                self._local.initialize(evaluation_context)
+            event = ERROR
             if self._in_process:
                 self._in_process.wait()
-            elif self._local:
-                self._local.attach(lambda _source, event, details: self.emit(event, details))
-                self._local.initialize(evaluation_context)
+            else:
+                self._check()
+            event = READY
+        except ProviderNotReadyError as error:
+            # After `set_provider`, nobody gets the exception.
+            logger.warning("featureops: %s", error.error_message)
+            raise
         finally:
+            self._status.started(event)
             self._is_initializing = False
+            if start := self._start:
+                start.finish()
 
     def shutdown(self) -> None:
         self._adopt()
@@ -187,11 +235,42 @@ class FeatureOpsProvider(AbstractProvider):
         self._remote.stop()
         self._reporter.close(self._timeout)
 
-    def _follow_rules(self, selector: str | None = None) -> "InProcess":
-        from .in_process import InProcess  # Needs the extra `in-process`.
+    def _check(self) -> None:
+        """Raises only for a refusal. A token that may only track is not refused until it evaluates."""
+        timeout = min(self._timeout, CHECK_SECONDS)
+        try:
+            stamp = self._remote.check(timeout)
+        except Unavailable as error:
+            if error.refusal == 403 and self._reporter.may_track(timeout):
+                return
+            if error.refusal or not self._local:
+                self._remote.failed(error)
+            if error.refusal:
+                raise ProviderNotReadyError(f"the server refuses this provider ({error}); retrying") from None
+        else:
+            if not self._local:
+                self._remote.answered(stamp)
+            if self._sync and self._sync.file:
+                self._sync.refresh(stamp.url)
+
+    def _forward(self, _local: FeatureProvider, event: ProviderEvent, details: ProviderEventDetails) -> None:
+        lacks_code = event == ERROR and not details.error_code
+        self.emit(event, replace(details, error_code=ErrorCode.GENERAL) if lacks_code else details)
+
+    def _new_sync(
+        self, path: str | os.PathLike[str] | None = None, environment: str | None = None, selector: str | None = None
+    ) -> "Sync":
+        # These need the extra `in-process`.
+        from .rules_file import RulesFile
+        from .sync import Sync
 
         headers = self._headers | ({"flagd-selector": selector} if selector else {})
-        return InProcess(Nodes(self._urls, headers), self._status, self._timeout)
+        return Sync(Nodes(self._urls, headers), RulesFile(path, environment or "") if path else None)
+
+    def _follow(self, sync: "Sync") -> None:
+        from .in_process import InProcess
+
+        self._sync, self._in_process = sync, InProcess(sync, self._status, self._timeout)
 
     def _replace_grpc(self, *, is_inherited: bool = False) -> bool:
         """flagd's channel cannot be reopened, and crashes forked children. Its rules serve until ours are loaded."""
@@ -202,7 +281,7 @@ class FeatureOpsProvider(AbstractProvider):
         local.detach()
         if not is_inherited:
             local.shutdown()
-        self._in_process = self._follow_rules(local.config.selector)
+        self._follow(self._new_sync(selector=local.config.selector))
         return True
 
     def _open(self) -> None:
@@ -236,10 +315,14 @@ class FeatureOpsProvider(AbstractProvider):
             self._adopting = runtime
             try:
                 self._lock, self._pool = threading.Lock(), ThreadPoolExecutor(CONNECTIONS, "featureops")
+                self._start = None
+                if self._sync:
+                    self._sync.reset()
                 if runtime.pid == self._runtime.pid:
                     self._after_patch()
                 else:
                     self._after_fork()
+                self._status.release()
             finally:
                 self._runtime = runtime
 
@@ -256,7 +339,7 @@ class FeatureOpsProvider(AbstractProvider):
             if not (self._replace_grpc() and self._in_process and self._is_open):
                 return
             # flagd's last event may have been an error.
-            self._status.assume(None)
+            self._status.assume_unknown()
             self._in_process.start()
         with suppress(ProviderNotReadyError):
             self._in_process.wait()
@@ -267,56 +350,44 @@ class FeatureOpsProvider(AbstractProvider):
         self._remote.after_fork()
         if self._is_initializing:
             # OpenFeature's thread that would have announced the provider exists only in the parent.
-            self._status.assume(None)
+            self._status.assume_unknown()
         if self._in_process:
             self._in_process.after_fork()
         elif self._replace_grpc(is_inherited=True) and self._in_process and self._is_open:
-            self._status.assume(None)
+            self._status.assume_unknown()
             self._in_process.restart()
         if self._is_initializing:
             self._open()
             if not self._in_process:
-                self._status.succeeded()
+                self._status.announce()
 
     def _resolve(
         self, kind: Kind, flag: str, default: T, context: EvaluationContext | None, queued_at: float | None = None
     ) -> FlagResolutionDetails[T]:
-        if details := self._resolve_here(kind, flag, default, context):
+        read = Read(kind, text(flag), default, flatten(context))
+        if details := self._resolve_here(read, context):
             return details
-        fields, rules = flatten(context), self._in_process
         deadline = (queued_at or time.monotonic()) + self._timeout
-        return self._remote.resolve(
-            kind,
-            flag,
-            default,
-            fields,
-            deadline,
-            lambda: rules.answer(flag, fields, approximate=True) if rules else None,
-        )
+        return self._remote.resolve(read, deadline, self._sync.snapshot if self._sync else None)
 
-    def _resolve_here(
-        self, kind: Kind, flag: str, default: T, context: EvaluationContext | None
-    ) -> FlagResolutionDetails[T] | None:
+    def _resolve_here(self, read: Read, context: EvaluationContext | None) -> FlagResolutionDetails[Any] | None:
         """None if it takes a node."""
         self._open()
-        rules, local = self._in_process, self._local
-        if not rules and not local:
-            return None
-        if rules and not _in_asyncio():
-            rules.catch_up()
-        fields, answer, variant = flatten(context), None, None
-        if rules and (rules.has_rules or not local) and (answer := rules.answer(flag, fields)) is None:
-            return None
-        try:
-            details: FlagResolutionDetails[T]
-            if answer:
-                details = details_of(kind, default, answer)
-            else:
-                details = getattr(local, f"resolve_{kind}_details")(flag, default, with_text_keys(context, fields))
-            variant = None if details.error_code else details.variant
-            return details
-        finally:
-            self._reporter.evaluated(flag, variant, fields)
+        self._status.release()
+        in_process = self._in_process
+        if in_process and not _in_asyncio():
+            in_process.catch_up()
+        if in_process and (held := in_process.sync.snapshot):
+            answer = held.answer(read.flag, read.fields)
+            return self._usage.from_rules(read, answer, held.rules) if answer else self._remote.reuse(read, held)
+        if self._local:
+            resolve = getattr(self._local, f"resolve_{read.kind}_details")
+            call = partial(resolve, read.flag, read.default, with_text_keys(context, read.fields))
+            return self._usage.from_provider(read, call)
+        if in_process:
+            self._reporter.counted(read.flag, None, read.fields)
+            raise ProviderNotReadyError(f"the flags are not loaded yet ({in_process.problem})")
+        return None
 
     async def _resolve_async(
         self, kind: Kind, flag: str, default: T, context: EvaluationContext | None
@@ -325,8 +396,10 @@ class FeatureOpsProvider(AbstractProvider):
         self._adopt()
         if not _in_asyncio():
             return self._resolve(kind, flag, default, context)
-        if self._in_process and (details := self._resolve_here(kind, flag, default, context)):
-            return details
+        if self._in_process:
+            read = Read(kind, text(flag), default, flatten(context))
+            if details := self._resolve_here(read, context):
+                return details
         call = partial(self._resolve, kind, flag, default, context, time.monotonic())
         return await asyncio.get_running_loop().run_in_executor(self._pool, copy_context().run, call)
 

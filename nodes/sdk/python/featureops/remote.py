@@ -1,36 +1,33 @@
-"""Evaluates each flag on a node through OFREP, and from the last known values while none answers."""
+"""Evaluates each flag on a node through OFREP, and from the last known values or rules while none answers."""
 
 import json
+import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
 
-from openfeature.exception import ErrorCode, FlagNotFoundError, GeneralError, OpenFeatureError, TypeMismatchError
-from openfeature.flag_evaluation import FlagResolutionDetails, Reason
+from openfeature.exception import FlagNotFoundError, GeneralError
+from openfeature.flag_evaluation import Reason
 from requests import Response
 
-from .context import RECEIPT, encode, text
-from .last_known import LastKnown
+from .answers import Read
+from .context import RECEIPT, encode
+from .freshness import Stamp
+from .last_known import Known, LastKnown
 from .nodes import Nodes, Unavailable, pauses
 from .process import is_uwsgi_loader
 from .reporter import Reporter
 from .status import Status
+from .usage import Details, Usage
 
-Kind = Literal["boolean", "string", "integer", "float", "object"]
-TYPES: dict[Kind, tuple[type, ...]] = {
-    "boolean": (bool,),
-    "string": (str,),
-    "integer": (int,),
-    "float": (float,),
-    "object": (dict, list),
-}
-# Answers while no node does, for a context without a last known value.
-Approximate = Callable[[], dict[str, Any] | None]
+if TYPE_CHECKING:
+    from .snapshot import Snapshot
+
+T = TypeVar("T")
 PATH = "/ofrep/v1/evaluate/flags/"
 # A node that dies loses the exposures in its queue. Those of its last seconds are reported again.
 REPLAY_SECONDS = 10
@@ -38,6 +35,8 @@ REPLAY_MAX = 5_000
 # While nodes hang, the probe waits for them, and so does one evaluation this often: a serverless process may be frozen
 # before any probe ends.
 ATTEMPT_SECONDS = 10
+# How long an in-process provider reuses a node's answer while the rules stay the same.
+REUSE_SECONDS = 60
 # No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage.
 UNROUTABLE_KEYS = ("", ".", "..")
 MAX_KEY_LENGTH = 1_024
@@ -50,30 +49,29 @@ def _read(response: Response) -> tuple[dict[str, Any], bytes]:
     return answer, response.content
 
 
-def details_of(kind: Kind, default: object, answer: Mapping[str, Any]) -> FlagResolutionDetails[Any]:
-    if "errorDetails" in answer:
-        code = ErrorCode.__members__.get(answer.get("errorCode", ""), ErrorCode.GENERAL)
-        raise OpenFeatureError(code, answer["errorDetails"])
-    value = answer.get("value", default)
-    # JSON does not tell 1 from 1.0.
-    if kind == "float" and type(value) is int:
-        value = float(value)
-    elif kind == "integer" and type(value) is float and value.is_integer():
-        value = int(value)
-    if "value" in answer and type(value) not in TYPES[kind]:
-        raise TypeMismatchError(f"expected {kind}, but the flag's value is {type(value).__name__}")
-    reason = Reason.__members__.get(answer["reason"], Reason.UNKNOWN)
-    return FlagResolutionDetails(
-        value, reason=reason, variant=answer.get("variant"), flag_metadata=answer.get("metadata", {})
-    )
+def _read_all(response: Response) -> list[dict[str, Any]] | None:
+    flags: list[dict[str, Any]] | None = response.json().get("flags")
+    return flags
 
 
 class Remote:
-    def __init__(self, nodes: Nodes, status: Status, reporter: Reporter, timeout: float, cache_bytes: int) -> None:
+    """`on_answer` gets the address of each server that evaluated a flag."""
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        status: Status,
+        reporter: Reporter,
+        timeout: float,
+        cache_bytes: int,
+        on_answer: Callable[[str], None] | None,
+    ) -> None:
         self._nodes, self._status, self._reporter, self._timeout = nodes, status, reporter, timeout
-        self._last_known = LastKnown(cache_bytes)
+        self._usage, self._last_known, self._on_answer = Usage(reporter), LastKnown(cache_bytes), on_answer
         self._exposures: deque[tuple[float, str, str, dict[str, Any], str]] = deque(maxlen=REPLAY_MAX)
         self._outage: Unavailable | None = None
+        # The time of the last word from a current server.
+        self._heard = -math.inf
         self._next_attempt = 0.0
         self._lock = threading.Lock()
         self._stop_probe: threading.Event | None = None
@@ -84,7 +82,7 @@ class Remote:
         self._exposures.clear()
         self._lock, self._stop_probe = threading.Lock(), None
         if self._outage:
-            self._failed(self._outage)
+            self.failed(self._outage)
 
     def after_patch(self) -> None:
         self._nodes.reset()
@@ -92,83 +90,126 @@ class Remote:
             self._stop_probe.set()
         self._lock, self._stop_probe = threading.Lock(), None
         if self._outage:
-            self._failed(self._outage)
+            self.failed(self._outage)
 
     def stop(self) -> None:
         with self._lock:
             if self._stop_probe:
                 self._stop_probe.set()
             self._outage = self._stop_probe = None
+            self._status.forget("evaluations")
+
+    def check(self, timeout: float) -> Stamp:
+        """Raises `Unavailable` unless a server accepts the token and the environment."""
+        return self._nodes.check(timeout, self._replay)
+
+    def answered(self, stamp: Stamp) -> None:
+        if stamp.is_current:
+            self._heard = stamp.seen
+            if self._outage:
+                self.stop()
+            self._status.succeeded("evaluations")
+        elif stamp.url == self._nodes.current:
+            self.failed(Unavailable.behind(stamp.url))
+
+    def failed(self, error: Unavailable) -> None:
+        """Reports the outage, and probes until it is over."""
+        self._status.failed("evaluations", error)
+        with self._lock:
+            self._outage = error
+            if self._stop_probe is None and not is_uwsgi_loader():
+                self._stop_probe = threading.Event()
+                threading.Thread(target=self._probe, args=[self._stop_probe], name="featureops", daemon=True).start()
 
     def client_flags(self, fields: dict[str, Any]) -> list[dict[str, Any]] | None:
         """The flags that are marked for clients. None while no node answers."""
         if self._outage and self._outage.busy:
             return None
-        body, headers = (
-            encode({"context": fields}).encode(),
-            {"flagd-selector": self._nodes.selector("audience=clients")},
-        )
+        headers = {"flagd-selector": self._nodes.selector("audience=clients"), "featureops-type": "any"}
         try:
-            flags: list[dict[str, Any]] | None = self._nodes.post(
-                PATH,
-                lambda: body,
-                lambda response: response.json().get("flags"),
-                self._timeout,
-                headers,
-                repeatable=True,
-            )
-        except Unavailable as error:
-            self._failed(error)
+            flags, stamp = self._ask(PATH, fields, _read_all, self._timeout, headers)
+        except Unavailable:
             return None
+        self._evaluated(stamp, is_found=bool(flags))
         return flags
 
-    def resolve(
-        self, kind: Kind, flag: str, default: object, fields: dict[str, Any], deadline: float, approximate: Approximate
-    ) -> FlagResolutionDetails[Any]:
-        flag = text(flag)
-        if flag in UNROUTABLE_KEYS or len(flag) > MAX_KEY_LENGTH:
-            raise FlagNotFoundError(f"flag {flag[:100]!r} does not exist")
-        body, path = encode({"context": fields}).encode(), PATH + quote(flag, safe="")
-        recall = partial(self._recall, kind, flag, default, fields, body, approximate)
+    def reuse(self, read: Read, held: "Snapshot") -> Details | None:
+        """A recent answer that a current node gave under these same rules."""
+        known = self._last_known.get(read)
+        if not known or known.digest != held.digest or held.rules.is_expired(read.flag, held.age):
+            return None
+        stamp = known.stamp
+        if not stamp.is_current or stamp.position < held.since or time.monotonic() - stamp.seen > REUSE_SECONDS:
+            return None
+        return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
+
+    def resolve(self, read: Read, deadline: float, held: "Snapshot | None") -> Details:
+        if read.flag in UNROUTABLE_KEYS or len(read.flag) > MAX_KEY_LENGTH:
+            raise FlagNotFoundError(f"flag {read.flag[:100]!r} does not exist")
         if (outage := self._outage) and outage.busy and time.monotonic() < self._next_attempt:
-            return recall(outage)
+            return self._recall(read, held, outage)
         self._next_attempt = time.monotonic() + self._timeout + ATTEMPT_SECONDS
         started, remaining = time.time(), deadline - time.monotonic()
         if remaining <= 0:
-            return recall(Unavailable("too many evaluations are waiting"))
+            return self._recall(read, held, Unavailable("too many evaluations are waiting"))
+        headers: dict[str, str] = {"featureops-type": "number" if read.kind == "float" else read.kind}
+        path = PATH + quote(read.flag, safe="")
         try:
-            answer, content = self._nodes.post(
-                path, lambda: body, _read, remaining, on_failure=self._replay, repeatable=True
-            )
+            (answer, content), stamp = self._ask(path, read.fields, _read, remaining, headers)
         except Unavailable as error:
-            self._failed(error)
-            return recall(error)
-        self._succeeded()
-        self._last_known.put(flag, body, answer, content)
-        details = details_of(kind, default, answer)
+            return self._recall(read, held, error)
+        self._evaluated(stamp, is_found="reason" in answer)
+        if details := self._remembered(read, held, lambda own: not stamp.may_replace(own)):
+            return details
+        # That error is about this call, and says nothing about the flag's value.
+        if answer.get("errorCode") != "TYPE_MISMATCH":
+            self._last_known.put(read, answer, Known(content, stamp, held.digest if held else ""))
+        details = read.details(answer)
         if receipt := details.flag_metadata.get(RECEIPT):
-            self._exposures.append((started, flag, answer["variant"], fields, str(receipt)))
+            self._exposures.append((started, read.flag, answer["variant"], read.fields, str(receipt)))
         return details
 
-    def _recall(
-        self,
-        kind: Kind,
-        flag: str,
-        default: object,
-        fields: dict[str, Any],
-        body: bytes,
-        approximate: Approximate,
-        outage: Unavailable,
-    ) -> FlagResolutionDetails[Any]:
-        content = self._last_known.get(flag, body)
-        answer = json.loads(content) if content else approximate()
-        if answer is None:
-            raise GeneralError(f"no node answers, and this context has no last known value ({outage})")
-        details = details_of(kind, default, answer)
-        details.reason = Reason.STALE
-        receipt = str(details.flag_metadata.get(RECEIPT, "")) if content else None
-        self._reporter.evaluated(flag, details.variant, fields, receipt=receipt)
-        return details
+    def _ask(
+        self, path: str, fields: dict[str, Any], read: Callable[[Response], T], timeout: float, headers: dict[str, str]
+    ) -> tuple[T, Stamp]:
+        """While every server is stale, only the probe looks for a current one."""
+        body, settle = encode({"context": fields}).encode(), bool(self._outage and self._outage.stale)
+        try:
+            return self._nodes.post(
+                path, lambda: body, read, timeout, headers, self._replay, repeatable=True, accept_stale=settle
+            )
+        except Unavailable as error:
+            self.failed(error)
+            raise
+
+    def _evaluated(self, stamp: Stamp, *, is_found: bool) -> None:
+        # A node also says that a flag is missing if the whole environment is.
+        if is_found or not (self._outage and self._outage.refusal == 400):
+            self.answered(stamp)
+            if self._on_answer:
+                self._on_answer(stamp.url)
+
+    def _recall(self, read: Read, held: "Snapshot | None", outage: Unavailable) -> Details:
+        if details := self._remembered(read, held, lambda _stamp: True):
+            return details
+        if held and (answer := held.answer(read.flag, read.fields, approximate=True)):
+            return _stale(self._usage.from_rules(read, answer, held.rules))
+        raise GeneralError(f"no node answers, and this context has no last known value ({outage})")
+
+    def _remembered(self, read: Read, held: "Snapshot | None", is_usable: Callable[[Stamp], bool]) -> Details | None:
+        """The last known answer or that of the rules, whichever is newer."""
+        known = self._last_known.get(read)
+        if known and not is_usable(known.stamp):
+            known = None
+        is_newer = held and is_usable(held.stamp) and not (known and known.stamp.position >= held.stamp.position)
+        if held and is_newer and (answer := held.answer(read.flag, read.fields)):
+            return _stale(self._usage.from_rules(read, answer, held.rules))
+        if known:
+            return _stale(self._usage.from_memory(read, known.answer(self._silence(held)), held and held.rules))
+        return None
+
+    def _silence(self, held: "Snapshot | None") -> float:
+        return min(time.monotonic() - self._heard, held.age if held else math.inf)
 
     def _replay(self) -> None:
         exposures = []
@@ -179,28 +220,20 @@ class Remote:
             if at >= exposures[-1][0] - REPLAY_SECONDS:
                 self._reporter.evaluated(flag, variant, fields, receipt=receipt, at=at)
 
-    def _succeeded(self) -> None:
-        if self._outage:
-            self.stop()
-        self._status.succeeded()
-
-    def _failed(self, error: Unavailable) -> None:
-        self._status.failed(error)
-        with self._lock:
-            self._outage = error
-            if self._stop_probe is None and not is_uwsgi_loader():
-                self._stop_probe = threading.Event()
-                threading.Thread(target=self._probe, args=[self._stop_probe], name="featureops", daemon=True).start()
-
     def _probe(self, stop: threading.Event) -> None:
-        """A node checks the token and then rejects this body, so the probe records no usage and no exposure."""
         for pause in pauses():
             if stop.wait(pause):
                 return
             try:
-                self._nodes.post(f"{PATH}probe", lambda: b"[]", _read, self._timeout)
+                stamp = self.check(self._timeout)
             except Unavailable as error:
                 if not stop.is_set():
-                    self._failed(error)
+                    self.failed(error)
             else:
-                self._succeeded()
+                if not stop.is_set():
+                    self.answered(stamp)
+
+
+def _stale(details: Details) -> Details:
+    details.reason = Reason.STALE
+    return details

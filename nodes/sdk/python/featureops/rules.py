@@ -3,12 +3,15 @@
 import json
 import time
 from copy import deepcopy
+from itertools import product
 from typing import Any
 
 from .context import RECEIPT
 from .logic import MAX_SAFE_INTEGER, Inexact, Rule, Setting, compile_choice, look_up
 
 MAX_ID_BYTES = 1_024
+# Each list doubles the evaluations of a read.
+MAX_LISTS = 4
 
 
 def _is_id_or_missing(value: Any) -> bool:
@@ -26,56 +29,102 @@ def _needs_node(limits: dict[str, Any], fields: dict[str, Any]) -> bool:
     return not all(_is_id_or_missing(look_up(fields, path)) for path in paths)
 
 
+def _variant(flag: dict[str, Any], chosen: object) -> object:
+    return str(chosen).lower() if isinstance(chosen, bool) else flag.get("defaultVariant") if chosen is None else chosen
+
+
+def _served(flag: dict[str, Any], variant: object, reason: str) -> dict[str, Any] | None:
+    answer = {"reason": reason, "metadata": dict(flag.get("metadata", {}))}
+    if variant is None:
+        return answer
+    if not isinstance(variant, str) or (value := flag["variants"].get(variant)) is None:
+        return None
+    return answer | {"variant": variant, "value": deepcopy(value)}
+
+
 class Rules:
     def __init__(self, text: str) -> None:
         document = json.loads(text)
         self.text = text
         self._flags: dict[str, dict[str, Any]] = document["flags"]
+        if not all("state" in flag and isinstance(flag["variants"], dict) for flag in self._flags.values()):
+            raise ValueError("not a document of flags")
         # What a node says about evaluating each flag here.
         self._limits: dict[str, dict[str, Any]] = document.get("featureops", {}).get("limits", {})
+        # The flags with `--stale-after`.
+        self._stale: dict[str, dict[str, Any]] = document.get("featureops", {}).get("stale", {})
         # None for a rule that only a node can evaluate.
         self._compiled: dict[str, Rule | None] = {}
+
+    @property
+    def can_expire(self) -> bool:
+        return bool(self._stale)
+
+    def is_expired(self, key: str, age: float) -> bool:
+        """Whether rules that are `age` seconds old are beyond the flag's `--stale-after`, or a prerequisite's."""
+        return key in self._stale and age * 1_000 > self._stale[key]["afterMs"]
+
+    def needs_node(self, key: str) -> bool:
+        return bool(self._limits.get(key, {}).get("needsNode"))
+
+    def may_expose(self, key: str, reason: str) -> bool:
+        """Whether an experiment or a holdout may count this read. Only native rules tell a split by its reason."""
+        limits = self._limits.get(key, {})
+        may_be_split = reason == "SPLIT" or not limits.get("native")
+        return reason != "STALE" and bool(limits.get("needsNode") or (limits.get("assigns") and may_be_split))
 
     def changed_since(self, earlier: "Rules") -> list[str]:
         def shown(rules: Rules, key: str) -> object:
             return rules._flags.get(key), rules._limits.get(key, {}).get("fractional")
 
-        return [key for key in earlier._flags | self._flags if shown(earlier, key) != shown(self, key)]
+        keys = () if earlier is self else earlier._flags | self._flags
+        return [key for key in keys if shown(earlier, key) != shown(self, key)]
 
-    def answer(self, key: str, fields: dict[str, Any], *, approximate: bool = False) -> dict[str, Any] | None:
+    def answer(self, key: str, fields: dict[str, Any], age: float, *, approximate: bool) -> dict[str, Any] | None:
         """An OFREP answer, or None if it takes a node. `approximate` leaves out what nodes know about the user."""
         flag = self._flags.get(key)
         if flag is None:
             return {"errorCode": "FLAG_NOT_FOUND", "errorDetails": f"flag {key!r} does not exist"}
-        targeting, metadata = flag.get("targeting"), dict(flag.get("metadata", {}))
+        if self.is_expired(key, age):
+            stale = self._stale[key]
+            return None if stale.get("inherited") else _served(flag, stale.get("variant"), "STALE")
         if flag["state"] == "DISABLED":
-            return {"reason": "DISABLED", "metadata": metadata}
-        if metadata.get("featureopsIncomplete"):
+            return _served(flag, None, "DISABLED")
+        if flag.get("metadata", {}).get("featureopsIncomplete"):
             return None
+        targeting = flag.get("targeting")
         try:
-            chosen, is_split = self._choose(key, targeting, fields, approximate) if targeting else (None, False)
+            chosen, is_split = self._choose(key, fields, approximate) if targeting else (None, False)
         except Inexact:
             return None
         if chosen is None and not flag.get("defaultVariant"):
-            return {"reason": "DEFAULT", "metadata": metadata}
-        variant = (
-            str(chosen).lower() if isinstance(chosen, bool) else flag["defaultVariant"] if chosen is None else chosen
-        )
-        if not isinstance(variant, str) or (value := flag["variants"].get(variant)) is None:
-            return None
+            return _served(flag, None, "DEFAULT")
         ruled = "SPLIT" if is_split and self._limits[key]["native"] else "TARGETING_MATCH"
         reason = ruled if chosen is not None else "DEFAULT" if targeting else "STATIC"
-        return {"variant": variant, "value": deepcopy(value), "reason": reason, "metadata": metadata}
+        return _served(flag, _variant(flag, chosen), reason)
 
-    def _choose(self, flag: str, targeting: object, fields: dict[str, Any], approximate: bool) -> Any:
-        limits = self._limits.get(flag)
+    def _choose(self, key: str, fields: dict[str, Any], approximate: bool) -> Any:
+        """Only nodes know who is on a segment's list, so the variant must be the same whichever lists have the user."""
+        flag, limits = self._flags[key], self._limits.get(key)
         if limits is None or (not approximate and _needs_node(limits, fields)):
             raise Inexact
-        if flag not in self._compiled:
+        if key not in self._compiled:
             try:
-                self._compiled[flag] = compile_choice(targeting, Setting(flag, limits["fractional"]))
+                self._compiled[key] = compile_choice(flag["targeting"], Setting(key, limits["fractional"]))
             except Inexact:
-                self._compiled[flag] = None
-        if (rule := self._compiled[flag]) is None:
+                self._compiled[key] = None
+        lists = limits.get("lists", ())
+        if (rule := self._compiled[key]) is None or len(lists) > MAX_LISTS:
             raise Inexact
-        return rule(fields | {"$flagd": {"flagKey": flag, "timestamp": int(time.time())}})
+        scope = fields | {"$flagd": {"flagKey": key, "timestamp": int(time.time())}}
+        if not lists:
+            return rule(scope)
+        cases = product((False, True), repeat=len(lists))
+        choices = [rule(scope | dict(zip(lists, case, strict=True))) for case in cases]
+        if any(_variant(flag, chosen) != _variant(flag, choices[0][0]) for chosen, _ in choices):
+            raise Inexact
+        splits = [(chosen, is_split) for chosen, is_split in choices if is_split and chosen is not None]
+        # Guardrails tell a split's users by their reason, so that must be certain too while a node answers.
+        if 0 < len(splits) < len(choices) and not approximate:
+            raise Inexact
+        return (splits or choices)[0]

@@ -4,16 +4,23 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from typing import Literal, NamedTuple
 
 from openfeature.event import ProviderEvent, ProviderEventDetails
 from openfeature.exception import ErrorCode
 
 from .log import logger
 from .nodes import Unavailable
+from .process import is_uwsgi_loader
 
 Emit = Callable[[ProviderEvent, ProviderEventDetails], None]
 # An outage is an error after this time, as in flagd's providers.
 GRACE_SECONDS = 5
+# OpenFeature announces the result of a start after `initialize` returns, which would overwrite an earlier event.
+ANNOUNCE_SECONDS = 0.1
+READY, STALE, ERROR = ProviderEvent.PROVIDER_READY, ProviderEvent.PROVIDER_STALE, ProviderEvent.PROVIDER_ERROR
+Source = Literal["rules", "evaluations"]
 
 # Held during a fork, so that no child inherits OpenFeature's locks from a thread that was emitting an event.
 _lock = threading.RLock()
@@ -31,39 +38,85 @@ if hasattr(os, "register_at_fork"):
     )
 
 
+class Problem(NamedTuple):
+    event: ProviderEvent
+    message: str
+    # Since when no server has answered. None if a stale one does.
+    since: float | None
+
+
 class Status:
+    """The provider's status is the worse of its two sources'."""
+
     def __init__(self, emit: Emit) -> None:
         self._emit = emit
-        self._event: ProviderEvent | None = ProviderEvent.PROVIDER_READY
-        self._since = 0.0
+        self._event: ProviderEvent | None = READY
+        self._problems: dict[Source, Problem] = {}
+        self._is_starting = self._is_held = False
 
-    def assume(self, event: ProviderEvent | None) -> None:
-        """Notes what OpenFeature has announced by itself. After None, the next result is announced in any case."""
-        self._event = event
+    def starting(self) -> None:
+        """Holds events back, because OpenFeature announces the result of a start by itself."""
+        self._is_starting = self._is_held = True
 
-    def succeeded(self) -> None:
-        if self._event != ProviderEvent.PROVIDER_READY:
-            self._change(ProviderEvent.PROVIDER_READY, "a node answers again")
-
-    def failed(self, error: Unavailable, *, has_values: bool = True) -> None:
+    def started(self, event: ProviderEvent) -> None:
+        """Notes what OpenFeature is about to announce. If that is not the whole truth, the rest follows."""
         with _lock:
-            is_new = self._event in (None, ProviderEvent.PROVIDER_READY)
-            if is_new:
-                self._since = time.monotonic()
-            if error.rejected or not has_values or time.monotonic() - self._since >= GRACE_SECONDS:
-                self._change(ProviderEvent.PROVIDER_ERROR, f"no node answers ({error})", ErrorCode.GENERAL)
-            elif is_new:
-                self._change(ProviderEvent.PROVIDER_STALE, f"no node answers ({error}); serving last known values")
+            now = time.monotonic()
+            self._problems = {name: own._replace(since=own.since and now) for name, own in self._problems.items()}
+            self._event, self._is_starting, self._is_held = event, False, bool(self._problems)
+        if self._is_held and not is_uwsgi_loader():
+            timer = threading.Timer(ANNOUNCE_SECONDS, self.release)
+            timer.daemon = True
+            with suppress(RuntimeError):
+                timer.start()
+
+    def release(self) -> None:
+        """Call this once OpenFeature has announced the start."""
+        if self._is_held and not self._is_starting:
+            self._is_held = False
+            self.announce()
+
+    def assume_unknown(self) -> None:
+        """The next result is announced in any case."""
+        self._event, self._is_starting, self._is_held = None, False, False
+
+    def forget(self, source: Source) -> None:
+        with _lock:
+            self._problems.pop(source, None)
+
+    def succeeded(self, source: Source) -> None:
+        if self._event != READY or source in self._problems:
+            self.forget(source)
+            self.announce()
+
+    def failed(self, source: Source, error: Unavailable, *, has_values: bool = True) -> None:
+        with _lock:
+            now, earlier = time.monotonic(), self._problems.get(source)
+            since = earlier.since if earlier and earlier.since else now
+            was_error = earlier and earlier.event == ERROR
+            if error.stale:
+                problem = Problem(STALE, f"no server is current ({error}); flags may be out of date", None)
+            elif error.refusal:
+                problem = Problem(ERROR, f"the server refuses this provider ({error})", since)
+            elif was_error or not has_values or now - since >= GRACE_SECONDS:
+                problem = Problem(ERROR, f"no node answers ({error})", since)
+            else:
+                problem = Problem(STALE, f"no node answers ({error}); serving last known values", since)
+            self._problems[source] = problem
+        self.announce()
 
     def flags_changed(self, flags: list[str]) -> None:
         with _lock:
             self._emit(ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, ProviderEventDetails(flags_changed=flags))
 
-    def _change(self, event: ProviderEvent, message: str, code: ErrorCode | None = None) -> None:
+    def announce(self) -> None:
         with _lock:
-            if event == self._event:
+            none = Problem(READY, "a current server answers again", None)
+            event, message, _ = max(self._problems.values(), key=lambda own: own.event == ERROR, default=none)
+            if self._is_held or event == self._event:
                 return
-            is_news, self._event = self._event is not None or event != ProviderEvent.PROVIDER_READY, event
+            is_news, self._event = self._event is not None or event != READY, event
+            code = ErrorCode.GENERAL if event == ERROR else None
             self._emit(event, ProviderEventDetails(message=message, error_code=code))
         if is_news:
             logger.warning("featureops: %s", message)

@@ -6,6 +6,8 @@ NUMBER = r"(0|[1-9]\d*)"
 LABEL = r"(?:0|[1-9]\d*|\d*[A-Za-z-][\dA-Za-z-]*)"
 REST = rf"(?:-({LABEL}(?:\.{LABEL})*))?(?:\+[\dA-Za-z-]+(?:\.[\dA-Za-z-]+)*)?"
 VERSION = re.compile(rf"[vV]?{NUMBER}(?:\.{NUMBER}(?:\.{NUMBER}{REST})?)?", re.ASCII)
+# As on .NET and Windows. Only nodes compare these.
+FOUR_PARTS = re.compile(r"[vV]?\d+(?:\.\d+){3}", re.ASCII)
 
 
 def _sort_key(text: str) -> list[tuple[int, str]] | None:

@@ -1,0 +1,74 @@
+"""Events and reads are counted once, in the right environment, and a loss is never hidden."""
+
+from typing import Any
+
+from openfeature.evaluation_context import EvaluationContext
+from openfeature.exception import ErrorCode
+from openfeature.track import TrackingEventDetails
+
+from harness import LONG, NodeTest, eventually, serve
+
+
+class Events(NodeTest):
+    def test_an_event_with_an_id_counts_once(self) -> None:
+        flag, node = self.experiment("ids"), self.relay()
+        provider, client = self.connect(node.url)
+        served = serve(client, flag, [f"buyer-{number}" for number in range(10)])
+        for number, user in enumerate(served):
+            ids: list[Any] = [number, str(number), float(number), f"order-{number}", f"order-{number}"]
+            for one in ids:
+                details = TrackingEventDetails(attributes={"featureopsEventId": one})
+                client.track("orders", EvaluationContext(user), details)
+        self.assertTrue(provider.flush(60))
+        self.expect_counts(flag, served, orders_each=2)
+        self.assertNotIn(b"featureopsEventId", node.sent)
+
+    def test_a_read_of_the_wrong_type_enrolls_nobody(self) -> None:
+        for in_process in (False, True):
+            flag, node = self.experiment(f"typed-{in_process}".lower()), self.relay()
+            provider, client = self.connect(node.url, in_process=in_process)
+            for number in range(20):
+                details = client.get_integer_details(flag, 7, EvaluationContext(f"mistaken-{number}"))
+                self.assertEqual((details.value, details.error_code), (7, ErrorCode.TYPE_MISMATCH))
+            served = serve(client, flag, ["ada", "ben", "cleo"])
+            self.assertTrue(provider.flush(60))
+            self.expect_counts(flag, served, orders_each=0)
+            self.assertEqual(b'"wrongType": true' in node.sent, in_process)
+
+    def test_plain_reads_in_an_outage_leave_room_for_exposures(self) -> None:
+        self.cli("""flag set plain --type string --variant a=a --variant b=b --default a --rule 'age > 9 -> b'""")
+        flag, node = self.experiment("roomy"), self.relay()
+        provider, client = self.connect(node.url, in_process=True, max_queue=200)
+        node.mode = "down"
+        serve(client, "plain", range(3_000))
+        served = serve(client, flag, [f"roomy-{number}" for number in range(200)])
+        node.mode = "up"
+        self.assertTrue(provider.flush(60))
+        self.expect_counts(flag, served, orders_each=0)
+        eventually(lambda: int(self.cli("flag usage plain").get("evaluations", 0)), 3_000)
+
+    def test_a_loop_that_outruns_the_sender_loses_no_exposure(self) -> None:
+        flag, (users, max_queue) = self.experiment("newsletter"), (40_000, 10_000) if LONG else (2_000, 50)
+        provider, client = self.connect(in_process=True, max_queue=max_queue)
+        served = serve(client, flag, [f"reader-{number}" for number in range(users)])
+        self.assertTrue(provider.flush(60))
+        self.expect_counts(flag, served, orders_each=0)
+
+    def test_flush_reports_each_drop_once(self) -> None:
+        node = self.relay("down")
+        provider, client = self.connect(node.url, max_queue=3)
+        for number in range(20):
+            client.track("orders", EvaluationContext(f"lost-{number}"))
+        node.mode = "up"
+        eventually(lambda: b"lost-0" in node.sent, True)
+        self.assertEqual([provider.flush(60), provider.flush(60)], [False, True])
+        self.assertGreaterEqual(provider.dropped, 14)
+
+    def test_events_go_to_the_environment_of_the_token(self) -> None:
+        self.cli("environment set preview")
+        token = self.cli("token create preview --role evaluate --role track --in preview")["secret"]
+        provider, client = self.connect(token=token)
+        client.track("previewed", EvaluationContext("ada"))
+        self.assertTrue(provider.flush(60))
+        eventually(lambda: "previewed" in str(self.cli("--environment preview event list")), True)
+        self.assertNotIn("previewed", str(self.cli("event list")))
