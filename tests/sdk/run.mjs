@@ -55,9 +55,10 @@ async function cli(line, host = hosts[1]) {
 // A load balancer that loses the first response to every batch and sends the retry to another node.
 const answered = new Set();
 const proxy = await listen(async (request, response) => {
-  if (request.url.startsWith("/down")) return response.writeHead(503).end();
+  // It does not stream, so the providers have no rules.
+  if (request.url.startsWith("/down") || request.url.endsWith("/SyncFlags")) return response.writeHead(503).end();
   const body = await text(request);
-  const { batchId } = JSON.parse(body);
+  const { batchId } = JSON.parse(body || "{}");
   const headers = { "content-type": "application/json", authorization: request.headers.authorization };
   const answer = await fetch(`http://${hosts[answered.has(batchId) ? 2 : 1]}${request.url}`, { method: "POST", headers, body });
   const content = await answer.text();

@@ -1,8 +1,8 @@
 // A real node with access control, relays that make it look like several that fail, and the checks that the tests share.
 import assert from "node:assert/strict";
-import { execFile, spawn } from "node:child_process";
+import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -15,6 +15,14 @@ export type Served = Record<string, string>;
 
 const DEADLINE_MS = 90_000;
 const binary = process.env.FEATUREOPS_BIN ?? assert.fail("set FEATUREOPS_BIN");
+
+/** The tests' files, and the servers' folders. */
+export const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);
+const children: ChildProcess[] = [];
+process.on("exit", () => {
+  for (const child of children) child.kill("SIGKILL");
+  rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
+});
 
 export async function eventually(read: () => unknown, expected: unknown): Promise<void> {
   const deadline = performance.now() + DEADLINE_MS;
@@ -44,6 +52,9 @@ export class Relay {
   connections = 0;
   /** How many of the next requests have their connection closed. */
   breaks = 0;
+  /** What clients have sent, and what the node has. */
+  sent = "";
+  received = "";
   private readonly sockets: Socket[] = [];
 
   constructor(private mode: Mode) {}
@@ -53,10 +64,17 @@ export class Relay {
     if (mode === "down") for (const socket of this.sockets.splice(0)) socket.destroy();
   }
 
+  /** How many requests had a path that starts like this. */
+  requests(path: string): number {
+    return this.sent.split(`POST ${path}`).length - 1;
+  }
+
   accept(client: Socket, port: number): void {
     this.connections += 1;
     const node = connect({ port, host: "127.0.0.1", noDelay: true });
-    client.on("data", () => {
+    node.on("data", (data) => (this.received += data));
+    client.on("data", (data) => {
+      this.sent += data;
       if (this.breaks === 0) return;
       this.breaks -= 1;
       client.destroy();
@@ -76,19 +94,51 @@ export class Node {
   private readonly env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FEATUREOPS_")));
 
   static async start(roles: string, options = ""): Promise<Node> {
-    const [node, folder] = [new Node(), mkdtempSync(`${tmpdir()}/featureops-sdk-`)];
-    node.url = await unusedUrl();
-    const line = `serve --data data --listen ${new URL(node.url).host} --anonymous-evaluation none --set log_filter=error ${options}`;
-    const child = spawn(binary, line.trim().split(" "), { cwd: folder, env: node.env, stdio: "ignore" });
-    child.unref();
-    process.on("exit", () => {
-      child.kill("SIGKILL");
-      rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
-    });
+    const node = new Node();
+    node.url = await node.launch("serve", `--anonymous-evaluation none --set log_filter=error ${options}`);
     await eventually(() => node.cli("metric set orders --kind count").then(Boolean, String), true);
-    node.env.FEATUREOPS_TOKEN = (await node.cli<{ secret: string }>("token create root --role admin")).secret;
-    node.token = (await node.cli<{ secret: string }>(`token create shop ${roles}`)).secret;
+    node.env.FEATUREOPS_TOKEN = await node.createToken("root --role admin");
+    node.token = await node.createToken(`shop ${roles}`);
     return node;
+  }
+
+  /** Resolves to the server's address. */
+  private async launch(command: string, options: string, env = this.env): Promise<string> {
+    const [url, cwd] = [await unusedUrl(), mkdtempSync(`${folder}/${command}-`)];
+    const line = `${command} --data data --listen ${new URL(url).host} ${options}`;
+    const child = spawn(binary, line.trim().split(" "), { cwd, env, stdio: "ignore" });
+    child.unref();
+    children.push(child);
+    return url;
+  }
+
+  /** A `featureops relay`. It answers but is stale while its `upstream` is down, like a node that is cut off. */
+  async edge(options = ""): Promise<{ url: string; upstream: Relay }> {
+    const upstream = await this.relay();
+    const token = await this.createToken(`edge-${new URL(upstream.url).port} --role relay --in production`);
+    const url = await this.launch("relay", `--upstream ${upstream.url} ${options}`, { ...this.env, FEATUREOPS_TOKEN: token });
+    await eventually(() => fetch(`${url}/readyz`).then(({ status }) => status, String), 200);
+    return { url, upstream };
+  }
+
+  async createToken(line: string): Promise<string> {
+    return (await this.cli<{ secret: string }>(`token create ${line}`)).secret;
+  }
+
+  /** A flag that serves `b` until it is tripped. */
+  async launched(flag: string, options = ""): Promise<string> {
+    await this.cli(`flag set ${flag} --type string --variant a=a --variant b=b --default b --safe a ${options}`.trim());
+    return flag;
+  }
+
+  async list(segment: string, keys: string[]): Promise<void> {
+    writeFileSync(`${folder}/${segment}.txt`, keys.join("\n"));
+    await this.cli(`segment set ${segment} --description Listed`);
+    await this.cli(`segment add ${segment} --file ${folder}/${segment}.txt`);
+  }
+
+  async expectReads(flag: string, count: number): Promise<void> {
+    await eventually(async () => Number((await this.cli<{ evaluations?: string }>(`flag usage ${flag}`)).evaluations), count);
   }
 
   async cli<T>(line: string): Promise<T> {

@@ -7,49 +7,25 @@ import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import { describe, type TestContext, test } from "node:test";
+import { describe, test } from "node:test";
 import { promisify } from "node:util";
 import { runInNewContext } from "node:vm";
-import { type EvaluationContext, OpenFeature, ProviderEvents } from "@openfeature/server-sdk";
+import { type EvaluationContext, ProviderEvents } from "@openfeature/server-sdk";
 import { build } from "esbuild";
-import { FeatureOpsProvider, type NodeOptions } from "featureops/node";
-import { eventually, listen, Node, type Served, unusedUrl, users } from "./harness.js";
+import type { FeatureOpsProvider } from "featureops/node";
+import { applications, variants } from "./application.js";
+import { eventually, listen, Node, unusedUrl, users } from "./harness.js";
 
 const node = await Node.start("--role evaluate --role track");
 const run = promisify(execFile);
-let domains = 0;
-
-function connect(t: TestContext, options: Partial<NodeOptions> = {}) {
-  const provider = new FeatureOpsProvider({ url: node.url, token: node.token, timeoutMs: 30_000, onWarning() {}, ...options });
-  t.after(() => provider.onClose());
-  const [domain, events]: [string, string[]] = [`test-${domains++}`, []];
-  const ready = OpenFeature.setProviderAndWait(domain, provider);
-  const client = OpenFeature.getClient(domain);
-  for (const name of ["Ready", "Stale", "Error"] as const) client.addHandler(ProviderEvents[name], () => void events.push(name));
-
-  async function serve(flag: string, keys: unknown[]): Promise<Served> {
-    const served: Served = {};
-    for (const key of keys) served[String(key)] = await client.getStringValue(flag, "fallback", { targetingKey: key as string });
-    return served;
-  }
-  const buy = (keys: unknown[]): void => keys.forEach((key) => client.track("orders", { targetingKey: key as string }));
-  return { provider, client, events, serve, buy, ready };
-}
-
-async function connected(t: TestContext, options?: Partial<NodeOptions>): Promise<ReturnType<typeof connect>> {
-  const app = connect(t, options);
-  await app.ready;
-  return app;
-}
-
-function variants(served: Served): string[] {
-  return [...new Set(Object.values(served))].sort();
-}
+const { connect, connected } = applications(node);
+/** This token may not read the rules, so its providers have only last known values in an outage. */
+const token = await node.createToken("unsynced --role browser --in production");
 
 describe("the Node.js provider", { concurrency: 4 }, () => {
   test("serves last known values and emits events through an outage", async (t) => {
     const [flag, relay] = [await node.experiment("outage"), await node.relay()];
-    const { provider, client, events, serve, buy } = await connected(t, { url: relay.url });
+    const { provider, client, events, serve, buy } = await connected(t, { url: relay.url, token });
     const served = await serve(flag, users(flag));
     relay.set("down");
     assert.deepEqual(await serve(flag, users(flag)), served);
@@ -112,6 +88,7 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     const flag = await node.experiment("replay");
     // A bulk evaluation records no exposure, like a node that dies with a full queue.
     const forgetful = createServer(async (request, response) => {
+      if (!request.url?.endsWith(flag)) return response.end("{}");
       const init = { method: "POST", headers: { authorization: `Bearer ${node.token}`, "content-type": "application/json" } };
       const { flags } = await (await fetch(`${node.url}/ofrep/v1/evaluate/flags`, { ...init, body: await text(request) })).json();
       response.end(JSON.stringify(flags.find((one: { key: string }) => one.key === flag)));
@@ -125,7 +102,7 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
 
   test("keeps a trip, and only the latest values, through an outage", async (t) => {
     const [flag, relay] = [await node.experiment("tripped"), await node.relay()];
-    const [large, small] = [await connected(t, { url: relay.url }), await connected(t, { url: relay.url, cacheBytes: 1_500 })];
+    const [large, small] = [await connected(t, { url: relay.url, token }), await connected(t, { url: relay.url, token, cacheBytes: 1_500 })];
     const served = Object.values(await small.serve(flag, users(flag)));
     assert.deepEqual(variants(await large.serve(flag, users(flag))), ["a", "b"]);
     await node.cli(`trip ${flag} --reason test`);
@@ -139,7 +116,9 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
 
   test("repeats an evaluation once if its kept connection breaks", async (t) => {
     const relay = await node.relay("up");
-    const { client } = await connected(t, { url: relay.url });
+    const { client } = await connected(t, { url: relay.url, token });
+    await client.getStringDetails("first", "");
+    await eventually(() => /permission_denied|403 Forbidden/.test(relay.received), true);
     for (const [at, breaks] of [0, 1, 1, 2].entries()) {
       relay.breaks = breaks;
       // A key that was asked before would get its remembered answer.
@@ -157,10 +136,11 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
   });
 
   test("reports a rejected token as an error", async (t) => {
-    const { provider, client, events, buy } = await connected(t, { token: undefined });
+    const { provider, client, events, buy, ready } = connect(t, { token: undefined });
+    await assert.rejects(ready, /401/);
     assert.match((await client.getBooleanDetails("any", false)).errorMessage ?? "", /401/);
     buy(["ada"]);
-    await eventually(() => [events, provider.dropped], [["Ready", "Error"], 1]);
+    await eventually(() => [new Set(events), provider.dropped], [new Set(["Error"]), 1]);
   });
 
   test("asks a node about a flag that uses a segment's list", async (t) => {

@@ -5,8 +5,9 @@ import { after, describe, type TestContext, test } from "node:test";
 import type { EvaluationContext } from "@openfeature/web-sdk";
 import { buildSync } from "esbuild";
 import type { WebOptions } from "featureops/web";
+import { FeatureOpsProvider } from "featureops/node";
 import { chromium } from "playwright-core";
-import { eventually, listen, Node, type Served, unusedUrl, users } from "./harness.js";
+import { eventually, listen, Node, type Relay, type Served, unusedUrl, users } from "./harness.js";
 import type { Shop } from "./page.js";
 
 const [bundle] = buildSync({ entryPoints: [new URL("page.js", import.meta.url).pathname], bundle: true, write: false }).outputFiles;
@@ -33,6 +34,113 @@ describe("the browser provider", { concurrency: 3 }, async () => {
     const status = async (): Promise<string> => (await call("state")).status;
     return { page, call, visit, status };
   }
+
+  /** No poll comes during a test, so only a push can bring a change. */
+  const pollInterval = 3_600_000;
+  const hasHeartbeats = (relay: Relay, count = 1): Promise<void> => eventually(() => relay.received.split("event: status").length > count, true);
+
+  test("hears of a trip, also through another node when its own freezes", async (t) => {
+    const [first, second, relay] = [await node.launched("pushed"), await node.launched("pushed-later"), await node.relay()];
+    const { call, visit, status } = await device(t, { url: [relay.url, node.url], pollInterval });
+    await visit({ targetingKey: "ida" });
+    await hasHeartbeats(relay, 2);
+    await node.cli(`trip ${first} --reason test`);
+    await eventually(() => call("read", first), "a");
+    relay.set("hung");
+    await node.cli(`trip ${second} --reason test`);
+    await eventually(async () => [await call("read", second), await status()], ["a", "READY"]);
+    const { changed } = await call("state");
+    assert(changed.includes(first) && changed.includes(second), changed.join());
+  });
+
+  test("leaves a stale node, and is stale while there is no other", async (t) => {
+    const [flag, edge, other] = [await node.launched("cut-off"), await node.edge(`--cors-origin ${site}`), await node.relay("down")];
+    const { call, visit, status } = await device(t, { url: [edge.url, other.url], pollInterval });
+    await visit({ targetingKey: "jon" });
+    edge.upstream.set("down");
+    await eventually(status, "STALE");
+    await node.cli(`trip ${flag} --reason test`);
+    assert.equal(await call("read", flag), "b");
+    other.set("up");
+    await eventually(async () => [await call("read", flag), await status()], ["a", "READY"]);
+    assert(!(await call("state")).events.includes("Error"));
+  });
+
+  test("serves the safe variant beyond a flag's limit, and not while it hears a node", async (t) => {
+    const [flag, plain, relay] = [await node.launched("limited", "--stale-after 5s"), await node.launched("unlimited"), await node.relay()];
+    const { call, visit } = await device(t, { url: relay.url, pollInterval });
+    await visit({ targetingKey: "kai" });
+    await hasHeartbeats(relay, 5);
+    assert.equal(await call("read", flag), "b");
+    assert.equal(relay.sent.split("GET /ofrep/v1/events").length - 1, 1, "the stream was opened again");
+    relay.set("down");
+    await eventually(() => call("details", [flag, plain]), { [flag]: ["a", "STALE"], [plain]: ["b", "STALE"] });
+    assert((await call("state")).changed.includes(flag));
+    relay.set("up");
+    await eventually(() => call("read", flag), "b");
+  });
+
+  test("gives up its stream while hidden, and polls where the stream is refused", async (t) => {
+    const [flag, relay] = [await node.launched("hidden"), await node.relay()];
+    const [tab, refused] = [await device(t, { url: relay.url, pollInterval }), await device(t, { pollInterval: 200 })];
+    const hide = (value: boolean): Promise<unknown> =>
+      tab.page.evaluate(`Object.defineProperty(document, "hidden", { value: ${value}, configurable: true }); document.dispatchEvent(new Event("visibilitychange"))`);
+    await tab.page.addInitScript("globalThis.streams = []; EventSource = class extends EventSource { constructor(url) { super(url); streams.push(this); } }");
+    const open = (): Promise<number> => tab.page.evaluate("streams.filter((stream) => stream.readyState !== 2).length");
+    await refused.page.route("**/ofrep/v1/events*", (route) => route.fulfill({ status: 403 }));
+    for (const one of [tab, refused]) await one.visit({ targetingKey: "lea" });
+    await eventually(open, 1);
+    await hide(true);
+    await node.cli(`trip ${flag} --reason test`);
+    await eventually(async () => [await refused.call("read", flag), await refused.status()], ["a", "READY"]);
+    assert.equal(await open(), 0);
+    await hide(false);
+    await eventually(async () => [await tab.call("read", flag), await open()], ["a", 1]);
+  });
+
+  test("fails its start for a refused token or an unknown environment", async (t) => {
+    const everywhere = await node.createToken("everywhere --role evaluate");
+    for (const [options, reason] of [[{ token: "wrong" }, /401/], [{ token: everywhere, environment: "prod" }, /prod/]] as const) {
+      const { call, visit, status } = await device(t, options);
+      assert.deepEqual([await visit({ targetingKey: "max" }), await status()], [false, "ERROR"]);
+      assert.match((await call("state")).warnings.join(), reason);
+    }
+  });
+
+  test("reports a read of the wrong type, and no exposure for it", async (t) => {
+    const [flag, relay] = [await node.experiment("mistyped"), await node.relay()];
+    const { call, visit } = await device(t, { url: relay.url });
+    await visit({ targetingKey: "ned" });
+    assert.equal(await call("readBoolean", flag), "TYPE_MISMATCH");
+    await call("become", { targetingKey: "ola" });
+    await node.expectCounts(flag, { ola: await call("read", flag) }, 0);
+    assert.match(relay.sent, /"noExposure":true,"wrongType":true/);
+  });
+
+  test("gives a server the visitor's id in a cookie, for the first paint after a sign-in", async (t) => {
+    const [flag, { page, call, visit }, plain] = [await node.experiment("cookie"), await device(t, { visitorCookie: true }), await device(t)];
+    await node.cli(`flag set ${flag} --update --client`);
+    const server = new FeatureOpsProvider({ url: node.url, token: node.token, timeoutMs: 30_000 });
+    t.after(() => server.onClose());
+    const served: Served = {};
+    await visit({});
+    for (const visitor of users("a visitor; é", 8)) {
+      await call("become", { targetingKey: visitor, anonymous: true });
+      served[visitor] = await call("read", flag);
+      const [{ name, value, path, sameSite }] = await page.context().cookies();
+      assert.deepEqual([name, value, path, sameSite], ["featureops_visitor", encodeURIComponent(visitor), "/", "Lax"]);
+      await node.expectCounts(flag, served, 0);
+      const user = { targetingKey: `member of ${visitor}`, anonymousId: decodeURIComponent(value) };
+      await eventually(async () => (await server.bootstrap(user)).flags?.find(({ key }) => key === flag)?.value, served[visitor]);
+      await call("become", user);
+    }
+    // The server also hands the id to the next person on this device, who does not take it.
+    const request = page.waitForRequest((one) => one.postData()?.includes("next person") ?? false);
+    await call("become", { targetingKey: "next person", anonymousId: Object.keys(served)[7] });
+    assert.deepEqual([(await request).postDataJSON().context, await page.context().cookies()], [{ targetingKey: "next person" }, []]);
+    await plain.visit({ targetingKey: "no consent", anonymous: true });
+    assert.deepEqual(await plain.page.context().cookies(), []);
+  });
 
   test("counts a purchase after sign-in for the visitor's variant", async (t) => {
     const [flag, { call, visit }] = [await node.experiment("sign-in"), await device(t)];

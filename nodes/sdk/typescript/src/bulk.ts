@@ -1,26 +1,35 @@
-// All flags for a page's context: fetched through OFREP, refreshed, and kept for outages.
+// All flags for a page's context: fetched through OFREP, refreshed when a node announces a change, and kept for outages.
 import { type Fields, RECEIPT } from "./context.js";
-import { type Nodes, pause, type Unavailable } from "./nodes.js";
-import { type Answer, PATH } from "./ofrep.js";
+import { Timeline } from "./freshness.js";
+import { delay, type Nodes, pause, type Reply, type Unavailable } from "./nodes.js";
+import { type Answer, PATH, TYPE_HEADER } from "./ofrep.js";
 import { type Options, timeout } from "./options.js";
+import { Push } from "./push.js";
+import { type Flags, Served } from "./served.js";
 import type { Variants } from "./sign-in.js";
 import type { Status } from "./status.js";
 import { digest, type Storage, Stored } from "./storage.js";
 
 export interface WebOptions extends Options {
-  /** Milliseconds between refreshes; 0 for none. Default: 30,000. */
+  /** Milliseconds between refreshes, besides those for pushed changes; 0 for neither. Default: 30,000. */
   pollInterval?: number;
   /** Be ready at once with a returning user's stored flags, and refresh them in the background. Default: wait for a node. */
   startFromCache?: boolean;
   /** Keeps flags and the visitor's id between visits. Default: `localStorage`, if there is one. */
   storage?: Storage;
+  /** Also keep the visitor's id in the cookie `featureops_visitor`, for a server to pass to `bootstrap` as `anonymousId`. */
+  visitorCookie?: boolean;
 }
 
-type Flags = Record<string, Answer>;
-type Values = { owner: string; flags: Flags; etag?: string; at: number };
+/** `heardAt` is when a current node last vouched for the flags. */
+type Values = { owner: string; flags: Flags; etag?: string; at: number; position?: number; heardAt?: number };
+type Fetched = Reply<{ flags: Flags; etag?: string; stream?: string }>;
+type Body = { flags?: Answer[]; errorDetails?: string; eventStreams?: { type: string; endpoint?: { requestUri?: string } }[] };
 
 const STORED_MS = 30 * 86_400_000;
 const LONGEST_RETRY_MS = 30_000;
+/** A visible page looks for a current node at least this often. */
+const LONGEST_STALE_MS = 3_000;
 /** A node acknowledges a visitor's exposure before it can look it up. These are the pauses before a sign-in asks again. */
 const SIGN_IN_PAUSES_MS = [50, 100, 200, 400, 750];
 
@@ -36,13 +45,10 @@ function byKey(answers: Answer[]): Flags {
   return Object.fromEntries(answers.map((answer) => [answer.key, answer]));
 }
 
-function changes(before: Flags = {}, after: Flags = {}): string[] {
-  const served = (answer?: Answer): string => JSON.stringify([answer?.value, answer?.variant]);
-  return Object.keys({ ...before, ...after }).filter((flag) => served(before[flag]) !== served(after[flag]));
-}
-
 export class Bulk {
   fields: Fields = {};
+  /** The flags are from before the latest refresh, which failed or reached only a node that is behind. */
+  isStale = false;
   /** Whose values the page may use: the context's user, and the visitor that they were. */
   private owners: string[] = [];
   private values?: Values;
@@ -54,20 +60,44 @@ export class Bulk {
   private request?: AbortController;
   private latest?: Promise<Unavailable | undefined>;
   private timer?: ReturnType<typeof setTimeout>;
+  /** A change was announced while a refresh was under way. */
+  private isDue = false;
+  /** The path of the event stream. It holds a ticket, so it is not stored. */
+  private stream?: string;
+  private readonly timeline = new Timeline();
+  private readonly served: Served;
+  private readonly push: Push;
 
   constructor(
     private readonly options: WebOptions,
     private readonly nodes: Nodes,
     private readonly status: Status,
     private readonly onChange: (flags: string[]) => void,
-  ) {}
-
-  get flags(): Flags | undefined {
-    return this.values?.flags;
+  ) {
+    this.served = new Served(onChange);
+    this.push = new Push({
+      changed: () => this.refreshNext(),
+      heard: ({ position, isCurrent }, isFirst) => {
+        // A change may have come between the fetch and the start of the stream.
+        const isMissed = isFirst && position > (this.values?.position ?? 0);
+        if (isMissed || (!isCurrent && this.isHealthy)) this.refreshNext();
+        else if (isCurrent && this.isHealthy && !this.request && this.values) this.served.confirm((this.values.heardAt = Date.now()), "stream");
+      },
+      lost: (url, isSilent) => {
+        if (isSilent) nodes.leave(url);
+        this.stream = undefined;
+        this.refreshNext();
+      },
+    });
   }
 
-  get isStale(): boolean {
-    return this.failures > 0;
+  get flags(): Flags | undefined {
+    return this.served.flags;
+  }
+
+  /** The latest refresh reached a current node. */
+  get isHealthy(): boolean {
+    return this.failures === 0;
   }
 
   /** False while the flags of a new user are on their way. */
@@ -81,35 +111,59 @@ export class Bulk {
     this.stored = new Stored(`featureops:flags:${digest([this.nodes.urls, token, environment, domain])}`, this.options.storage);
   }
 
-  /** Fetches once `after` settles. Rejects if there are no values for this user, from a node or from earlier. Loading goes on. */
-  async load(fields: Fields, expected: Variants, after?: Promise<unknown>): Promise<void> {
+  /**
+   * Fetches once `after` settles, and resolves to the error, if there is one. Rejects if there are no values for this user,
+   * from a node or from earlier. Loading goes on.
+   */
+  async load(fields: Fields, expected: Variants, after?: Promise<unknown>): Promise<Unavailable | undefined> {
     this.enter(fields);
     [this.expected, this.after] = [expected, after];
     const error = await this.refresh(true);
     if (error && !this.values) throw error;
-    if (error) setTimeout(() => this.status.repeat());
+    return error;
   }
 
   /** Starts with these answers, or else the user's stored ones, and refreshes in the background. False if there are none. */
   start(fields: Fields, expected: Variants, answers?: Answer[]): boolean {
     this.enter(fields);
-    this.values = answers ? { owner: this.owners[0], flags: byKey(answers), at: Date.now() } : this.lastKnown();
+    this.values = answers ? { owner: this.owners[0], flags: byKey(answers), at: Date.now(), heardAt: Date.now() } : this.lastKnown();
     this.expected = expected;
+    this.served.set(this.values?.flags, this.values?.heardAt, answers ? "polling" : "none");
     if (this.values) void this.refresh();
     return this.values !== undefined;
   }
 
   /** Replaces a refresh that is under way. Resolves to the error, if there is one. */
   refresh(isNewContext = false): Promise<Unavailable | undefined> {
-    this.stop();
+    this.cancel();
     this.request = new AbortController();
     return (this.latest = this.update(this.request.signal, isNewContext));
   }
 
+  /** Gives up the stream until the next refresh of a visible page. Over HTTP/1.1, all tabs share six connections to a node. */
+  rest(): void {
+    this.push.close();
+    if (this.isHealthy && !this.request) this.served.confirm(this.values?.heardAt, "polling");
+    if (this.isCurrent) this.stored?.set(this.values);
+  }
+
   stop(): void {
+    this.cancel();
+    this.push.close();
+    this.served.stop();
+  }
+
+  private cancel(): void {
     clearTimeout(this.timer);
     this.request?.abort();
-    this.latest = undefined;
+    this.latest = this.request = undefined;
+    this.isDue = false;
+  }
+
+  /** Lets a refresh that is under way finish, or a run of changes could keep any from finishing. */
+  private refreshNext(): void {
+    if (this.request) this.isDue = true;
+    else void this.refresh();
   }
 
   private enter(fields: Fields): void {
@@ -118,49 +172,74 @@ export class Bulk {
   }
 
   private async update(signal: AbortSignal, isNewContext: boolean): Promise<Unavailable | undefined> {
-    const previous = this.flags;
     let error: Unavailable | undefined;
     await this.after;
-    const values = await this.fetchExpected(signal).catch((reason) => void (error = reason));
+    const reply = await this.fetchExpected(signal).catch((reason) => void (error = reason));
     if (signal.aborted) return this.latest;
-    this.expected = {};
-    this.values = values ?? this.lastKnown();
-    this.stored?.set(this.values);
-    this.failures = error ? this.failures + 1 : 0;
-
-    const interval = this.options.pollInterval ?? 30_000;
-    const retry = pause(this.failures + 2, interval > 0 ? Math.min(interval, LONGEST_RETRY_MS) : LONGEST_RETRY_MS);
-    if (error || interval > 0) this.timer = setTimeout(() => this.refresh(), error ? retry : interval);
-    if (error) this.status.failed(error, this.values !== undefined);
-    else this.status.succeeded();
-    const changed = changes(previous, this.flags);
+    [this.expected, this.request] = [{}, undefined];
+    this.accept(reply);
+    const isHealthy = reply?.isCurrent === true && !this.isStale;
+    this.failures = isHealthy ? 0 : this.failures + 1;
+    this.schedule(reply);
+    const changed = this.served.set(this.values?.flags, this.values?.heardAt, !isHealthy ? "none" : this.push.isLive ? "stream" : "polling");
+    if (error) this.status.failed(this, error, this.values !== undefined);
+    else this.status.answered(this, reply?.isCurrent === true);
     if (!isNewContext && changed.length > 0) this.onChange(changed);
     return error;
   }
 
-  private async fetchExpected(signal: AbortSignal): Promise<Values> {
-    let values = await this.fetch(signal);
-    for (const ms of SIGN_IN_PAUSES_MS) {
-      if (!hasSwitched(values.flags, this.expected)) break;
-      await new Promise((resolve) => setTimeout(resolve, ms));
-      const next = await this.fetch(signal).catch(() => undefined);
-      if (!next) break;
-      values = next;
-    }
-    return values;
+  /** Takes the reply's flags, unless that would go back in time. */
+  private accept(reply: Fetched | undefined): void {
+    const known = this.lastKnown();
+    const isTrusted = reply !== undefined && this.timeline.advance(reply) && reply.isCurrent;
+    this.isStale = !reply || (!isTrusted && reply.position < (known?.position ?? 0));
+    if (reply && !this.isStale) {
+      const { position, value, isCurrent } = reply;
+      const heardAt = isCurrent ? Date.now() : known?.heardAt;
+      this.values = { owner: this.owners[0], flags: value.flags, etag: value.etag, at: Date.now(), position, heardAt };
+    } else this.values = known;
+    this.stream = reply?.value.stream;
+    this.stored?.set(this.values);
   }
 
-  private fetch(signal: AbortSignal): Promise<Values> {
-    const [owner] = this.owners;
-    const known = this.values?.owner === owner ? this.values : undefined;
-    const read = async (response: Response): Promise<Values> => {
-      if (response.status === 304 && known) return { ...known, at: Date.now() };
-      const { flags, errorDetails }: { flags?: Answer[]; errorDetails?: string } = await response.json();
+  /** Arranges the next refresh, and follows the node that answered. */
+  private schedule(reply: Fetched | undefined): void {
+    const [interval, isVisible] = [this.options.pollInterval ?? 30_000, !globalThis.document?.hidden];
+    const longest = Math.min(interval > 0 ? interval : Infinity, reply && isVisible ? LONGEST_STALE_MS : LONGEST_RETRY_MS);
+    const ms = this.isDue && reply ? 0 : this.isHealthy ? (interval > 0 ? interval : undefined) : pause(this.failures + 2, longest);
+    if (ms !== undefined) this.timer = setTimeout(() => this.refresh(), ms);
+    if (reply && this.stream && interval > 0 && isVisible) this.push.follow(reply.url, this.stream);
+    else this.push.close();
+  }
+
+  private async fetchExpected(signal: AbortSignal): Promise<Fetched> {
+    let reply = await this.fetch(signal);
+    // An unknown environment has no flags either.
+    if (this.options.environment && Object.keys(reply.value.flags).length === 0) {
+      await this.nodes.check(timeout(this.options), signal).catch((error: Unavailable) => error.rejected && Promise.reject(error));
+    }
+    for (const ms of SIGN_IN_PAUSES_MS) {
+      if (!hasSwitched(reply.value.flags, this.expected)) break;
+      await delay(ms);
+      const next = await this.fetch(signal).catch(() => undefined);
+      if (!next) break;
+      reply = next;
+    }
+    return reply;
+  }
+
+  private fetch(signal: AbortSignal): Promise<Fetched> {
+    const { stream, values } = this;
+    // Only a whole answer names the stream.
+    const known = stream !== undefined && values?.owner === this.owners[0] ? values : undefined;
+    const read = async (response: Response): Promise<Fetched["value"]> => {
+      if (response.status === 304 && known) return { flags: known.flags, etag: known.etag, stream };
+      const { flags, errorDetails, eventStreams }: Body = await response.json();
       if (!flags) throw new Error(errorDetails ?? "not an OFREP answer");
-      const etag = response.headers.get("etag") ?? undefined;
-      return { owner, flags: byKey(flags), etag, at: Date.now() };
+      const offered = eventStreams?.find(({ type }) => type === "sse")?.endpoint?.requestUri;
+      return { flags: byKey(flags), etag: response.headers.get("etag") ?? undefined, stream: offered?.startsWith("/") ? offered : "" };
     };
-    const headers = known?.etag ? { "if-none-match": known.etag } : undefined;
+    const headers = { [TYPE_HEADER]: "any", ...(known?.etag && { "if-none-match": known.etag }) };
     const body = (): string => JSON.stringify({ context: this.fields });
     return this.nodes.post({ path: PATH, body, read, timeoutMs: timeout(this.options), headers, signal, repeatable: true });
   }

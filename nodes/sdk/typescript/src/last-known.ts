@@ -1,13 +1,28 @@
-// The latest answers of the nodes, to serve while none can be reached.
+// The latest answers of the nodes, to serve while none can be reached, and to spare a provider in process a second request.
 import { LRUCache } from "lru-cache";
 import type { Answer } from "./ofrep.js";
 
 /** About what Node.js needs for an entry besides its texts. */
 const ENTRY_BYTES = 100;
 
-/** A flag that is static, off, tripped or gone gives every context the same answer. */
-function isForEveryone({ reason, errorCode, metadata }: Answer): boolean {
-  return reason === "STATIC" || reason === "DISABLED" || errorCode === "FLAG_NOT_FOUND" || metadata?.featureopsReason === "TRIPPED";
+export interface Known {
+  answer: Answer;
+  /** Of the node that gave it. */
+  position: number;
+  at: number;
+  /** The digest of the rules under which it may be reused. */
+  digest?: string;
+}
+
+/** A flag that is static, off, tripped or gone gives every context the same answer. A node names other such flags. */
+function audience({ reason, errorCode, metadata, featureops }: Answer): string | undefined {
+  const isForEveryone = reason === "STATIC" || reason === "DISABLED" || errorCode === "FLAG_NOT_FOUND" || metadata?.featureopsReason === "TRIPPED";
+  return isForEveryone ? "everyone" : featureops?.audience;
+}
+
+/** Whose answers hold for this context, from the widest audience to the context itself. */
+function audiences(context: string, hasKey: boolean): string[] {
+  return hasKey ? ["everyone", "everyoneWithKey", context] : ["everyone", context];
 }
 
 /** Holds answers as text, so that an application that changes an object value cannot change the cache. */
@@ -19,16 +34,18 @@ export class LastKnown {
     this.answers = new LRUCache({ maxSize: Math.max(maxBytes, 1), sizeCalculation });
   }
 
-  put(flag: string, context: string, answer: Answer): void {
-    const [shared, own] = [JSON.stringify(flag), JSON.stringify(flag) + context];
-    this.answers.delete(shared);
-    this.answers.delete(own);
-    this.answers.set(isForEveryone(answer) ? shared : own, JSON.stringify(answer));
+  put(flag: string, context: string, hasKey: boolean, known: Known): void {
+    const [prefix, replaced, shared] = [JSON.stringify(flag), audiences(context, hasKey), audience(known.answer)];
+    for (const one of replaced) this.answers.delete(prefix + one);
+    this.answers.set(prefix + (replaced.find((one) => one === shared) ?? context), JSON.stringify(known));
   }
 
-  /** An answer for everyone is newer than any other, so a trip also holds for users who have not seen it yet. */
-  get(flag: string, context: string): Answer | undefined {
-    const answer = this.answers.get(JSON.stringify(flag)) ?? this.answers.get(JSON.stringify(flag) + context);
-    return answer === undefined ? undefined : JSON.parse(answer);
+  /** An answer for a wider audience is newer than any other, so a trip also holds for users who have not seen it yet. */
+  get(flag: string, context: string, hasKey: boolean): Known | undefined {
+    for (const one of audiences(context, hasKey)) {
+      const known = this.answers.get(JSON.stringify(flag) + one);
+      if (known !== undefined) return JSON.parse(known);
+    }
+    return undefined;
   }
 }

@@ -8,12 +8,14 @@ export class Inexact extends Error {}
 
 /** Takes the context with `$flagd`, or an item of a list. */
 type Rule = (scope: unknown) => unknown;
-/** `version` is absent inside a loop, where the context is out of reach. */
-type Setting = { flag: string; version?: Version };
+/** `version` is absent if it is unknown, and inside a loop, where the context is out of reach. */
+type Setting = { flag: string; version?: Version; isInLoop?: boolean };
 
 const MAX_SUM = 2 ** 31 - 1;
 /** A node limits the steps of an evaluation. Below this size, no loop comes near that. */
 const MAX_ITEMS = 1_000;
+/** A version as on .NET and Windows, which only a node compares. */
+const FOUR_PARTS = /^[vV]?\d+(\.\d+){3}/;
 
 function inexact(): never {
   throw new Inexact();
@@ -76,7 +78,8 @@ function substring([text, start, length]: unknown[]): string {
 
 function version(values: unknown[]): boolean | null {
   if (values.includes(null)) return null;
-  return values.every((value) => typeof value === "string") ? compareVersions(values[0], values[1], values[2]) : inexact();
+  const isPlain = (value: unknown): value is string => typeof value === "string" && !FOUR_PARTS.test(value);
+  return values.every(isPlain) ? compareVersions(values[0], values[1], values[2]) : inexact();
 }
 
 /** The least and the most arguments of each, and its function. */
@@ -117,7 +120,7 @@ export function lookUp(scope: unknown, path: string): unknown {
 
 function variable([path, fallback = null, ...rest]: unknown[], setting: Setting): Rule {
   if (typeof path !== "string" || rest.length > 0 || path === "$flagd") inexact();
-  if (path === "") return setting.version ? inexact() : (item) => item;
+  if (path === "") return setting.isInLoop ? (item) => item : inexact();
   const otherwise = compile(fallback, setting);
   return (scope) => lookUp(scope, path) ?? otherwise(scope);
 }
@@ -161,7 +164,7 @@ function compile(logic: unknown, setting: Setting): Rule {
   const operands: unknown[] = Array.isArray(given) ? given : [given];
   if (operator === "var") return variable(operands, setting);
   if (operator === "some" && operands.length === 2) {
-    const [list, test] = [compile(operands[0], setting), compile(operands[1], { flag: setting.flag })];
+    const [list, test] = [compile(operands[0], setting), compile(operands[1], { flag: setting.flag, isInLoop: true })];
     return (scope) => {
       const items = list(scope) ?? [];
       return Array.isArray(items) && items.length <= MAX_ITEMS ? items.some((item) => isTrue(test(item))) : inexact();

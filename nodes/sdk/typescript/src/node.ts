@@ -12,14 +12,15 @@ import {
   type TrackingEventDetails,
 } from "@openfeature/server-sdk";
 import { flatten, withTextKeys } from "./context.js";
-import { InProcess } from "./in-process.js";
 import { LastKnown } from "./last-known.js";
-import { Nodes } from "./nodes.js";
+import { delay, Nodes } from "./nodes.js";
 import { type Bootstrap, details } from "./ofrep.js";
 import { Log, type Options, timeout } from "./options.js";
 import { Remote } from "./remote.js";
 import { Reporter } from "./reporter.js";
+import { RulesFile } from "./rules-file.js";
 import { Status } from "./status.js";
+import { Sync } from "./sync.js";
 
 export type { Bootstrap };
 
@@ -30,6 +31,8 @@ export interface NodeOptions extends Options {
   local?: Provider;
   /** Limits the last known values, which are served while no node answers. Default: 16 MiB. */
   cacheBytes?: number;
+  /** Where to save the rules, to start from while no node answers. A file from `featureops flag export` is only read. */
+  rulesFile?: string;
 }
 
 type Call<T> = [flag: string, fallback: T, context: EvaluationContext, logger: Logger];
@@ -40,6 +43,9 @@ const METHODS = {
   number: "resolveNumberEvaluation",
   object: "resolveObjectEvaluation",
 } as const;
+
+/** A loop of evaluations in process would otherwise starve the event loop, and with it the rules and the events. */
+const YIELD_EVERY = 1_000;
 
 /** An edge runtime has no exit events. Its `process` is missing, or has methods that throw. */
 const host: NodeJS.Process | undefined = "EdgeRuntime" in globalThis ? undefined : globalThis.process;
@@ -53,10 +59,12 @@ export class FeatureOpsProvider implements Provider {
   private readonly health: Status;
   private readonly reporter: Reporter;
   private readonly remote: Remote;
-  private readonly inProcess?: InProcess;
+  private readonly sync: Sync;
+  private readonly isInProcess: boolean;
   private local?: Provider;
   private isOpen = false;
   private flushedAtExit = 0;
+  private evaluations = 0;
 
   constructor(options: NodeOptions) {
     if (options.inProcess && options.local) throw new Error("pass either inProcess or local, not both");
@@ -64,15 +72,14 @@ export class FeatureOpsProvider implements Provider {
     this.hooks = [...(options.local?.hooks ?? [])];
     this.events = options.local?.events ?? new OpenFeatureEventEmitter();
     this.log = new Log(options);
-    this.health = new Status((state, message) => this.events.emit(ProviderEvents[state], { message }), this.log);
+    this.health = new Status((state, event) => this.events.emit(ProviderEvents[state], event), this.log);
     // Each job stays with its own node, because a node without a quorum still evaluates but takes no events.
     this.reporter = new Reporter(options, new Nodes(options), this.log, 128_000);
+    this.isInProcess = options.inProcess ?? false;
+    const file = options.rulesFile ? new RulesFile(options.rulesFile, options.environment ?? "", this.log, host) : undefined;
+    this.sync = new Sync(new Nodes(options), timeout(options), file);
     const lastKnown = new LastKnown(options.cacheBytes ?? 16 << 20);
-    this.remote = new Remote(new Nodes(options), this.health, this.reporter, lastKnown, timeout(options));
-    if (options.inProcess) {
-      const onChange = (flagsChanged: string[]): void => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
-      this.inProcess = new InProcess(new Nodes(options), this.health, onChange, timeout(options));
-    }
+    this.remote = new Remote(new Nodes(options), this.health, this.reporter, lastKnown, this.sync, timeout(options));
   }
 
   /** Events lost to a full queue, invalid input or a rejection. */
@@ -80,7 +87,7 @@ export class FeatureOpsProvider implements Provider {
     return this.reporter.dropped;
   }
 
-  /** Waits until a node has answered for every earlier event. Resolves to false on timeout. */
+  /** Waits until a node has answered for every earlier event. Resolves to false on timeout, or if one was dropped since the last flush. */
   flush(timeoutMs?: number): Promise<boolean> {
     return this.reporter.flush(timeoutMs);
   }
@@ -98,22 +105,21 @@ export class FeatureOpsProvider implements Provider {
     this.reporter.track(metric, context, details);
   }
 
-  async initialize(context?: EvaluationContext): Promise<void> {
-    this.health.assume("Ready");
-    this.open();
-    await this.inProcess?.wait();
-    await this.local?.initialize?.(context);
+  /** Rejects if a node refuses the token or the environment, and in process if there are no rules in time. */
+  initialize(context?: EvaluationContext): Promise<void> {
+    const started = this.health.during(this.start(context));
+    if (!this.isInProcess && !this.local) this.holdEvaluations(started);
+    return started;
   }
 
   async onClose(): Promise<void> {
     this.isOpen = false;
     host?.off("beforeExit", this.beforeExit).off("exit", this.exit);
-    this.inProcess?.stop();
     this.remote.stop();
     const local = this.local;
     // flagd's gRPC client cannot be opened again, so later evaluations go to a node.
     if (local?.metadata.name === "flagd") this.local = undefined;
-    await Promise.all([this.reporter.close(), local?.onClose?.()]);
+    await Promise.all([this.sync.stop(), this.reporter.close(), local?.onClose?.()]);
   }
 
   resolveBooleanEvaluation: Provider["resolveBooleanEvaluation"] = (...call) => this.resolve("boolean", ...call);
@@ -121,20 +127,45 @@ export class FeatureOpsProvider implements Provider {
   resolveNumberEvaluation: Provider["resolveNumberEvaluation"] = (...call) => this.resolve("number", ...call);
   resolveObjectEvaluation: Provider["resolveObjectEvaluation"] = (...call) => this.resolve("object", ...call);
 
+  private async start(context?: EvaluationContext): Promise<void> {
+    this.open();
+    await Promise.all([this.remote.start(this.local !== undefined), this.isInProcess && this.sync.wait(), this.local?.initialize?.(context)]);
+  }
+
+  /** After a `setProvider` that nobody waits for, OpenFeature would serve code defaults until the token is checked. */
+  private holdEvaluations(started: Promise<void>): void {
+    const hook: Hook = { before: () => ended };
+    const ended: Promise<void> = started.catch(() => {}).then(() => void this.hooks.splice(this.hooks.indexOf(hook), 1));
+    this.hooks.push(hook);
+  }
+
   private async resolve<T extends FlagValue>(type: FlagValueType, ...call: Call<T>): Promise<ResolutionDetails<T>> {
     const [flag, fallback, context = {}, logger] = call;
     this.open();
-    const fields = flatten(context, this.log);
-    const { inProcess, local } = this;
-    const answer = inProcess?.answer(flag, fields);
-    if (!answer && !local) return this.remote.resolve(flag, fallback, fields, () => inProcess?.answer(flag, fields, true));
+    const [fields, local] = [flatten(context, this.log), this.local];
+    if ((this.isInProcess || local) && ++this.evaluations % YIELD_EVERY === 0) await delay(0);
+    const answer = this.isInProcess ? (this.sync.answer(flag, fields) ?? this.sync.notReady(flag)) : undefined;
+    if (!answer && !local) {
+      // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
+      const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);
+      // An edge runtime is too short-lived for rules to be of use.
+      if (host && this.isOpen && !this.isInProcess && this.remote.isHealthy) this.sync.refreshSoon();
+      return resolved;
+    }
     let resolved: ResolutionDetails<T> | undefined;
+    let errorCode: string | undefined;
     try {
       const resolveLocally = local?.[METHODS[type]] as unknown as (...call: Call<T>) => Promise<ResolutionDetails<T>>;
       resolved = answer ? details(answer, fallback) : await resolveLocally.call(local, flag, fallback, withTextKeys(context), logger);
+      errorCode = resolved.errorCode;
       return resolved;
+    } catch (error) {
+      errorCode = (error as { code?: string } | undefined)?.code ?? "GENERAL";
+      throw error;
     } finally {
-      this.reporter.evaluated(flag, resolved?.errorCode ? undefined : resolved?.variant, fields);
+      // Another provider does not say whether an experiment chose the value.
+      const read = { errorCode, needsContext: answer ? answer.needsContext : true, noExposure: answer?.reason === "STALE" };
+      await this.reporter.evaluatedPatiently(flag, errorCode ? undefined : resolved?.variant, fields, read);
     }
   }
 
@@ -143,7 +174,9 @@ export class FeatureOpsProvider implements Provider {
     if (this.isOpen) return;
     this.isOpen = true;
     host?.on("beforeExit", this.beforeExit).on("exit", this.exit);
-    this.inProcess?.start();
+    const onChange = (flagsChanged: string[]): void => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
+    this.sync.restore();
+    if (this.isInProcess) this.sync.follow(this.health, onChange);
   }
 
   /** An empty event loop need not be the end: a serverless process is frozen and called again. Each backlog gets one flush. */
@@ -151,7 +184,7 @@ export class FeatureOpsProvider implements Provider {
     const mark = this.reporter.backlogMark;
     if (mark <= this.flushedAtExit) return;
     this.flushedAtExit = mark;
-    if (!(await this.reporter.flush())) this.reporter.interrupt();
+    if (!(await this.reporter.drain())) this.reporter.interrupt();
   };
 
   private readonly exit = (): void => this.reporter.discard();

@@ -1,32 +1,55 @@
-// Sends a request to the first node that answers.
+// Sends a request to the first node that answers and is current.
+import { type Freshness, freshnessOf } from "./freshness.js";
 import type { Options } from "./options.js";
+
+/** An HTTP status, or this. 0 if there was no response. */
+type Fault = number | "UNKNOWN_ENVIRONMENT";
+
+export function fault(status: Fault, message: string): Error {
+  return Object.assign(new Error(message), { status });
+}
 
 /** No node gave an answer. */
 export class Unavailable extends Error {
-  /** A node refused the token. */
+  /** A node refused the token or does not know the environment. */
   readonly rejected: boolean;
   /** A node timed out or asked for a pause. */
   readonly busy: boolean;
 
-  constructor(message: string, statuses: number[] = []) {
+  constructor(
+    message: string,
+    readonly faults: Fault[] = [],
+  ) {
     super(message);
-    this.rejected = statuses.includes(401) || statuses.includes(403);
-    this.busy = statuses.includes(408) || statuses.includes(429);
+    this.rejected = faults.includes(401) || faults.includes(403) || faults.includes("UNKNOWN_ENVIRONMENT");
+    this.busy = faults.includes(408) || faults.includes(429);
   }
 }
+
+export type Reply<T> = Freshness & { value: T };
 
 export interface Call<T> {
   path: string;
   body: () => BodyInit;
-  /** Throws if the answer is not a node's. */
-  read: (response: Response) => Promise<T>;
+  /** Throws if the answer is not a node's. `extend` starts the timeout again. */
+  read: (response: Response, url: string, extend: () => void) => Promise<T>;
   timeoutMs: number;
   headers?: Record<string, string>;
   signal?: AbortSignal;
-  /** Called when a node may have died. */
+  /** Called when a node may have died, or is cut off. */
   onFailure?: () => void;
   /** Sent once more if a kept connection breaks: a node or a proxy may close an idle one just as it is used. */
   repeatable?: boolean;
+  /** Do not look further for a current node. */
+  acceptsStale?: boolean;
+}
+
+/** The part of the timeout that one node gets when the caller can do without its answer. */
+export const BRIEFLY = 1 / 3;
+
+/** Unlike `sleep`, keeps a Node.js process alive. */
+export function delay(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms));
 }
 
 /** Does not keep a Node.js process alive. */
@@ -39,7 +62,16 @@ export function pause(failures: number, longest = 2_000): number {
   return (Math.min(100 * 2 ** failures, longest) * (1 + Math.random())) / 2;
 }
 
-/** Stays with a node until it fails. */
+async function readCheck(response: Response): Promise<void> {
+  const content = await response.text();
+  // A node from before this endpoint lists those that it has.
+  if (response.status === 404 && content.includes("/ofrep/v1 ")) return;
+  const { errorCode, errorDetails } = content.startsWith("{") ? JSON.parse(content) : { errorCode: "GENERAL", errorDetails: undefined };
+  if (errorCode === "UNKNOWN_ENVIRONMENT") throw fault(errorCode, errorDetails);
+  if (errorCode || !response.ok) throw new Error(errorDetails ?? `HTTP ${response.status} is not a node's answer`);
+}
+
+/** Stays with a node until it fails or is stale. */
 export class Nodes {
   readonly urls: string[];
   private readonly headers: Record<string, string> = { "content-type": "application/json" };
@@ -63,47 +95,69 @@ export class Nodes {
     return [this.headers["flagd-selector"], term].filter(Boolean).join(",");
   }
 
-  /** Tries each node once. The nodes share the timeout, so that one that hangs leaves time for the others. */
-  async post<T>(call: Call<T>): Promise<T> {
+  /** The next request tries this node last. */
+  leave(url: string): void {
+    if (url === this.current) this.current = this.urls[(this.urls.indexOf(url) + 1) % this.urls.length];
+  }
+
+  /** Has a node check the token and the environment. It records no usage and no exposure. */
+  check(timeoutMs: number, signal?: AbortSignal): Promise<Reply<void>> {
+    return this.post({ path: "/ofrep/v1/check", body: () => "{}", read: readCheck, timeoutMs, signal, repeatable: true });
+  }
+
+  /**
+   * Tries each node once, until one is current. If none is, the reply is that with the highest position.
+   * The nodes share the timeout, so that one that hangs leaves time for the others.
+   */
+  async post<T>(call: Call<T>): Promise<Reply<T>> {
     const [deadline, first] = [performance.now() + call.timeoutMs, this.urls.indexOf(this.current)];
     const urls = [...this.urls.slice(first), ...this.urls.slice(0, first)];
-    const [problems, statuses]: [string[], number[]] = [[], []];
+    const [problems, faults]: [string[], Fault[]] = [[], []];
     let { repeatable } = call;
+    let best: Reply<T> | undefined;
     for (const [tried, url] of urls.entries()) {
       if (call.signal?.aborted) break;
       try {
-        const answer = await this.postTo({ ...call, timeoutMs: (deadline - performance.now()) / (urls.length - tried) }, url);
-        this.current = url;
+        const share = (deadline - performance.now()) / (urls.length - tried);
+        const reply = await this.postTo({ ...call, timeoutMs: best ? Math.min(share, call.timeoutMs * BRIEFLY) : share }, url);
         this.connected.add(url);
-        return answer;
+        if (!best || reply.isCurrent || reply.position > best.position) best = reply;
+        if (reply.isCurrent || call.acceptsStale) break;
+        call.onFailure?.();
       } catch (error) {
-        const { message, status = 0 } = error as Error & { status?: number };
+        const { message, status = 0 } = error as Error & { status?: Fault };
         problems.push(`${url}: ${message}`);
-        statuses.push(status);
+        faults.push(status);
         // fetch reports every network failure as a TypeError.
         if (status === 0 && this.connected.delete(url) && repeatable && error instanceof TypeError) {
           urls.splice(tried + 1, 0, url);
           repeatable = false;
         }
-        if (![401, 403, 429].includes(status)) call.onFailure?.();
+        if (status !== 401 && status !== 403 && status !== 429) call.onFailure?.();
       }
     }
-    throw new Unavailable(problems.join("; "), statuses);
+    if (!best) throw new Unavailable(problems.join("; "), faults);
+    this.current = best.url;
+    return best;
   }
 
-  async postTo<T>({ path, body, read, timeoutMs, headers, signal }: Call<T>, url = this.current): Promise<T> {
+  async postTo<T>({ path, body, read, timeoutMs, headers, signal }: Call<T>, url: string): Promise<Reply<T>> {
     const request = new AbortController();
     const abort = (): void => request.abort();
-    const timer = setTimeout(abort, timeoutMs);
+    let timer = setTimeout(abort, timeoutMs);
+    const extend = (): void => {
+      clearTimeout(timer);
+      timer = setTimeout(abort, timeoutMs);
+    };
     signal?.addEventListener("abort", abort);
     try {
       const init = { method: "POST", headers: { ...this.headers, ...headers }, body: body(), signal: request.signal };
       const response = await fetch(url + path, init);
       const { status } = response;
-      if (status < 500 && ![401, 403, 408, 429].includes(status)) return await read(response);
-      throw Object.assign(new Error(`HTTP ${status} ${(await response.text()).slice(0, 300).trim()}`), { status });
+      if (status < 500 && ![401, 403, 408, 429].includes(status)) return { ...freshnessOf(response, url), value: await read(response, url, extend) };
+      throw fault(status, `HTTP ${status} ${(await response.text()).slice(0, 300).trim()}`);
     } catch (error) {
-      throw request.signal.aborted ? Object.assign(new Error("timed out"), { status: 408 }) : error;
+      throw request.signal.aborted ? fault(408, "timed out") : error;
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", abort);

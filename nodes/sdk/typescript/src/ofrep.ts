@@ -1,5 +1,6 @@
 // OFREP's answer for one flag, and what it means to OpenFeature.
 import type { ErrorCode, EvaluationContext, FlagMetadata, ResolutionDetails } from "@openfeature/core";
+import { RECEIPT } from "./context.js";
 
 export const PATH = "/ofrep/v1/evaluate/flags";
 
@@ -12,12 +13,28 @@ export interface Answer {
   metadata?: FlagMetadata;
   errorCode?: string;
   errorDetails?: string;
+  featureops?: {
+    /** Who else gets this answer. */
+    audience?: "everyone" | "everyoneWithKey";
+    /** This long after the last word from a current node, `safe` replaces the answer, or else the code default does. */
+    staleAfterMs?: number;
+    safe?: { variant: string; value: unknown };
+  };
 }
+
+/** Names the type that the caller takes. A node records no exposure for another. */
+export const TYPE_HEADER = "featureops-type";
 
 /** What a server hands to a page, as plain JSON: the user's context, and their flags unless no node answered. */
 export interface Bootstrap {
   context: EvaluationContext;
   flags?: Answer[];
+}
+
+/** What a node serves in place of this answer once its state is older than the flag's `--stale-after`. */
+export function expired({ key, metadata, featureops }: Answer): Answer {
+  const { [RECEIPT]: _receipt, ...rest } = metadata ?? {};
+  return { key, ...featureops?.safe, reason: "STALE", metadata: rest };
 }
 
 export function failure<T>(fallback: T, code: string, errorMessage: string): ResolutionDetails<T> {

@@ -4,11 +4,11 @@ export interface Options {
   /** A node or load balancer, such as `http://localhost:7400`. Several, in a list or separated by commas, are tried in turn. */
   url: string | readonly string[];
   token?: string;
-  /** Default: `production`. */
+  /** Default: the token's environment if it has only one, or else `production`. */
   environment?: string;
-  /** How many outcomes, and how many distinct evaluations, may wait. Default: 10,000. */
+  /** How many outcomes, and how many distinct exposures, may wait. Default: 10,000. */
   maxQueue?: number;
-  /** Limits a remote evaluation, the first load and the flush on close. Default: 5,000. */
+  /** Limits a remote evaluation, the first load, a wait for room in the queue and the flush on close. Default: 5,000. */
   timeoutMs?: number;
   /** Hears each problem once, and each change of status. Default: `console.warn`. */
   onWarning?: (message: string) => void;

@@ -1,13 +1,18 @@
-// Evaluates each flag on a node through OFREP, and from the last known values while none answers.
+// Evaluates each flag on a node through OFREP, and from the last known values and the rules while none answers.
 import type { ResolutionDetails } from "@openfeature/server-sdk";
 import { type Fields, RECEIPT, text } from "./context.js";
-import type { LastKnown } from "./last-known.js";
-import { type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
-import { type Answer, details, failure, PATH } from "./ofrep.js";
+import { type Freshness, Timeline } from "./freshness.js";
+import type { Known, LastKnown } from "./last-known.js";
+import { BRIEFLY, type Nodes, pause, type Reply, sleep, type Unavailable } from "./nodes.js";
+import { type Answer, details, expired, failure, PATH, TYPE_HEADER } from "./ofrep.js";
 import type { Reporter } from "./reporter.js";
+import type { LocalAnswer } from "./rules.js";
 import type { Status } from "./status.js";
+import type { Sync } from "./sync.js";
 
 type Exposure = { at: number; flag: string; variant?: string; fields: Fields; receipt: unknown };
+/** `body` is the request, which also names the context. */
+type Question<T> = { flag: string; fallback: T; type: string; fields: Fields; body: string };
 
 /** A node that dies loses the exposures in its queue. Those of its last seconds are reported again. */
 const REPLAY_MS = 10_000;
@@ -17,6 +22,8 @@ const REPLAY_MAX = 5_000;
  * before any probe ends.
  */
 const ATTEMPT_MS = 10_000;
+/** A provider in process reuses a node's answer for this long, unless the rules change. */
+const REUSE_MS = 60_000;
 /** No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage. */
 const UNROUTABLE_KEYS = ["", ".", ".."];
 const MAX_KEY_LENGTH = 1_024;
@@ -29,8 +36,16 @@ async function read(response: Response): Promise<Answer> {
 
 export class Remote {
   private readonly exposures: Exposure[] = [];
+  private readonly timeline = new Timeline();
+  /** The requests of a provider in process that are under way. */
+  private readonly asking = new Map<string, Promise<unknown>>();
   private outage?: Unavailable;
+  /** Nodes answer, but none is current. Only the probe then looks for one. */
+  private isBehind = false;
+  /** The time of the last word from a current node. */
+  private heardAt = 0;
   private nextAttempt = 0;
+  private starting?: AbortController;
   private probing?: AbortController;
 
   constructor(
@@ -38,12 +53,34 @@ export class Remote {
     private readonly status: Status,
     private readonly reporter: Reporter,
     private readonly lastKnown: LastKnown,
+    private readonly sync: Sync,
     private readonly timeoutMs: number,
   ) {}
 
+  get isHealthy(): boolean {
+    return !this.outage && !this.isBehind;
+  }
+
+  /** Rejects if a node refuses the token or the environment. With `onlyTracks`, the token need not evaluate. */
+  async start(onlyTracks: boolean): Promise<void> {
+    const { signal } = (this.starting = new AbortController());
+    try {
+      const reply = await this.nodes.check(this.timeoutMs * Math.min(this.nodes.urls.length * BRIEFLY, 1), signal);
+      if (!onlyTracks && !signal.aborted) this.answered(reply);
+    } catch (caught) {
+      const error = caught as Unavailable;
+      if (signal.aborted || (onlyTracks && (!error.rejected || error.faults.includes(403)))) return;
+      this.failed(error);
+      if (error.rejected) throw error;
+      // The nodes had only part of the timeout, so evaluations still try them.
+      this.outage = undefined;
+    }
+  }
+
   stop(): void {
-    this.probing?.abort();
-    this.outage = this.probing = undefined;
+    this.starting?.abort();
+    this.recover();
+    this.status.forget(this);
   }
 
   /** The flags that are marked for clients. Undefined while no node answers. */
@@ -51,32 +88,52 @@ export class Remote {
     if (this.outage?.busy) return undefined;
     const readAll = async (response: Response): Promise<Answer[] | undefined> => (await response.json()).flags;
     const body = (): string => JSON.stringify({ context: fields });
-    const headers = { "flagd-selector": this.nodes.selector("audience=clients") };
-    return this.nodes
-      .post({ path: PATH, body, read: readAll, timeoutMs: this.timeoutMs, headers, repeatable: true })
-      .catch((error: Unavailable) => void this.failed(error));
+    const headers = { "flagd-selector": this.nodes.selector("audience=clients"), [TYPE_HEADER]: "any" };
+    const call = { path: PATH, body, read: readAll, timeoutMs: this.timeoutMs, headers, repeatable: true, acceptsStale: this.isBehind };
+    const reply = await this.nodes.post(call).catch((error: Unavailable) => void this.failed(error));
+    if (reply) this.evaluated(reply);
+    return reply?.value;
   }
 
-  /** `approximate` answers while no node does, for a context without a last known value. */
-  async resolve<T>(flag: string, fallback: T, fields: Fields, approximate?: () => Answer | undefined): Promise<ResolutionDetails<T>> {
+  async resolve<T>(flag: string, fallback: T, type: string, fields: Fields): Promise<ResolutionDetails<T>> {
     const key = text(flag);
     if (UNROUTABLE_KEYS.includes(key) || key.length > MAX_KEY_LENGTH) {
       return failure(fallback, "FLAG_NOT_FOUND", `flag '${key.slice(0, 100)}' does not exist`);
     }
-    const [at, body] = [Date.now(), JSON.stringify({ context: fields })];
-    if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(flag, fallback, fields, body, approximate);
+    const question = { flag, fallback, type, fields, body: JSON.stringify({ context: fields }) };
+    if (!this.sync.isFollowing) return this.ask(question);
+    const name = JSON.stringify(flag) + question.body;
+    if (this.asking.has(name)) await this.asking.get(name);
+    const known = this.known(question);
+    const isReusable = known?.digest && known.digest === this.sync.held?.digest && Date.now() - known.at < REUSE_MS;
+    if (isReusable && !this.sync.isExpired(flag)) return this.serve(question, known.answer, false);
+    const asked = this.ask(question).finally(() => this.asking.delete(name));
+    this.asking.set(name, asked);
+    return asked;
+  }
+
+  private async ask<T>(question: Question<T>): Promise<ResolutionDetails<T>> {
+    const [{ flag, fallback, type, fields, body }, at] = [question, Date.now()];
+    if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(question);
     this.nextAttempt = performance.now() + this.timeoutMs + ATTEMPT_MS;
-    let answer: Answer;
+    let reply: Reply<Answer>;
     try {
-      const path = `${PATH}/${encodeURIComponent(key)}`;
-      const onFailure = (): void => this.replay();
-      answer = await this.nodes.post({ path, body: () => body, read, timeoutMs: this.timeoutMs, onFailure, repeatable: true });
+      const [path, headers] = [`${PATH}/${encodeURIComponent(text(flag))}`, { [TYPE_HEADER]: type }];
+      const call = { path, headers, body: () => body, read, timeoutMs: this.timeoutMs, repeatable: true };
+      reply = await this.nodes.post({ ...call, onFailure: () => this.replay(), acceptsStale: this.isBehind });
     } catch (error) {
       this.failed(error as Unavailable);
-      return this.recall(flag, fallback, fields, body, approximate);
+      return this.recall(question);
     }
-    this.succeeded();
-    this.lastKnown.put(flag, body, answer);
+    this.evaluated(reply);
+    const [{ value: answer, position }, isInOrder] = [reply, this.timeline.advance(reply)];
+    const newer = isInOrder && reply.isCurrent ? undefined : this.remembered(question, position);
+    if (newer) return this.serve(question, newer, true);
+    // A mismatch is about this call, not about the flag.
+    if (isInOrder && answer.errorCode !== "TYPE_MISMATCH") {
+      const isReusable = this.sync.isFollowing && reply.isCurrent && position >= this.sync.changedAt && !answer.errorCode;
+      this.lastKnown.put(flag, body, "targetingKey" in fields, { answer, position, at, digest: isReusable ? this.sync.held?.digest : undefined });
+    }
     const resolved = details(answer, fallback);
     const receipt = resolved.flagMetadata?.[RECEIPT];
     if (receipt) this.exposures.push({ at, flag, variant: answer.variant, fields, receipt });
@@ -84,14 +141,32 @@ export class Remote {
     return resolved;
   }
 
-  private recall<T>(flag: string, fallback: T, fields: Fields, body: string, approximate?: () => Answer | undefined): ResolutionDetails<T> {
-    const known = this.lastKnown.get(flag, body);
-    const answer = known ?? approximate?.();
-    if (!answer) {
-      return failure(fallback, "GENERAL", `no node answers, and this context has no last known value (${this.outage?.message})`);
-    }
-    const resolved = details(answer, fallback, true);
-    this.reporter.evaluated(flag, resolved.variant, fields, known && { receipt: resolved.flagMetadata?.[RECEIPT] });
+  private known({ flag, body, fields }: Question<unknown>): Known | undefined {
+    return this.lastKnown.get(flag, body, "targetingKey" in fields);
+  }
+
+  /** The newer of the last known answer and that of the rules, as far as they are from beyond this position. */
+  private remembered(question: Question<unknown>, beyond = -1): LocalAnswer | undefined {
+    const [known, { held }] = [this.known(question), this.sync];
+    const hasRules = held !== undefined && held.position > beyond;
+    const ruled = hasRules && held.position > (known?.position ?? -1) ? this.sync.answer(question.flag, question.fields) : undefined;
+    if (ruled || !known || known.position <= beyond) return ruled;
+    const ageMs = Date.now() - Math.max(this.heardAt, held?.at ?? 0);
+    return ageMs > (known.answer.featureops?.staleAfterMs ?? Infinity) ? expired(known.answer) : known.answer;
+  }
+
+  private async recall<T>(question: Question<T>): Promise<ResolutionDetails<T>> {
+    const answer = this.remembered(question) ?? this.sync.answer(question.flag, question.fields, true);
+    if (answer) return this.serve(question, answer, true);
+    return failure(question.fallback, "GENERAL", `no node answers, and this context has no last known value (${this.outage?.message})`);
+  }
+
+  /** Reports the read, because no node saw it. */
+  private async serve<T>({ flag, fallback, fields }: Question<T>, answer: LocalAnswer, isStale: boolean): Promise<ResolutionDetails<T>> {
+    const resolved = details(answer, fallback, isStale);
+    const [{ errorCode, variant }, receipt] = [resolved, resolved.flagMetadata?.[RECEIPT]];
+    const needsContext = answer.needsContext ?? this.sync.held?.rules.isRemembering(flag);
+    await this.reporter.evaluatedPatiently(flag, variant, fields, { receipt, errorCode, needsContext, noExposure: !receipt && !answer.needsContext });
     return resolved;
   }
 
@@ -102,27 +177,46 @@ export class Remote {
     }
   }
 
-  private succeeded(): void {
-    this.stop();
-    this.status.succeeded();
+  /** A node also evaluates for an unknown environment, and finds no flag. Only the probe tells when it exists. */
+  private evaluated(server: Freshness): void {
+    if (!this.outage?.faults.includes("UNKNOWN_ENVIRONMENT")) this.answered(server);
+  }
+
+  private answered({ isCurrent }: Freshness): void {
+    if (isCurrent) {
+      this.recover();
+      this.heardAt = Date.now();
+    } else {
+      [this.outage, this.isBehind] = [undefined, true];
+      this.probe();
+    }
+    this.status.answered(this, isCurrent);
   }
 
   private failed(error: Unavailable): void {
     this.outage = error;
-    this.status.failed(error);
-    if (!this.probing) void this.probe((this.probing = new AbortController()).signal);
+    this.probe();
+    this.status.failed(this, error);
   }
 
-  /** A node checks the token and then rejects this body, so the probe records no usage and no exposure. */
-  private async probe(signal: AbortSignal): Promise<void> {
-    for (let failures = 0; !signal.aborted; failures++) {
-      await sleep(pause(failures));
-      try {
-        await this.nodes.post({ path: `${PATH}/probe`, body: () => "[]", read, timeoutMs: this.timeoutMs, signal });
-        this.succeeded();
-      } catch (error) {
-        if (!signal.aborted) this.failed(error as Unavailable);
+  private recover(): void {
+    this.probing?.abort();
+    this.outage = this.probing = undefined;
+    this.isBehind = false;
+  }
+
+  /** Looks for a current node in the background, until there is one. */
+  private probe(): void {
+    if (this.probing) return;
+    const { signal } = (this.probing = new AbortController());
+    void (async () => {
+      for (let failures = 0; !signal.aborted; failures++) {
+        await sleep(pause(failures));
+        await this.nodes.check(this.timeoutMs, signal).then(
+          (reply) => signal.aborted || this.answered(reply),
+          (error) => signal.aborted || this.failed(error),
+        );
       }
-    }
+    })();
   }
 }

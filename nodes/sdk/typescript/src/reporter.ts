@@ -1,17 +1,37 @@
 // Sends events in batches. A batch keeps its id across retries, so it counts once.
 import { type Attributes, bytes, type Fields, flatten, RECEIPT, reportable, text } from "./context.js";
-import { type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
+import { delay, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
 import { type Log, type Options, timeout } from "./options.js";
 
-type Kind = "evaluations" | "outcomes";
+/** `samples` and `counts` are reads that no experiment chose, with and without their context. */
+type Kind = "exposures" | "samples" | "counts" | "outcomes";
 type Event = { kind: Kind; body: string; count: number; at: number };
 type Batch = { fields: Attributes; events: number; metrics: string[] };
 type Verdict = { index: number; verdict: string; detail: string; stored?: boolean };
+
+/** What a provider knows about a read. */
+export interface Read {
+  /** From the node that evaluated it, if an experiment chose the value. */
+  receipt?: unknown;
+  /** An experiment or a holdout may count this user, which the node finds out from the context. */
+  needsContext?: boolean;
+  /** No experiment chose the value, and the node need not evaluate the flag again. */
+  noExposure?: boolean;
+  errorCode?: string;
+  at?: number;
+}
 
 const PATH = "/featureops.v1.TrackingService/ReportActivity";
 const LINGER_MS = 250;
 /** Shared by the nodes, so that a flush of 5 s gets past one that hangs. */
 const REQUEST_MS = 6_000;
+const BATCH_EVENTS = 4_096;
+/** Nodes predict the impact of a change from these contexts, and compare their variants with their own. */
+const MAX_SAMPLES = 100;
+/** Distinct flags and variants. Only an application that makes up keys has more, and those are not counted. */
+const MAX_COUNTS = 20_000;
+const MAX_COUNT = 2 ** 32 - 1;
+const EVENT_ID = "featureopsEventId";
 const MISTAKES = ["UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"];
 
 function stamped({ fields }: Batch): string {
@@ -27,12 +47,15 @@ function randomId(): string {
 export class Reporter {
   dropped = 0;
   private readonly queue = new Map<string | number, Event>();
-  private readonly sizes = { evaluations: 0, outcomes: 0 };
+  private readonly sizes = { exposures: 0, samples: 0, counts: 0, outcomes: 0 };
   private readonly batches: Batch[] = [];
   private added = 0;
   private finished = 0;
-  /** Events up to this number were given up. */
-  private discarded = 0;
+  /** `dropped` at the end of the previous flush. */
+  private droppedBefore = 0;
+  /** When the first of the latest failed attempts began. */
+  private failingSince?: number;
+  private makingRoom?: Promise<void>;
   private sending?: AbortController;
   private isLingering = false;
 
@@ -45,35 +68,57 @@ export class Reporter {
 
   track(name: string, context: Attributes = {}, { value, ...details }: Attributes = {}): void {
     const metric = text(name);
-    const { targetingKey: unit, ...fields } = flatten({ ...context, ...details, targetingKey: context.targetingKey }, this.log);
+    const { [EVENT_ID]: id, ...attributes } = { ...context, ...details };
+    const { targetingKey: unit, ...fields } = flatten({ ...attributes, targetingKey: context.targetingKey }, this.log);
     if (value !== undefined && !Number.isFinite(value)) {
       return this.drop(1, `the value of '${metric}' must be a finite number`);
     }
     if (!unit || unit.length > 1_024) {
       return this.drop(1, `tracking '${metric}' needs a targeting key of 1 to 1,024 characters`);
     }
-    this.add("outcomes", { metric: text(metric.slice(0, 1_024)), unit, value, attributes: reportable(fields, this.log) });
+    const isId = typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id);
+    if (!isId && id !== undefined && id !== null) this.log.once(`the ${EVENT_ID} of '${metric}' is left out: it must be text or a whole number`);
+    const outcome = { metric: text(metric.slice(0, 1_024)), unit, value, attributes: reportable(fields, this.log) };
+    this.add("outcomes", { ...outcome, id: isId ? text(id) : undefined });
   }
 
-  /** `remote` is set for a value that a node evaluated. Without a receipt, no experiment chose that value. */
-  evaluated(flag: string, variant: string | undefined, fields: Fields, remote?: { receipt: unknown; at?: number }): void {
-    const context = { ...reportable(fields, this.log), [RECEIPT]: remote?.receipt };
-    const noExposure = remote && !remote.receipt;
-    this.add("evaluations", { flag: text(String(flag).slice(0, 1_024)), variant, context, noExposure }, remote?.at);
+  evaluated(key: string, variant: string | undefined, fields: Fields, read: Read): void {
+    const [flag, kind] = [text(String(key).slice(0, 1_024)), this.kindOf(fields, read)];
+    const wrongType = read.errorCode === "TYPE_MISMATCH" || undefined;
+    const noExposure = kind === "counts" || read.noExposure || read.errorCode !== undefined || undefined;
+    const context = kind === "counts" ? undefined : { ...reportable(fields, this.log), [RECEIPT]: read.receipt };
+    this.add(kind, { flag, variant, context, noExposure, wrongType }, read.at);
   }
 
-  async flush(timeoutMs = timeout(this.options)): Promise<boolean> {
-    const [start, target, deadline] = [this.finished, this.added, performance.now() + timeoutMs];
+  /** As `evaluated`, but a full queue first waits for a node that is taking events, so that a fast loop loses none. */
+  async evaluatedPatiently(flag: string, variant: string | undefined, fields: Fields, read: Read): Promise<void> {
+    while (this.kindOf(fields, read) === "exposures" && this.isCrowded && performance.now() < this.patienceEnd) {
+      await (this.makingRoom ??= this.makeRoom());
+    }
+    this.evaluated(flag, variant, fields, read);
+  }
+
+  /** Resolves to false on timeout, and if an event was dropped since the previous flush. */
+  async flush(timeoutMs?: number): Promise<boolean> {
+    const before = this.droppedBefore;
+    const isDrained = await this.drain(timeoutMs);
+    this.droppedBefore = this.dropped;
+    return isDrained && this.dropped === before;
+  }
+
+  /** Waits until a node has answered for every earlier event. Resolves to false on timeout. */
+  async drain(timeoutMs = timeout(this.options)): Promise<boolean> {
+    const [target, deadline] = [this.added, performance.now() + timeoutMs];
     while (this.finished < target && performance.now() < deadline) {
       void this.send();
-      await new Promise((resolve) => setTimeout(resolve, 10));
+      await delay(10);
     }
-    return this.finished >= target && this.discarded <= start;
+    return this.finished >= target;
   }
 
-  /** Flushes and drops what is left. Later events are sent as usual. */
+  /** Sends what it can and drops the rest. Later events are sent as usual. */
   async close(): Promise<void> {
-    if (!(await this.flush())) this.discard();
+    if (!(await this.drain())) this.discard();
   }
 
   discard(): void {
@@ -81,8 +126,8 @@ export class Reporter {
     if (unsent > 0) this.drop(unsent, `${unsent} were not acknowledged before shutdown`);
     this.interrupt();
     this.queue.clear();
-    this.batches.length = this.sizes.evaluations = this.sizes.outcomes = 0;
-    this.finished = this.discarded = this.added;
+    this.batches.length = this.sizes.exposures = this.sizes.samples = this.sizes.counts = this.sizes.outcomes = 0;
+    this.finished = this.added;
   }
 
   /** Stops sending until the next event or flush, and keeps the queue. */
@@ -102,15 +147,49 @@ export class Reporter {
     for (const batch of this.batches) this.nodes.beacon(PATH, stamped(batch));
   }
 
-  /** Each kind has its own limit, so evaluations cannot displace outcomes. */
+  private get maxQueue(): number {
+    return this.options.maxQueue ?? 10_000;
+  }
+
+  /** `track` cannot wait, so the evaluation before it leaves room for its outcomes. */
+  private get isCrowded(): boolean {
+    return this.finished < this.added && (this.sizes.exposures >= this.maxQueue || this.sizes.outcomes > this.maxQueue / 2);
+  }
+
+  private get patienceEnd(): number {
+    return (this.failingSince ?? performance.now()) + timeout(this.options);
+  }
+
+  /** Waits for one batch. */
+  private async makeRoom(): Promise<void> {
+    // The time counts once the callers have let go of the event loop.
+    await delay(0);
+    const [before, start, end] = [this.finished, performance.now(), this.patienceEnd];
+    while (this.finished === before && this.isCrowded && performance.now() < end) {
+      void this.send();
+      await delay(2);
+    }
+    if (this.finished === before && this.isCrowded) this.failingSince ??= start;
+    this.makingRoom = undefined;
+  }
+
+  /** A context with `anonymousId` links a visitor to a user. */
+  private kindOf(fields: Fields, { receipt, needsContext, errorCode }: Read): Kind {
+    if (fields.anonymousId !== undefined || (errorCode === undefined && (receipt || needsContext))) return "exposures";
+    return this.sizes.samples < MAX_SAMPLES ? "samples" : "counts";
+  }
+
+  /** Each kind has its own limit, so none can displace another. */
   private add(kind: Kind, event: Attributes, at = Date.now()): void {
     const body = JSON.stringify(event);
-    const key = kind === "evaluations" ? body : this.added;
+    const key = kind === "outcomes" ? this.added : body;
     const queued = this.queue.get(key);
     if (queued) {
-      queued.count += 1;
+      queued.count = Math.min(queued.count + 1, MAX_COUNT);
       queued.at = Math.min(queued.at, at);
-    } else if (this.sizes[kind] >= (this.options.maxQueue ?? 10_000)) {
+    } else if (kind === "counts" && this.sizes.counts >= MAX_COUNTS) {
+      this.log.once("some reads are not counted: too many different flags are waiting");
+    } else if ((kind === "exposures" || kind === "outcomes") && this.sizes[kind] >= this.maxQueue) {
       this.drop(1, "the queue is full; check that the server is reachable, or raise maxQueue");
     } else {
       this.queue.set(key, { kind, body, count: 1, at });
@@ -130,18 +209,20 @@ export class Reporter {
   }
 
   private nextBatch(): Batch {
-    const events: Record<Kind, Attributes[]> = { evaluations: [], outcomes: [] };
+    const events: Record<"evaluations" | "outcomes", Attributes[]> = { evaluations: [], outcomes: [] };
     let size = 0;
     for (const [key, { kind, body, count, at }] of this.queue) {
       this.queue.delete(key);
       this.sizes[kind] -= 1;
-      events[kind].push({ ...JSON.parse(body), eventTime: new Date(at).toISOString(), ...(kind === "evaluations" && { count }) });
+      const event = { ...JSON.parse(body), eventTime: new Date(at).toISOString() };
+      if (kind === "outcomes") events.outcomes.push(event);
+      else events.evaluations.push({ ...event, count });
       size += bytes(body);
-      if (size >= this.batchBytes) break;
+      if (size >= this.batchBytes || events.evaluations.length + events.outcomes.length >= BATCH_EVENTS) break;
     }
     const batchId = randomId();
     return {
-      fields: { environment: this.options.environment ?? "production", batchId, ...events },
+      fields: { environment: this.options.environment ?? "", batchId, ...events },
       events: events.evaluations.length + events.outcomes.length,
       metrics: events.outcomes.map((outcome) => String(outcome.metric)),
     };
@@ -152,7 +233,9 @@ export class Reporter {
     const [target, { signal }] = [this.added, (this.sending = new AbortController())];
     for (let failures = 0; this.finished < target; ) {
       const batch = (this.batches[0] ??= this.nextBatch());
+      const start = performance.now();
       const isDone = await this.deliver(batch, signal);
+      this.failingSince = isDone ? undefined : (this.failingSince ?? start);
       if (!isDone) await sleep(pause(failures++));
       if (signal.aborted) return;
       if (isDone) {

@@ -7,8 +7,17 @@ import type { Answer } from "./ofrep.js";
 
 type Definition = { state: string; variants: Record<string, unknown>; defaultVariant?: string; targeting?: unknown; metadata?: FlagMetadata };
 /** What a node says about evaluating one flag here. */
-type Limits = { fractional: Version; native: boolean; needsNode?: boolean; assigns?: boolean; ids?: string[] };
+type Limits = { fractional?: Version; native: boolean; needsNode?: boolean; assigns?: boolean; ids?: string[]; lists?: string[] };
+/** A flag's `--stale-after`, or a prerequisite's. */
+type Expiry = { afterMs: number; variant?: string; inherited?: boolean };
+export type Document = { flags: Record<string, Definition>; featureops?: { limits?: Record<string, Limits>; stale?: Record<string, Expiry> } };
+/** `needsContext`: an experiment or a holdout may count this read. */
+export type LocalAnswer = Answer & { needsContext?: boolean };
 
+/** Each list doubles the evaluations. */
+const MAX_LISTS = 4;
+/** An exported file does not say how the environment hashes, so its splits take a node. */
+const EXPORTED: Limits = { native: false };
 const MAX_ID_BYTES = 1_024;
 
 function isIdOrMissing(value: unknown): boolean {
@@ -23,13 +32,21 @@ function needsNode({ needsNode: always, assigns, ids = [] }: Limits, fields: Fie
 export class Rules {
   private readonly flags: Map<string, Definition>;
   private readonly limits: Map<string, Limits>;
+  private readonly expiries: Map<string, Expiry>;
   /** Null for a rule that only a node can evaluate. */
   private readonly compiled = new Map<string, Choice | null>();
 
-  constructor(readonly text: string) {
-    const { flags, featureops } = JSON.parse(text);
+  constructor(readonly document: Document) {
+    const { flags, featureops } = document;
+    const isObject = (value: unknown): boolean => typeof value === "object" && value !== null && !Array.isArray(value);
+    if (!isObject(flags) || !Object.values(flags).every((flag) => isObject(flag?.variants))) throw new Error("not a document of flags");
     this.flags = new Map(Object.entries(flags));
-    this.limits = new Map(Object.entries(featureops?.limits ?? {}));
+    this.limits = new Map(featureops ? Object.entries(featureops.limits ?? {}) : Object.keys(flags).map((key) => [key, EXPORTED]));
+    this.expiries = new Map(Object.entries(featureops?.stale ?? {}));
+  }
+
+  get canExpire(): boolean {
+    return this.expiries.size > 0;
   }
 
   changedSince(earlier: Rules): string[] {
@@ -38,37 +55,64 @@ export class Rules {
     return [...keys].filter((key) => shown(earlier, key) !== shown(this, key));
   }
 
+  /** Nodes remember something about this flag's users, such as who is held out. */
+  isRemembering(key: string): boolean {
+    return this.limits.get(key)?.needsNode === true;
+  }
+
+  /** Whether rules of this age are beyond the `--stale-after` of the flag or of a prerequisite. */
+  isExpired(key: string, ageMs: number): boolean {
+    return ageMs > (this.expiries.get(key)?.afterMs ?? Infinity);
+  }
+
   /** Undefined if it takes a node. With `approximate`, what nodes know about the user is left out of account. */
-  answer(key: string, fields: Fields, approximate = false): Answer | undefined {
+  answer(key: string, fields: Fields, ageMs: number, approximate = false): LocalAnswer | undefined {
     const flag = this.flags.get(key);
     if (!flag) return { key, errorCode: "FLAG_NOT_FOUND", errorDetails: `flag '${key}' does not exist` };
     const { state, variants, defaultVariant, targeting, metadata = {} } = flag;
-    if (state === "DISABLED") return { key, reason: "DISABLED", metadata };
+    const serve = (variant: unknown, reason: string, needsContext = false): LocalAnswer | undefined => {
+      if (variant === undefined) return { key, reason, metadata, needsContext };
+      if (typeof variant !== "string" || !Object.hasOwn(variants, variant) || variants[variant] === null) return undefined;
+      const value = variants[variant];
+      return { key, variant, value: typeof value === "object" ? structuredClone(value) : value, reason, metadata, needsContext };
+    };
+    const [expiry, limits] = [this.expiries.get(key), this.limits.get(key)];
+    if (expiry && this.isExpired(key, ageMs)) return expiry.inherited ? undefined : serve(expiry.variant ?? undefined, "STALE");
+    if (state === "DISABLED") return serve(undefined, "DISABLED");
     if (metadata.featureopsIncomplete) return undefined;
-    let [chosen, isSplit]: ReturnType<Choice> = [null, false];
-    try {
-      if (targeting) [chosen, isSplit] = this.choose(key, targeting, fields, approximate);
-    } catch (error) {
-      if (error instanceof Inexact) return undefined;
-      throw error;
-    }
-    if (chosen === null && !defaultVariant) return { key, reason: "DEFAULT", metadata };
-    const variant = typeof chosen === "boolean" ? String(chosen) : (chosen ?? defaultVariant);
-    if (typeof variant !== "string" || !Object.hasOwn(variants, variant) || variants[variant] === null) return undefined;
-    const ruled = isSplit && this.limits.get(key)?.native ? "SPLIT" : "TARGETING_MATCH";
-    const [value, reason] = [variants[variant], chosen !== null ? ruled : targeting ? "DEFAULT" : "STATIC"];
-    return { key, variant, value: typeof value === "object" ? structuredClone(value) : value, reason, metadata };
+    if (!targeting) return defaultVariant ? serve(defaultVariant, "STATIC") : serve(undefined, "DEFAULT");
+    if (!limits || (!approximate && needsNode(limits, fields))) return undefined;
+
+    const results = this.choices(key, targeting, limits, fields).map(([chosen, isSplit]) => ({
+      variant: typeof chosen === "boolean" ? String(chosen) : (chosen ?? (defaultVariant || undefined)),
+      reason: chosen === null ? "DEFAULT" : isSplit && limits.native ? "SPLIT" : "TARGETING_MATCH",
+      needsContext: limits.needsNode || (limits.assigns && (isSplit || !limits.native)),
+    }));
+    const [first] = results;
+    // If only the reason depends on a list, a node gives the exact one, and the value survives an outage.
+    if (!first || results.some(({ variant, reason }) => variant !== first.variant || (reason !== first.reason && !approximate))) return undefined;
+    return serve(first.variant, first.reason, results.some((result) => result.needsContext));
   }
 
-  private choose(flag: string, targeting: unknown, fields: Fields, approximate: boolean): ReturnType<Choice> {
-    const limits = this.limits.get(flag);
-    if (!limits || (!approximate && needsNode(limits, fields))) throw new Inexact();
-    if (!this.compiled.has(flag)) {
-      this.compiled.set(flag, null);
-      this.compiled.set(flag, compileChoice(targeting, { flag, version: limits.fractional }));
+  /** The rule's choice for each combination of the lists that the user may be on, starting with none. Empty if it takes a node. */
+  private choices(flag: string, targeting: unknown, { fractional, lists = [] }: Limits, fields: Fields): ReturnType<Choice>[] {
+    try {
+      if (!this.compiled.has(flag)) {
+        this.compiled.set(flag, null);
+        this.compiled.set(flag, compileChoice(targeting, { flag, version: fractional }));
+      }
+      const rule = this.compiled.get(flag);
+      if (!rule || lists.length > MAX_LISTS) return [];
+      const scope: Fields = { ...fields, $flagd: { flagKey: flag, timestamp: Math.floor(Date.now() / 1_000) } };
+      const found = [];
+      for (let combination = 0; combination < 1 << lists.length; combination++) {
+        for (const [at, list] of lists.entries()) scope[list] = (combination & (1 << at)) !== 0;
+        found.push(rule(scope));
+      }
+      return found;
+    } catch (error) {
+      if (error instanceof Inexact) return [];
+      throw error;
     }
-    const rule = this.compiled.get(flag);
-    if (!rule) throw new Inexact();
-    return rule({ ...fields, $flagd: { flagKey: flag, timestamp: Math.floor(Date.now() / 1_000) } });
   }
 }

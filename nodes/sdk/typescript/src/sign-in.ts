@@ -11,11 +11,27 @@ export function mayBeUnlinkedSignIn(previous: Fields, next: Fields): boolean {
   return next.targetingKey !== undefined && next.targetingKey !== previous.targetingKey && isSilent(previous) && isSilent(next);
 }
 
+const COOKIE = "featureops_visitor";
+const COOKIE_SECONDS = 365 * 86_400;
+
+/** Removes the cookie if there is no visitor. */
+function setCookie(visitor: string | undefined): void {
+  const secure = globalThis.location?.protocol === "https:" ? "; Secure" : "";
+  try {
+    document.cookie = `${COOKIE}=${encodeURIComponent(visitor ?? "")}; Path=/; SameSite=Lax; Max-Age=${visitor ? COOKIE_SECONDS : 0}${secure}`;
+  } catch {
+    // A phone has no cookies, and a sandboxed frame may not set them.
+  }
+}
+
 export class SignIn {
   /** Stored, because a sign-in often loads a new page. */
   private readonly device: Stored<{ visitor: string; user?: string }>;
 
-  constructor(storage?: Storage) {
+  constructor(
+    storage: Storage | undefined,
+    private readonly hasCookie: boolean,
+  ) {
     this.device = new Stored("featureops:visitor", storage);
   }
 
@@ -23,10 +39,19 @@ export class SignIn {
   enter(fields: Fields): Fields {
     const key = fields.targetingKey;
     let device = this.device.get();
-    if (!key || key === device?.visitor) return fields;
-    if (fields.anonymous === true) this.device.set((device = { visitor: key }));
-    else if (device && !device.user) this.device.set((device = { ...device, user: digest(key) }));
-    return device?.user === digest(key) ? { anonymousId: device.visitor, ...fields } : fields;
+    if (!key) return fields;
+    if (key !== device?.visitor) {
+      if (fields.anonymous === true) this.device.set((device = { visitor: key }));
+      else if (device && !device.user) this.device.set((device = { ...device, user: digest(key) }));
+    }
+    if (!device) return fields;
+    const isUser = device.user === digest(key);
+    const isTaken = device.user !== undefined && !isUser;
+    if (this.hasCookie) setCookie(isTaken ? undefined : device.visitor);
+    if (isUser) return { anonymousId: device.visitor, ...fields };
+    // A server cannot tell whose cookie it read.
+    const { anonymousId, ...unlinked } = fields;
+    return this.hasCookie && isTaken && anonymousId === device.visitor ? unlinked : fields;
   }
 }
 

@@ -3,45 +3,71 @@ import type { Unavailable } from "./nodes.js";
 import type { Log } from "./options.js";
 
 export type State = "Ready" | "Stale" | "Error";
+type Event = { message: string; errorCode?: string };
+/** `since` is the start of an outage. */
+type Condition = Event & { state: State; since?: number };
 
 /** An outage is an error after this time, as in flagd's providers. */
 const GRACE_MS = 5_000;
+const READY: Condition = { state: "Ready", message: "a node answers again" };
+const BEHIND: Condition = { state: "Stale", message: "no node is current; serving the most recent values" };
 
+/** The status is the worst of those of the provider's jobs, such as following the rules and asking a node. */
 export class Status {
-  private state: State = "Ready";
-  private message = "";
-  private since = 0;
+  private readonly problems = new Map<object, Condition>();
+  /** What OpenFeature believes. */
+  private announced: State = "Ready";
+  private logged: State = "Ready";
+  private pending = 0;
 
   constructor(
-    private readonly emit: (state: State, message: string) => void,
+    private readonly emit: (state: State, event: Event) => void,
     private readonly log: Log,
   ) {}
 
-  /** Notes a state that OpenFeature announces by itself, after `initialize` or a change of context. */
-  assume(state: State): void {
-    this.state = state;
+  /** OpenFeature takes a provider for ready when `initialize` or a change of context ends. This corrects it right after. */
+  during(work: Promise<void>): Promise<void> {
+    this.pending += 1;
+    // Of two steps, the second runs after OpenFeature's handler, and before the application that waits for it.
+    void work
+      .then(() => true, () => false)
+      .then((hasWorked) => {
+        this.pending -= 1;
+        if (!hasWorked) return;
+        this.announced = "Ready";
+        this.announce();
+      });
+    return work;
   }
 
-  /** Emits an outage again, after OpenFeature has announced that the provider is ready. */
-  repeat(): void {
-    if (this.state !== "Ready") this.emit(this.state, this.message);
+  answered(job: object, isCurrent: boolean): void {
+    if (isCurrent) this.forget(job);
+    else this.problems.set(job, BEHIND);
+    this.announce();
   }
 
-  succeeded(): void {
-    this.change("Ready", "a node answers again");
+  failed(job: object, error: Unavailable, hasValues = true): void {
+    const { since = performance.now(), state } = this.problems.get(job) ?? READY;
+    const message = error.rejected ? `a node refuses this provider (${error.message})` : `no node answers (${error.message})`;
+    const isError = error.rejected || !hasValues || state === "Error" || performance.now() - since >= GRACE_MS;
+    const errorCode = hasValues || error.rejected ? "GENERAL" : "PROVIDER_NOT_READY";
+    this.problems.set(job, isError ? { state: "Error", message, errorCode, since } : { state: "Stale", message: `${message}; serving last known values`, since });
+    this.announce();
   }
 
-  failed(error: Unavailable, hasValues = true): void {
-    if (this.state === "Ready") this.since = performance.now();
-    const message = `no node answers (${error.message})`;
-    if (error.rejected || !hasValues || performance.now() - this.since >= GRACE_MS) this.change("Error", message);
-    else if (this.state === "Ready") this.change("Stale", `${message}; serving last known values`);
+  /** For a job that has stopped. */
+  forget(job: object): void {
+    this.problems.delete(job);
   }
 
-  private change(state: State, message: string): void {
-    if (state === this.state) return;
-    [this.state, this.message] = [state, message];
-    this.emit(state, message);
-    this.log.always(message);
+  private announce(): void {
+    if (this.problems.size === 0 && this.announced === "Ready") return;
+    const problems = [...this.problems.values()];
+    const { state, message, errorCode } = problems.find((one) => one.state === "Error") ?? problems[0] ?? READY;
+    if (state === this.announced || (state === "Stale" && this.pending > 0)) return;
+    const isNews = state !== this.logged;
+    this.announced = this.logged = state;
+    this.emit(state, { message, ...(errorCode && { errorCode }) });
+    if (isNews) this.log.always(message);
   }
 }

@@ -44,7 +44,7 @@ export class FeatureOpsProvider implements Provider {
         const receipt = this.bulk.isCurrent ? flagMetadata[RECEIPT] : undefined;
         if (receipt) this.exposed = this.bulk.fields.targetingKey;
         if (receipt && variant && this.exposed) this.recent.note(this.exposed, flagKey, variant);
-        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, { receipt });
+        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, { receipt, noExposure: !receipt, errorCode });
       },
     },
   ];
@@ -62,10 +62,10 @@ export class FeatureOpsProvider implements Provider {
 
   /** Pass `bootstrap` through `bootstrapClient`, which also sets its context. */
   constructor(options: WebOptions, bootstrap?: Bootstrap) {
-    [this.signIn, this.recent] = [new SignIn(options.storage), new RecentExposures(options.storage)];
+    [this.signIn, this.recent] = [new SignIn(options.storage, options.visitorCookie ?? false), new RecentExposures(options.storage)];
     this.startsFromCache = options.startFromCache ?? false;
     this.log = new Log(options);
-    this.health = new Status((state, message) => this.events.emit(ProviderEvents[state], { message }), this.log);
+    this.health = new Status((state, event) => this.events.emit(ProviderEvents[state], event), this.log);
     // Shared, because a closing page has one attempt, which should go to a node that answered.
     const nodes = new Nodes(options);
     this.bulk = new Bulk(options, nodes, this.health, (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }));
@@ -89,7 +89,7 @@ export class FeatureOpsProvider implements Provider {
     return { ...this.bulk.flags };
   }
 
-  /** Waits until a node has answered for every earlier event. Resolves to false on timeout. */
+  /** Waits until a node has answered for every earlier event. Resolves to false on timeout, or if one was dropped since the last flush. */
   flush(timeoutMs?: number): Promise<boolean> {
     return this.reporter.flush(timeoutMs);
   }
@@ -101,14 +101,13 @@ export class FeatureOpsProvider implements Provider {
     this.reporter.track(metric, { ...link, ...context }, details);
   }
 
-  async initialize(context: EvaluationContext = {}, domain?: string): Promise<void> {
-    const fields = this.enter(context, domain);
-    const expected = this.recent.of(fields.anonymousId);
-    if (!(this.startsFromCache && this.bulk.start(fields, expected))) await this.bulk.load(fields, expected);
+  /** Rejects if a node refuses the token or the environment, or if there are no flags for this user. */
+  initialize(context: EvaluationContext = {}, domain?: string): Promise<void> {
+    return this.health.during(this.start(context, domain));
   }
 
   /** Until this settles, the application still reads the previous context's values. */
-  async onContextChange(_previous: EvaluationContext, context: EvaluationContext): Promise<void> {
+  onContextChange(_previous: EvaluationContext, context: EvaluationContext): Promise<void> {
     const [previous, next] = [this.bulk.fields, this.signIn.enter(flatten(context, this.log))];
     if (this.exposed && this.exposed === previous.targetingKey && mayBeUnlinkedSignIn(previous, next)) {
       this.log.once("the targeting key changed without a link; if this is a sign-in, give the visitor's context 'anonymous: true'");
@@ -116,7 +115,8 @@ export class FeatureOpsProvider implements Provider {
     this.open();
     // A node gives the user the visitor's variants only if it has the visitor's exposures.
     const isSignIn = this.exposed !== undefined && this.exposed === next.anonymousId;
-    await this.bulk.load(next, this.recent.of(next.anonymousId), isSignIn && !this.bulk.isStale ? this.reporter.flush() : undefined);
+    const sent = isSignIn && this.bulk.isHealthy ? this.reporter.drain() : undefined;
+    return this.health.during(this.bulk.load(next, this.recent.of(next.anonymousId), sent).then(() => {}));
   }
 
   async onClose(): Promise<void> {
@@ -142,6 +142,14 @@ export class FeatureOpsProvider implements Provider {
     return this.resolve(flag, fallback);
   }
 
+  private async start(context: EvaluationContext, domain?: string): Promise<void> {
+    const fields = this.enter(context, domain);
+    const expected = this.recent.of(fields.anonymousId);
+    if (this.startsFromCache && this.bulk.start(fields, expected)) return;
+    const error = await this.bulk.load(fields, expected);
+    if (error?.rejected) throw error;
+  }
+
   private resolve<T>(flag: string, fallback: T): ResolutionDetails<T> {
     this.reopen();
     const { flags, isStale } = this.bulk;
@@ -152,7 +160,6 @@ export class FeatureOpsProvider implements Provider {
 
   private enter(context: EvaluationContext, domain?: string): Fields {
     this.bulk.storeFor(domain);
-    this.health.assume("Ready");
     this.open();
     return this.signIn.enter(flatten(context, this.log));
   }
@@ -169,7 +176,10 @@ export class FeatureOpsProvider implements Provider {
     this.listeners?.abort();
     const { signal } = (this.listeners = new AbortController());
     const refresh = (): void => void (this.isClosed || this.bulk.refresh());
-    const leave = (): void => this.reporter.sendBeforeUnload();
+    const leave = (): void => {
+      this.bulk.rest();
+      this.reporter.sendBeforeUnload();
+    };
     globalThis.document?.addEventListener("visibilitychange", () => (document.hidden ? leave() : refresh()), { signal });
     globalThis.addEventListener?.("pagehide", leave, { signal });
     globalThis.addEventListener?.("online", refresh, { signal });

@@ -1,0 +1,48 @@
+// A node's sync stream, read over HTTP, because flagd's gRPC client sends no token and knows one address.
+import type { Fields } from "./context.js";
+import { fault } from "./nodes.js";
+import type { Document } from "./rules.js";
+
+/** `rules` is the digest of the node's rules, and `ageMs` the age of its state. */
+export type NodeStatus = { position: number; current: boolean; ageMs: number; rules?: string };
+export type Message = { status: NodeStatus } | { document: Document; context: Fields };
+
+export const PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags";
+/** A Connect message starts with a byte of flags and four of length. */
+const PREFIX_BYTES = 5;
+const MESSAGE = '{"providerId":"featureops-sdk"}';
+export const REQUEST = String.fromCharCode(0, 0, 0, 0, MESSAGE.length) + MESSAGE;
+const MAX_MESSAGE_BYTES = 256 << 20;
+const STATUSES: Record<string, number> = { unauthenticated: 401, permission_denied: 403 };
+
+/** The node sends no rules while they have this digest. */
+export function headers(digest: string | undefined): Record<string, string> {
+  return { "content-type": "application/connect+json", "featureops-sync": "2", ...(digest && { "featureops-rules": digest }) };
+}
+
+function parse(text: string): Message {
+  const { flagConfiguration, syncContext = {}, error } = JSON.parse(text);
+  if (flagConfiguration === undefined) throw fault(STATUSES[error?.code] ?? 0, error?.message ?? "the sync stream ended");
+  const content = JSON.parse(flagConfiguration);
+  return content.status ? content : { document: content, context: syncContext };
+}
+
+/** Throws when the stream ends. */
+export async function* messages(response: Response, onData: () => void): AsyncGenerator<Message> {
+  if (!response.ok) throw new Error(`HTTP ${response.status}`);
+  let [chunks, size, end]: [Uint8Array[], number, number] = [[], 0, PREFIX_BYTES];
+  for await (const chunk of response.body as unknown as AsyncIterable<Uint8Array>) {
+    onData();
+    chunks.push(chunk);
+    size += chunk.length;
+    while (size >= end) {
+      const buffer = Buffer.concat(chunks);
+      end = PREFIX_BYTES + buffer.readUInt32BE(1);
+      if (end > MAX_MESSAGE_BYTES) throw new Error("not a sync message");
+      if (end > size) break;
+      yield parse(buffer.toString("utf8", PREFIX_BYTES, end));
+      [chunks, size, end] = [[buffer.subarray(end)], size - end, PREFIX_BYTES];
+    }
+  }
+  throw new Error("the sync stream ended");
+}
