@@ -1,4 +1,4 @@
-"""The rendered Helm chart and Compose file give a node what the history and single sign-on need."""
+"""The rendered Helm chart and Compose file give nodes and relays their settings and files."""
 
 import json
 import shutil
@@ -18,12 +18,20 @@ def output(*command):
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
+def render(*options, chart=CHART):
+    resources = list(filter(None, yaml.safe_load_all(output("helm", "template", "shop", chart, *options))))
+    for resource in resources:
+        kubernetes_validate.validate(resource, kubernetes_validate.latest_version(), strict=True)
+    return {(resource["kind"], resource["metadata"]["name"]): resource for resource in resources}
+
+
+def options_of(arguments):
+    return dict(argument.split("=", 1) for argument in arguments[1:])
+
+
 class Rendered(unittest.TestCase):
     def chart(self, *options):
-        resources = list(filter(None, yaml.safe_load_all(output("helm", "template", "shop", CHART, *options))))
-        for resource in resources:
-            kubernetes_validate.validate(resource, kubernetes_validate.latest_version(), strict=True)
-        kinds = {resource["kind"]: resource for resource in resources}
+        kinds = {kind: resource for (kind, _), resource in render(*options).items()}
         pod = kinds["StatefulSet"]["spec"]["template"]["spec"]
         volumes = {volume["name"]: volume for volume in pod["volumes"]} | {"data": None}
         mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in pod["containers"][0]["volumeMounts"]}
@@ -56,6 +64,65 @@ class Rendered(unittest.TestCase):
         for service in services.values():
             self.assertEqual(service["environment"]["AWS_REGION"], "eu-west-1")
             self.assertIn(("history", "/history"), [(own["source"], own["target"]) for own in service["volumes"]])
+
+
+class Relay(unittest.TestCase):
+    NAME = "shop-featureops-relay"
+    FILES = ("--token-file", "--tls-cert", "--tls-key", "--ca-cert")
+
+    def test_relays_are_off_by_default_and_leave_the_nodes_alone(self):
+        nodes, both = render(), render("--set", "relay.enabled=true")
+        self.assertEqual({key: resource for key, resource in both.items() if key[1] != self.NAME}, nodes)
+        template = both["StatefulSet", self.NAME]["spec"]["template"]
+        for (kind, name), resource in both.items():
+            selector = resource["spec"]["selector"]
+            selects = selector.get("matchLabels", selector).items() <= template["metadata"]["labels"].items()
+            self.assertEqual(selects, name == self.NAME, (kind, name))
+        upstream = options_of(template["spec"]["containers"][0]["args"])["--upstream"]
+        self.assertEqual(upstream, "https://shop-featureops.default.svc:7400")
+
+    def test_an_older_releases_values_get_the_same_defaults(self):
+        older = Path(shutil.copytree(CHART, Path(self.enterContext(tempfile.TemporaryDirectory())) / "featureops"))
+        values = yaml.safe_load((CHART / "values.yaml").read_text())
+        del values["relay"]
+        (older / "values.yaml").write_text(yaml.safe_dump(values))
+        for options in ((), ("--set", "relay.enabled=true")):
+            self.assertEqual(render(*options, chart=older), render(*options))
+
+    def test_a_region_has_only_relays(self):
+        resources = render("-f", CHART / "region-values.yaml")
+        self.assertEqual({name for _, name in resources}, {self.NAME})
+        relays = resources["StatefulSet", self.NAME]["spec"]
+        self.assertEqual(relays["replicas"], 3)
+        self.assertEqual(relays["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], "5Gi")
+        pod = relays["template"]["spec"]
+        options = options_of(pod["containers"][0]["args"])
+        self.assertEqual(options["--upstream"], "https://flags-1.example:7400,https://flags-2.example:7400")
+        self.assertEqual((options["--queue-bytes"], options["--cors-origin"]), ("4294967296", "https://shop.example"))
+        mounts = {mount["mountPath"]: mount["name"] for mount in pod["containers"][0]["volumeMounts"]}
+        self.assertEqual(mounts[str(Path(options["--data"]).parent)], "data")
+        volumes = {volume["name"]: volume["secret"] for volume in pod["volumes"]}
+        token, cert, key, authority = (volumes[mounts[str(Path(options[name]).parent)]] for name in self.FILES)
+        names = [secret["secretName"] for secret in (token, cert, key, authority)]
+        self.assertEqual(names, ["featureops-relay", "featureops-relay-tls", "featureops-relay-tls", "featureops-ca"])
+        self.assertEqual([item["key"] for item in authority["items"]], ["ca.crt"])
+
+    def test_values_that_cannot_work_are_refused(self):
+        for values, hint in (("standalone=true", "relay.upstream"), ("queueBytes=1Gi", "number of bytes")):
+            command = ["helm", "template", "shop", CHART, "--set", f"relay.enabled=true,relay.{values}"]
+            self.assertIn(hint, subprocess.run(command, capture_output=True, text=True, check=False).stderr)
+
+    def test_compose_gives_the_relay_only_its_own_files(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        file = shutil.copy(DEPLOY / "compose/compose.yaml", folder)
+        (folder / "node.env").write_text("AWS_SECRET_ACCESS_KEY=secret\n")
+        config = output("docker-compose", "-f", file, "--profile", "relay", "config", "--format", "json")
+        relay = json.loads(config)["services"]["relay"]
+        options = options_of(relay["command"])
+        expected = {options[name] for name in self.FILES} | {str(Path(options["--data"]).parent)}
+        self.assertEqual({volume["target"] for volume in relay["volumes"]}, expected)
+        self.assertFalse(relay.get("environment"))
+        self.assertTrue(relay["read_only"])
 
 
 if __name__ == "__main__":

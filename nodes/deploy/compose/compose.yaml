@@ -12,7 +12,7 @@ x-node: &node
   env_file: [{path: node.env, required: false}]
   ulimits:
     nofile: 65536
-  healthcheck:
+  healthcheck: &healthcheck
     test: [CMD, curl, --fail, --silent, --cacert, /certificates/ca.pem, https://localhost:7400/readyz]
     interval: 5s
     timeout: 3s
@@ -26,6 +26,9 @@ x-settings: &settings
   FEATUREOPS_JOIN_TOKEN: /tokens/join.token
   FEATUREOPS_PEER_TLS_CA: /certificates/ca.pem
   FEATUREOPS_LOG_FORMAT: json
+
+# A missing file is an error. By default, Docker would create a folder in its place.
+x-file: &file {type: bind, read_only: true, bind: {create_host_path: false}}
 
 services:
   node-1:
@@ -62,9 +65,34 @@ services:
       FEATUREOPS_PEER_TLS_CERT: /certificates/node-3.pem
       FEATUREOPS_PEER_TLS_KEY: /certificates/node-3.key
     volumes: [node-3:/var/lib/featureops, history:/history, ./certificates:/certificates:ro, ./tokens:/tokens:ro]
+  # Only with `--profile relay`. It gets none of the nodes' keys, tokens and settings.
+  relay:
+    <<: *node
+    profiles: [relay]
+    env_file: []
+    command:
+      - relay
+      - --upstream=https://node-1:7400,https://node-2:7400,https://node-3:7400
+      - --ca-cert=/certificates/ca.pem
+      - --token-file=/tokens/relay.token
+      - --data=/var/lib/featureops/relay
+      - --listen=0.0.0.0:7410
+      - --tls-cert=/certificates/relay.pem
+      - --tls-key=/certificates/relay.key
+    healthcheck:
+      <<: *healthcheck
+      test: [CMD, curl, --fail, --silent, --cacert, /certificates/ca.pem, https://localhost:7410/readyz]
+    ports: ["127.0.0.1:7410:7410"]
+    volumes:
+      - relay:/var/lib/featureops
+      - {<<: *file, source: ./certificates/ca.pem, target: /certificates/ca.pem}
+      - {<<: *file, source: ./certificates/relay.pem, target: /certificates/relay.pem}
+      - {<<: *file, source: ./certificates/relay.key, target: /certificates/relay.key}
+      - {<<: *file, source: ./tokens/relay.token, target: /tokens/relay.token}
 
 volumes:
   node-1:
   node-2:
   node-3:
   history:
+  relay:

@@ -62,3 +62,36 @@ spread: true
 nodeSelector: {}
 tolerations: []
 clusterDomain: cluster.local
+
+# Relays serve one environment's flags and queue its events, also while no node answers.
+relay:
+  enabled: false
+  replicas: 2
+  # The nodes' URLs. Empty: this release's nodes.
+  upstream: []
+  # Install only the relays, as in another region. On a release that has nodes, this removes the nodes.
+  standalone: false
+  # Secret with the key `token`: a token of the role relay, for one environment.
+  token:
+    secret: featureops-relay
+  # Secret with tls.crt and tls.key. The certificate names RELEASE-featureops-relay.NAMESPACE.svc.
+  tls:
+    secret: featureops-relay-tls
+  # Secret with ca.crt, the authority of the nodes' certificates. Empty: the public authorities.
+  upstreamCa:
+    secret: ""
+  storage:
+    size: 2Gi
+    className: ""
+  # The limit of each relay's queue, which must fit into storage.size. 0: 1 GiB.
+  queueBytes: 0
+  # Further options of `featureops relay`, such as [--cors-origin=https://shop.example].
+  extraArgs: []
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 512Mi}
+  service:
+    type: ClusterIP
+    annotations: {}
+  nodeSelector: {}
+  tolerations: []

@@ -1,3 +1,4 @@
+{{- if not (.Values.relay).standalone }}
 # One at a time: of three voters two must stay.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -12,3 +13,4 @@ spec:
     matchLabels:
       app.kubernetes.io/name: featureops
       app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}

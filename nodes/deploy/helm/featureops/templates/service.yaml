@@ -1,3 +1,4 @@
+{{- if not (.Values.relay).standalone }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,3 +36,4 @@ spec:
   ports:
     - {name: peers, port: 7401, targetPort: peers}
     - {name: grpc, port: 7400, targetPort: api}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if not (.Values.relay).standalone }}
 {{- $peers := printf "%s-featureops-peers.%s.svc.%s" .Release.Name .Release.Namespace .Values.clusterDomain }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -166,3 +167,4 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+{{- end }}
