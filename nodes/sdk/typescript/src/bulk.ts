@@ -28,8 +28,8 @@ type Body = { flags?: Answer[]; errorDetails?: string; eventStreams?: { type: st
 
 const STORED_MS = 30 * 86_400_000;
 const LONGEST_RETRY_MS = 30_000;
-/** A visible page looks for a current node at least this often. */
-const LONGEST_STALE_MS = 3_000;
+/** A visible page looks for a current node at least this often, unless nodes refuse it or ask for a pause. */
+const LONGEST_VISIBLE_MS = 4_000;
 /** A node acknowledges a visitor's exposure before it can look it up. These are the pauses before a sign-in asks again. */
 const SIGN_IN_PAUSES_MS = [50, 100, 200, 400, 750];
 
@@ -180,7 +180,7 @@ export class Bulk {
     this.accept(reply);
     const isHealthy = reply?.isCurrent === true && !this.isStale;
     this.failures = isHealthy ? 0 : this.failures + 1;
-    this.schedule(reply);
+    this.schedule(reply, error);
     const changed = this.served.set(this.values?.flags, this.values?.heardAt, !isHealthy ? "none" : this.push.isLive ? "stream" : "polling");
     if (error) this.status.failed(this, error, this.values !== undefined);
     else this.status.answered(this, reply?.isCurrent === true);
@@ -203,9 +203,11 @@ export class Bulk {
   }
 
   /** Arranges the next refresh, and follows the node that answered. */
-  private schedule(reply: Fetched | undefined): void {
+  private schedule(reply: Fetched | undefined, error?: Unavailable): void {
     const [interval, isVisible] = [this.options.pollInterval ?? 30_000, !globalThis.document?.hidden];
-    const longest = Math.min(interval > 0 ? interval : Infinity, reply && isVisible ? LONGEST_STALE_MS : LONGEST_RETRY_MS);
+    // A phone does not say whether the app is on the screen.
+    const isUrgent = isVisible && "document" in globalThis && !error?.rejected && !error?.faults.includes(429);
+    const longest = Math.min(interval > 0 ? interval : Infinity, isUrgent ? LONGEST_VISIBLE_MS : LONGEST_RETRY_MS);
     const ms = this.isDue && reply ? 0 : this.isHealthy ? (interval > 0 ? interval : undefined) : pause(this.failures + 2, longest);
     if (ms !== undefined) this.timer = setTimeout(() => this.refresh(), ms);
     if (reply && this.stream && interval > 0 && isVisible) this.push.follow(reply.url, this.stream);

@@ -74,7 +74,7 @@ export class RulesFile {
   }
 
   private get fs(): typeof import("node:fs") {
-    if (!this.host?.getBuiltinModule) throw new Error("rulesFile needs Node.js 20.16 or later");
+    if (!this.host?.getBuiltinModule) throw new Error("rulesFile needs Node.js 20.16 or later, and no edge runtime");
     return this.host.getBuiltinModule("node:fs");
   }
 
