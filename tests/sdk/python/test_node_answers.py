@@ -33,6 +33,18 @@ class NodeAnswers(NodeTest):
         self.cli("trip beta --reason test")
         eventually(lambda: serve(client, "beta", ["kim"]), {"kim": "a"})
 
+    def test_a_list_that_changes_only_the_reason_takes_a_node_while_one_answers(self) -> None:
+        self.cli("segment set blocked")
+        self.cli("segment add blocked --unit kim")
+        self.cli(f"flag set same {VARIANTS} --rule 'in-segment(blocked) -> a'")
+        node = self.relay()
+        _, client = self.connect(node.url, in_process=True)
+        reasons = [client.get_string_details("same", "", EvaluationContext(user)).reason for user in ("kim", "lee")]
+        self.assertEqual(reasons, ["TARGETING_MATCH", "DEFAULT"])
+        node.mode = "down"
+        self.assertEqual(serve(client, "same", ["zoe"]), {"zoe": "a"})
+        node.mode = "up"
+
     def test_after_a_sign_in_each_user_is_asked_about_once(self) -> None:
         flag, node = self.experiment("signed-in"), self.relay()
         self.cli(f"flag set {flag} --update --client")

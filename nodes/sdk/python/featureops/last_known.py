@@ -33,14 +33,13 @@ class Known(NamedTuple):
         return answer
 
 
-def _audience(answer: Mapping[str, Any]) -> str | None:
+def _is_for_everyone(answer: Mapping[str, Any]) -> bool:
     """A flag that is static, off, tripped or gone gives every context the same answer."""
-    is_for_everyone = (
+    return (
         answer.get("reason") in ("STATIC", "DISABLED")
         or answer.get("errorCode") == "FLAG_NOT_FOUND"
         or answer.get("metadata", {}).get("featureopsReason") == "TRIPPED"
     )
-    return EVERYONE if is_for_everyone else answer.get("featureops", {}).get("audience")
 
 
 def _audiences(read: Read) -> list[str | bytes]:
@@ -60,15 +59,19 @@ class LastKnown:
             self._lock, self._answers = threading.Lock(), LRUCache(self._answers.maxsize, self._answers.getsizeof)
 
     def put(self, read: Read, answer: Mapping[str, Any], known: Known) -> None:
-        audiences, audience = _audiences(read), _audience(answer)
+        """An `audience` shares the value but perhaps not the reason, so the context keeps an entry of its own too."""
+        audiences, shared = _audiences(read), answer.get("featureops", {}).get("audience")
+        places = [own for own in audiences if own in (shared, audiences[-1])]
+        if _is_for_everyone(answer):
+            places = [EVERYONE]
         with self._lock:
-            for outdated in [*audiences, WITH_KEY] if audience == EVERYONE else audiences:
+            for outdated in [*audiences, WITH_KEY] if EVERYONE in places else audiences:
                 self._answers.pop((read.flag, outdated), None)
             if len(known.content) + ENTRY_BYTES <= self._answers.maxsize:
-                self._answers[read.flag, audience if audience and audience in audiences else audiences[-1]] = known
+                self._answers.update({(read.flag, place): known for place in places})
 
-    def get(self, read: Read) -> Known | None:
+    def get(self, read: Read, *, shared: bool = True) -> Known | None:
         """An answer for a wider audience is the newer one, so a trip also holds for users who have not seen it yet."""
-        audiences = _audiences(read)
+        audiences = _audiences(read)[0 if shared else -1 :]
         with self._lock:
             return next(filter(None, (self._answers.get((read.flag, audience)) for audience in audiences)), None)

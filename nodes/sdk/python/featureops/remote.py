@@ -135,7 +135,7 @@ class Remote:
 
     def reuse(self, read: Read, held: "Snapshot") -> Details | None:
         """A recent answer that a current node gave under these same rules."""
-        known = self._last_known.get(read)
+        known = self._last_known.get(read, shared=False)
         if not known or known.digest != held.digest or held.rules.is_expired(read.flag, held.age):
             return None
         stamp = known.stamp

@@ -123,8 +123,8 @@ class Rules:
         choices = [rule(scope | dict(zip(lists, case, strict=True))) for case in cases]
         if any(_variant(flag, chosen) != _variant(flag, choices[0][0]) for chosen, _ in choices):
             raise Inexact
-        splits = [(chosen, is_split) for chosen, is_split in choices if is_split and chosen is not None]
         # Guardrails tell a split's users by their reason, so that must be certain too while a node answers.
-        if 0 < len(splits) < len(choices) and not approximate:
+        if len({(chosen is None, is_split) for chosen, is_split in choices}) > 1 and not approximate:
             raise Inexact
-        return (splits or choices)[0]
+        # A possible exposure is reported, and the node decides.
+        return max(choices, key=lambda choice: choice[0] is not None and choice[1])
