@@ -1,0 +1,132 @@
+"""Runs the guides' code as written, except for the ports, and checks what they say of outages and failover."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import unittest
+from contextlib import suppress
+from pathlib import Path
+
+from local_cluster import wait_for
+
+from deployment import BINARY, ROOT, Deployment, Server, free_addresses
+
+
+def blocks(page: str, language: str) -> list[str]:
+    text = (ROOT / "docs/guides" / page).read_text()
+    return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
+
+
+class Guides(unittest.TestCase):
+    def setUp(self) -> None:
+        self.cluster = self.enterContext(Deployment())
+        self.variables = os.environ | {"PATH": f"{Path(BINARY).parent}:{os.environ['PATH']}"}
+
+    def shell(self, script: str) -> subprocess.Popen[str]:
+        """Starts the script. What it leaves running ends with the test."""
+        command = ["bash", "-euo", "pipefail", "-c", script + "\nexit"]
+        folder, pipe = self.cluster.folder, subprocess.PIPE
+        shell = subprocess.Popen(command, cwd=folder, env=self.variables, stdout=pipe, text=True, process_group=0)
+        self.cluster.enter_context(shell)
+        self.cluster.callback(self.end, shell.pid)
+        return shell
+
+    @staticmethod
+    def end(group: int) -> None:
+        with suppress(ProcessLookupError):
+            os.killpg(group, signal.SIGKILL)
+
+    def python(self, code: str) -> str:
+        paths = os.pathsep.join(map(os.path.abspath, sys.path))
+        variables, command = os.environ | {"PYTHONPATH": paths}, [sys.executable, "-Bc", code]
+        return subprocess.check_output(command, cwd=self.cluster.folder, env=variables, text=True, timeout=60)
+
+    def test_a_relay_starts_evaluates_and_tracks(self) -> None:
+        cluster = self.cluster
+        cluster.start()
+        cluster.run("flag create checkout")
+        cluster.run("experiment run checkout --metric purchase")
+        node, (address,) = cluster.nodes[0].url, free_addresses(1)
+        self.variables |= {"FEATUREOPS_SERVER": node, "FEATUREOPS_TOKEN": cluster.secrets["root"]}
+        self.variables["TOKEN"] = cluster.token("shop", "--role evaluate --role track --in production")
+        start, evaluate, track = (
+            block.replace("http://127.0.0.1:7400", node).replace("127.0.0.1:7410", address)
+            for block in blocks("relay.md", "sh")
+        )
+        self.shell(f"{start.rstrip()} --listen {address}")
+        wait_for("an answer", lambda: '"SPLIT"' in self.shell(f"({evaluate}) 2>/dev/null").communicate()[0])
+        for _ in range(2):
+            self.assertIn("duplicate", self.shell(f"({track}) 2>/dev/null").communicate()[0])
+
+        def purchases() -> list[float]:
+            arms = cluster.read("experiment status checkout-test")["arms"]
+            return [arm["metrics"][0]["total"] for arm in arms if "total" in arm["metrics"][0]]
+
+        wait_for("the purchase to count", lambda: purchases() == [1])
+        self.assertEqual(cluster.received("purchase"), 1)
+
+    def test_a_region_takes_over_from_its_non_voting_node(self) -> None:
+        cluster = self.cluster
+        cluster.start(2, promote=False)
+        home, distant = cluster.nodes
+        token = cluster.token("shop", "--role evaluate --role track --in production")
+        cluster.run("flag create checkout")
+        cluster.run("flag on checkout")
+        cluster.run("flag create risky")
+        cluster.run("flag on risky")
+        cluster.run("flag set risky --update --stale-after 5s")
+        relay = cluster.relay()
+        wait_for("the node to catch up", lambda: distant.call("/ofrep/v1/check", {}, token)[0] == 200)
+        cluster.run(f"--server {distant.url} token list")
+        home.kill()
+        for server in (relay, distant):
+            server.kill()
+            server.start()
+        relay.wait_until_ready()
+
+        def serves(server: Server, flag: str, value: bool) -> bool:
+            with suppress(OSError, AssertionError):
+                return server.evaluate(flag, "user-1", token)["value"] is value
+            return False
+
+        for server in (relay, distant):
+            wait_for("the flag", lambda own=server: serves(own, "checkout", True))
+        wait_for("the safe variant", lambda: serves(relay, "risky", False))
+        self.assertIs(relay.evaluate("checkout", "user-1", token)["metadata"]["featureopsStale"], True)
+        self.assertEqual(relay.report([{"metric": "purchase", "unit": "user-1"}], token)[0], 200)
+
+        backup = cluster.folder / "last.fobackup"
+        cluster.run(f"--server {distant.url} backup create {backup} --local --with-history --with-unit-key")
+        distant.kill()
+        cluster.run(f"restore {backup} --data {cluster.folder}/restored")
+        address, peer = free_addresses(2)
+        line = f"serve --data restored --listen {address} --peer-listen {peer}"
+        cluster.nodes = [Server(cluster, cluster.folder / "restored.log", f"http://{address}", line.split())]
+        cluster.nodes[0].wait_until_ready()
+        relay.kill()
+        relay = cluster.relay()
+        wait_for("the queued event", lambda: cluster.received("purchase") == 1)
+        cluster.run("flag off checkout")
+        wait_for("the change", lambda: serves(relay, "checkout", False))
+
+    def test_each_way_to_test_an_application(self) -> None:
+        address, peer = free_addresses(2)
+        self.variables |= {"FEATUREOPS_SERVER": f"http://{address}", "TMPDIR": str(self.cluster.folder)}
+        self.variables |= {"FEATUREOPS_LISTEN": address, "FEATUREOPS_PEER_LISTEN": peer}
+        export, serve = blocks("testing.md", "sh")
+        self.assertEqual(self.shell(f"exec 2>serve.log\n{serve}{export}").wait(60), 0)
+
+        imports = "from openfeature import api\nfrom openfeature.evaluation_context import EvaluationContext\n"
+        read = 'print(api.get_client().get_boolean_value("checkout", False, EvaluationContext("user-1")))\n'
+        providers = blocks("testing.md", "python")
+        self.assertEqual(len(providers), 3)
+        for provider in providers:
+            offline = provider.replace("127.0.0.1:1", free_addresses(1)[0])
+            self.assertEqual(self.python(f"{imports}{offline}{read}api.shutdown()"), "True\n", provider)
+
+        connect = f'import featureops\nprovider = featureops.FeatureOpsProvider("http://{address}")\n'
+        track = 'api.get_client().track("purchase", EvaluationContext("user-1"))\nassert provider.flush()'
+        self.assertEqual(self.python(f"{imports}{connect}api.set_provider_and_wait(provider)\n{read}{track}"), "True\n")
+        self.assertIn("purchase", self.shell("featureops event list").communicate()[0])

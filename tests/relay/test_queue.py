@@ -1,0 +1,109 @@
+"""What a relay queues in an outage keeps its caller's rights and its time, and nothing is lost unreported."""
+
+import time
+import unittest
+from datetime import datetime
+
+from local_cluster import wait_for
+
+from deployment import Deployment
+
+
+class Queue(unittest.TestCase):
+    def setUp(self) -> None:
+        self.cluster = self.enterContext(Deployment())
+        self.cluster.start()
+        self.service = self.cluster.token("service", "--role evaluate --role track --in production")
+
+    def test_queued_events_keep_their_rights_and_time_but_no_secret(self) -> None:
+        cluster = self.cluster
+        senders = {"page": cluster.token("page", "--role browser --in production"), "service": self.service}
+        cluster.run("history set --on")
+        cluster.run("metric set sale --kind proportion")
+        for flag in senders:
+            cluster.run(f"metric set crash-{flag} --kind proportion --direction lower")
+            cluster.run(f"flag create {flag}")
+            arms = "--arm off --arm on --established on --policy fixed --primary-metric sale"
+            cluster.run(f"experiment create {flag} --flag {flag} {arms} --guardrail crash-{flag}:per-user")
+            cluster.run(f"experiment start {flag}")
+        relay = cluster.relay()
+        users = [f"user-{number}" for number in range(150)]
+        crashed = {
+            flag: [user for user in users if relay.evaluate(flag, user, token)["value"] or user.endswith("0")]
+            for flag, token in senders.items()
+        }
+        wait_for("the exposures", lambda: all(cluster.received(f"(exposure) {flag}") >= len(users) for flag in senders))
+        cluster.stop_nodes()
+
+        first = time.time()
+        for flag, token in senders.items():
+            outcomes = [{"metric": f"crash-{flag}", "unit": user} for user in crashed[flag]]
+            # The second is a retry.
+            for _ in range(2):
+                self.assertEqual(relay.report(outcomes, token, batchId=f"one-batch-of-the-{flag}")[0], 200)
+        relay.kill()
+
+        files = [path for path in (cluster.folder / "relay").rglob("*") if path.is_file()]
+        stored = b"".join(path.read_bytes() for path in files)
+        self.assertIn(b"user-140", stored)
+        for name, secret in cluster.secrets.items():
+            self.assertNotIn(secret[-20:].encode(), stored + relay.log.read_bytes(), name)
+        self.assertEqual((cluster.folder / "relay").stat().st_mode & 0o077, 0)
+
+        # The time of delivery must differ visibly from the time of arrival.
+        time.sleep(2)
+        cluster.start_nodes()
+        relay.start()
+
+        def trips(flag: str) -> list[str]:
+            decisions = cluster.read(f"decision list --flag {flag}").get("decisions", [])
+            return [own["status"] for own in decisions if own["action"] == "TRIP"]
+
+        wait_for("a decision on both flags", lambda: all(map(trips, senders)))
+        self.assertEqual({flag: trips(flag) for flag in senders}, {"page": ["PROPOSED"], "service": ["APPLIED"]})
+        for flag in senders:
+            self.assertEqual(cluster.received(f"crash-{flag}"), len(crashed[flag]))
+        events = [own for own in cluster.read("event tail")["events"] if "crash" in own["name"]]
+        self.assertTrue(events)
+        for event in events:
+            happened, delivered = (datetime.fromisoformat(event[name]).timestamp() for name in ("eventTime", "time"))
+            self.assertTrue(first - 1 <= happened <= delivered - 1, (first, event))
+
+    def test_a_full_queue_refuses_events_and_counts_dropped_exposures(self) -> None:
+        cluster, limit = self.cluster, 65_536
+        cluster.run("flag create checkout")
+        cluster.run("experiment run checkout --metric purchase")
+        relay = cluster.relay("--queue-bytes", str(limit))
+        cluster.stop_nodes()
+        wait_for("the relay to notice", lambda: relay.metric("current") == 0)
+
+        acknowledged = 0
+        for size in (100, 1):
+            for _ in range(200):
+                status, text = relay.report([{"metric": "purchase", "unit": "buyer"}] * size, self.service)
+                if status != 200:
+                    break
+                acknowledged += size
+            self.assertIn(status, (429, 503), text)
+            self.assertRegex(text, "full")
+        self.assertGreater(acknowledged, 0)
+        self.assertEqual(relay.metric("refused_events_total"), 100 + 1)
+
+        users = 200
+        for number in range(users):
+            self.assertIn(relay.evaluate("checkout", f"user-{number}", self.service)["variant"], ("on", "off"))
+        wait_for("a reported drop", lambda: relay.metric("dropped_events_total") > 0)
+        self.assertLessEqual(relay.metric("queued_bytes"), limit)
+        self.assertRegex(relay.log.read_text(), "full")
+
+        cluster.start_nodes()
+        wait_for("the queue to empty", lambda: relay.metric("queued_bytes") == 0)
+        self.assertEqual(cluster.received("purchase"), acknowledged)
+
+        def accounted() -> float:
+            enrolled = int(cluster.read("experiment status checkout-test").get("exposedUnits", 0))
+            return enrolled + relay.metric("dropped_events_total")
+
+        wait_for("each exposure to be counted or reported", lambda: accounted() >= users)
+        self.assertEqual(accounted(), users)
+        self.assertEqual(relay.report([{"metric": "purchase", "unit": "buyer"}], self.service)[0], 200)
