@@ -84,6 +84,13 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     });
   }
 
+  test("asks a node about a split by an attribute below a list", async (t) => {
+    await node.cli("flag set by-org --type string --variant a=a --variant b=b --default a --rule always->split\ta=50%,b=50%\tby\torg.id");
+    const { client } = await connected(t, { inProcess: true });
+    const { value, reason } = await client.getStringDetails("by-org", "fallback", { targetingKey: "ada", org: ["acme"] });
+    assert.deepEqual([value, reason], ["a", "DEFAULT"]);
+  });
+
   test("reports exposures again that a node lost", async (t) => {
     const flag = await node.experiment("replay");
     // A bulk evaluation records no exposure, like a node that dies with a full queue.

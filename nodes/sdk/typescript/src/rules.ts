@@ -81,9 +81,9 @@ export class Rules {
     if (state === "DISABLED") return serve(undefined, "DISABLED");
     if (metadata.featureopsIncomplete) return undefined;
     if (!targeting) return defaultVariant ? serve(defaultVariant, "STATIC") : serve(undefined, "DEFAULT");
-    if (!limits || (!approximate && needsNode(limits, fields))) return undefined;
+    if (!limits) return undefined;
 
-    const results = this.choices(key, targeting, limits, fields).map(([chosen, isSplit]) => ({
+    const results = this.choices(key, targeting, limits, fields, approximate).map(([chosen, isSplit]) => ({
       variant: typeof chosen === "boolean" ? String(chosen) : (chosen ?? (defaultVariant || undefined)),
       reason: chosen === null ? "DEFAULT" : isSplit && limits.native ? "SPLIT" : "TARGETING_MATCH",
       needsContext: limits.needsNode || (limits.assigns && (isSplit || !limits.native)),
@@ -95,8 +95,10 @@ export class Rules {
   }
 
   /** The rule's choice for each combination of the lists that the user may be on, starting with none. Empty if it takes a node. */
-  private choices(flag: string, targeting: unknown, { fractional, lists = [] }: Limits, fields: Fields): ReturnType<Choice>[] {
+  private choices(flag: string, targeting: unknown, limits: Limits, fields: Fields, approximate: boolean): ReturnType<Choice>[] {
+    const { fractional, lists = [] } = limits;
     try {
+      if (!approximate && needsNode(limits, fields)) return [];
       if (!this.compiled.has(flag)) {
         this.compiled.set(flag, null);
         this.compiled.set(flag, compileChoice(targeting, { flag, version: fractional }));
