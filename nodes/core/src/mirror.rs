@@ -32,6 +32,9 @@ pub fn apply(core: &Core, update: RulesUpdate) {
     let rules = update.rules.map(Arc::new);
     if let Some(rules) = &rules {
         mirror.rules.store(Arc::clone(rules));
+        if let Some(environment) = &rules.environment {
+            core.access.relayed.get_or_init(|| environment.name.clone());
+        }
         let records = rules.callers.iter().filter_map(|caller| {
             let token = caller.token.as_ref()?;
             Some(TokenRecord {

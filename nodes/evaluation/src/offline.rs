@@ -87,8 +87,13 @@ pub fn evaluate_alone<'s>(
         let unlisted = with(0);
         let is_same =
             |own: Evaluation<'_>| (own.variant, own.assignment) == (unlisted.variant, unlisted.assignment);
-        if lists.len() > MAX_LISTS || !(1..1 << lists.len()).map(with).all(is_same) {
+        let others = || (1..1 << lists.len()).map(with);
+        if lists.len() > MAX_LISTS || !others().all(is_same) {
             return (evaluation, Need::Context);
+        }
+        // The value is certain, but guardrails tell a rollout's control side by its reason.
+        if others().any(|own| own.reason != unlisted.reason) {
+            return (unlisted, Need::Context);
         }
         evaluation = unlisted;
     }

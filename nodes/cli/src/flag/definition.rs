@@ -316,8 +316,8 @@ fn variant(text: &str, kind: Option<Type>) -> Result<(String, prost_types::Value
         (Some(Type::Boolean), _) => return Err(wrong("true or false")),
         (Some(Type::Number), Some(json)) if json.is_number() => json,
         (Some(Type::Number), _) => return Err(wrong("a number")),
-        (Some(Type::Object), Some(json)) if json.is_object() => json,
-        (Some(Type::Object), _) => return Err(wrong("a JSON object")),
+        (Some(Type::Object), Some(json)) if json.is_object() || json.is_array() => json,
+        (Some(Type::Object), _) => return Err(wrong("a JSON object or list")),
         (None, Some(json)) => json,
         (None, None) => serde_json::Value::String(value.to_owned()),
     };
@@ -463,7 +463,7 @@ mod tests {
             ("on", Some(Type::Boolean), "NAME=VALUE"),
             ("on=yes", Some(Type::Boolean), "true or false"),
             ("n=x", Some(Type::Number), "a number"),
-            ("o=[1]", Some(Type::Object), "a JSON object"),
+            ("o=1", Some(Type::Object), "a JSON object or list"),
         ] {
             assert!(variant(text, kind).unwrap_err().message.contains(part), "{text}");
         }

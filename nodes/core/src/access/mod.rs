@@ -95,6 +95,8 @@ pub struct Access {
     events: Rate,
     /// Rate limits for invalid tokens, by source address.
     wrong: Mutex<Peers>,
+    /// In a relay, the environment whose tokens it knows.
+    pub(crate) relayed: std::sync::OnceLock<String>,
 }
 
 impl Access {
@@ -115,6 +117,7 @@ impl Access {
             writes: Rate::per_second(limits.writes_per_second),
             events: Rate::per_second(limits.fact_requests_per_second),
             wrong: Mutex::new(Peers::default()),
+            relayed: std::sync::OnceLock::new(),
         }
     }
 
@@ -262,10 +265,10 @@ impl Access {
         {
             return refusal::too_many("too many invalid tokens from this address".to_owned(), wait);
         }
-        refusal::unauthenticated(
-            "TOKEN_UNKNOWN",
-            "unknown token: it is revoked, mistyped or from another cluster".to_owned(),
-        )
+        let at_relay =
+            self.relayed.get().map(|name| format!(", or it is not for {name}, which this relay serves"));
+        let message = "unknown token: it is revoked, mistyped or from another cluster".to_owned();
+        refusal::unauthenticated("TOKEN_UNKNOWN", message + &at_relay.unwrap_or_default())
     }
 
     /// When a token was last used on this node; 0: never.

@@ -566,7 +566,8 @@ mod tests {
         let inside =
             Health { cluster: 1, joins: Some("its address is taken".to_owned()), ..Health::default() };
         let remedies = |health: &Health| -> Vec<&str> {
-            let faults = log_findings(health, false).into_iter().filter(|finding| finding.fault.is_some());
+            let faults =
+                log::findings(health, false, true).into_iter().filter(|finding| finding.fault.is_some());
             faults.map(|finding| finding.remedy).collect()
         };
         for health in &outside {

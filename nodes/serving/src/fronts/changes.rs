@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_core::publish::publisher::Published;
+use featureops_core::publish::view::View;
 use featureops_core::replication::freshness;
+use featureops_evaluation::internal::stale_limit;
 use featureops_evaluation::{CompiledFlag, Snapshot};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -25,6 +27,25 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Clients keep STATIC results across a lost connection, so a new stream first reports the changes of this
 /// period.
 const RECENT_MS: i64 = 24 * 60 * 60 * 1_000;
+
+/// The time between two status messages that keeps a healthy client within these flags' limits of staleness.
+pub(crate) fn heartbeat<'s>(
+    snapshot: &'s Snapshot,
+    flags: impl IntoIterator<Item = &'s CompiledFlag>,
+) -> Duration {
+    let shortest_ms = flags.into_iter().filter_map(|flag| Some(stale_limit(snapshot, flag)?.after_ms)).min();
+    shortest_ms.map_or(HEARTBEAT, |ms| Duration::from_millis((ms.unsigned_abs() / 8).max(100)).min(HEARTBEAT))
+}
+
+/// `None` while the server is current. Otherwise the number of the client's flags that are past their limit of staleness.
+fn staleness(host: &Host, scope: &Scope, published: &Published) -> Option<usize> {
+    (!freshness::is_current(host, published.snapshot.log_time_ms())).then(|| {
+        let age_ms = View::new(host, published, "").state_age_ms();
+        let selection = scope.select(published);
+        let limits = selection.sorted().into_iter().filter_map(|flag| stale_limit(&published.snapshot, flag));
+        limits.filter(|limit| age_ms > limit.after_ms).count()
+    })
+}
 
 /// What happened to a flag, as clients see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,8 +75,8 @@ pub struct Follower {
     host: Arc<Host>,
     scope: Scope,
     revisions: watch::Receiver<u64>,
-    /// Whether the server was current when the client last heard of it.
-    is_current: bool,
+    /// The server's [`staleness`] when the client last heard of it.
+    pub(super) staleness: Option<usize>,
     /// The publication that the client last heard of.
     told: Arc<Published>,
     told_at: Option<Instant>,
@@ -67,8 +88,8 @@ impl Follower {
     pub fn new(host: Arc<Host>, scope: Scope) -> Self {
         let revisions = host.publisher.revisions();
         let told = Arc::clone(&host.publisher.load());
-        let is_current = freshness::is_current(&host, told.snapshot.log_time_ms());
-        Self { host, scope, revisions, is_current, told, told_at: None }
+        let staleness = staleness(&host, &scope, &told);
+        Self { host, scope, revisions, staleness, told, told_at: None }
     }
 
     /// The publication that the client last heard of.
@@ -83,13 +104,16 @@ impl Follower {
         &self.scope
     }
 
-    /// Recently changed flags, including archived ones, for which a reconnecting client may have stale
+    /// Recently changed flags, including archived ones, and those with a limit of staleness, for which a reconnecting client may have stale
     /// results.
     #[must_use]
     pub fn recent(&self) -> BTreeMap<String, Change> {
         let now_ms = self.told.snapshot.log_time_ms();
         let selection = self.scope.select(&self.told);
-        let recent = |flag: &&CompiledFlag| now_ms.saturating_sub(flag.update_ms()) <= RECENT_MS;
+        let recent = |flag: &&CompiledFlag| {
+            now_ms.saturating_sub(flag.update_ms()) <= RECENT_MS
+                || stale_limit(&self.told.snapshot, flag).is_some()
+        };
         let environments = selection.environments().iter();
         let nothing = Snapshot::empty();
         environments
@@ -106,6 +130,7 @@ impl Follower {
     /// Waits for all changes since the last call, at least a second after it. Cancel-safe.
     ///
     /// When the server turns stale or current, all flags change, because their metadata says which it is.
+    /// The same happens when a flag passes its limit of staleness.
     pub async fn next(&mut self) -> BTreeMap<String, Change> {
         if let Some(told_at) = self.told_at {
             tokio::time::sleep_until(told_at + PACE).await;
@@ -114,8 +139,8 @@ impl Follower {
             self.revisions.borrow_and_update();
             let now = Arc::clone(&self.host.publisher.load());
             let mut changes = between(&self.scope, &self.told, &now);
-            let is_current = freshness::is_current(&self.host, now.snapshot.log_time_ms());
-            if std::mem::replace(&mut self.is_current, is_current) != is_current {
+            let staleness = staleness(&self.host, &self.scope, &now);
+            if std::mem::replace(&mut self.staleness, staleness) != staleness {
                 for flag in self.scope.select(&now).sorted() {
                     changes.entry(flag.key().to_owned()).or_insert(Change::Update);
                 }
@@ -125,7 +150,8 @@ impl Follower {
                 self.told_at = Some(Instant::now());
                 return changes;
             }
-            if let Ok(Err(_)) = tokio::time::timeout(HEARTBEAT, self.revisions.changed()).await {
+            let pause = if staleness.is_some() { PACE } else { HEARTBEAT };
+            if let Ok(Err(_)) = tokio::time::timeout(pause, self.revisions.changed()).await {
                 // The publisher is gone: nothing changes any more.
                 std::future::pending::<()>().await;
             }

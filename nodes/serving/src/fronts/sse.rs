@@ -159,19 +159,26 @@ struct Refetch<'a> {
     last_modified: Option<i64>,
 }
 
-fn frame(version: &Version) -> Bytes {
+/// A client that comes back must also refetch if the server's staleness differs.
+fn id(follower: &Follower, version: &Version) -> String {
+    let stale = follower.staleness.map(|flags| format!("-stale-{flags}"));
+    version.etag.clone() + &stale.unwrap_or_default()
+}
+
+fn frame(follower: &Follower) -> Bytes {
+    let version = Version::of(follower.told(), follower.scope());
     let last_modified = Some(version.last_modified).filter(|time| *time > 0);
     let data = Refetch { r#type: "refetchEvaluation", etag: &version.etag, last_modified };
     let data = serde_json::to_string(&data).unwrap_or_default();
-    format!("id: {}\nevent: message\ndata: {data}\n\n", version.etag).into()
+    format!("id: {}\nevent: message\ndata: {data}\n\n", id(follower, &version)).into()
 }
 
 fn greeting(follower: &Follower, last: Option<String>) -> Bytes {
-    let version = Version::of(follower.told(), follower.scope());
+    let id = id(follower, &Version::of(follower.told(), follower.scope()));
     match last {
-        Some(last) if last != version.etag => frame(&version),
+        Some(last) if last != id => frame(follower),
         // The id alone, without data, is no event; the client keeps it for when it comes back.
-        _ => format!("id: {}\n\n", version.etag).into(),
+        _ => format!("id: {id}\n\n").into(),
     }
 }
 
@@ -198,7 +205,7 @@ async fn run(
         next = tokio::select! {
             () = sender.closed() => return,
             () = expiry(deadline) => return,
-            _ = follower.next() => frame(&Version::of(follower.told(), follower.scope())),
+            _ = follower.next() => frame(&follower),
             _ = heartbeats.tick(), if has_heartbeat => status(&host),
             () = tokio::time::sleep(KEEP_ALIVE) => Bytes::from_static(b": keep-alive\n\n"),
         };

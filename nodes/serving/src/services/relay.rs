@@ -29,6 +29,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::evaluation::{Evaluations, response};
 use super::tracking::{Tracking, default_environment};
+use crate::fronts::changes::heartbeat;
 use crate::host::Host;
 use crate::transport::slice::Walk;
 
@@ -123,6 +124,15 @@ impl Relays {
     }
 }
 
+/// Groups whose batches may be recorded at the same time. An outcome waits only briefly for its user's exposure.
+fn exposures_first(batches: Vec<RelayedBatch>) -> [Vec<RelayedBatch>; 3] {
+    let (without, with): (Vec<_>, Vec<_>) =
+        batches.into_iter().partition(|batch| batch.activity.iter().all(|own| own.outcomes.is_empty()));
+    let (outcomes, mixed) =
+        with.into_iter().partition(|batch| batch.activity.iter().all(|own| own.evaluations.is_empty()));
+    [without, mixed, outcomes]
+}
+
 async fn send_rules(
     host: &Arc<Host>,
     environment: String,
@@ -153,7 +163,11 @@ async fn send_rules(
             return Ok(());
         }
         let next = tokio::time::Instant::now() + PACE;
-        if tokio::time::timeout(HEARTBEAT, revisions.changed()).await.is_ok() {
+        let heartbeat = {
+            let snapshot = &host.publisher.load().snapshot;
+            heartbeat(snapshot, snapshot.flags(&environment)).min(HEARTBEAT)
+        };
+        if tokio::time::timeout(heartbeat, revisions.changed()).await.is_ok() {
             tokio::time::sleep_until(next).await;
         }
     }
@@ -222,14 +236,16 @@ impl RelayService for Relays {
             self.note(&environment, status, report.leaving).await?;
         }
         let mut total = ReportRelayResponse::default();
-        for answer in
-            join_all(report.batches.into_iter().map(|own| self.record(&environment, own, report.send_time)))
-                .await
-        {
-            let answer = answer?;
-            total.rejected_events += answer.rejected_events;
-            if total.problem.is_empty() {
-                total.problem = answer.problem;
+        for batches in exposures_first(report.batches) {
+            for answer in
+                join_all(batches.into_iter().map(|own| self.record(&environment, own, report.send_time)))
+                    .await
+            {
+                let answer = answer?;
+                total.rejected_events += answer.rejected_events;
+                if total.problem.is_empty() {
+                    total.problem = answer.problem;
+                }
             }
         }
         usage::relayed::add(&View::new(&self.0, &self.0.publisher.load(), &environment), &report.counts);

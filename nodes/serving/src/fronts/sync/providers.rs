@@ -1,4 +1,4 @@
-//! The sync stream of the featureops providers: a status every two seconds, and the rules only when they differ.
+//! The sync stream of the featureops providers: a status at least every two seconds, and the rules only when they differ.
 //!
 //! ```text
 //!   {"status":{"position":123,"current":true,"ageMs":210,"rules":"<digest>"}}
@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::document::{Lists, export};
 use crate::connectors::features;
-use crate::fronts::changes::HEARTBEAT;
+use crate::fronts::changes::heartbeat;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
@@ -35,6 +35,7 @@ pub struct Rules {
     document: String,
     context: Struct,
     digest: String,
+    heartbeat: Duration,
 }
 
 /// Adds `featureops`, which tells the providers how each flag hashes, when to ask a node, and when their rules are too old.
@@ -86,15 +87,16 @@ fn make(host: &Host, scope: &Scope) -> Rules {
     let faces =
         scope.select(&published).sorted().iter().fold(0_u64, |all, flag| all.rotate_left(1) ^ flag.face());
     let digest = xxh3_128_with_seed(&[document.as_bytes(), &context.encode_to_vec()].concat(), faces);
-    Rules { document, context, digest: format!("{digest:032x}") }
+    let heartbeat = heartbeat(&published.snapshot, scope.select(&published).sorted());
+    Rules { document, context, digest: format!("{digest:032x}"), heartbeat }
 }
 
-/// The messages that bring a provider with the rules of `digest` up to date.
+/// The messages that bring a provider with the rules of `digest` up to date, and the time until the next status.
 async fn update(
     host: &Arc<Host>,
     scope: &Scope,
     digest: &mut String,
-) -> Result<Vec<SyncFlagsResponse>, Status> {
+) -> Result<(Vec<SyncFlagsResponse>, Duration), Status> {
     let published = Arc::clone(&host.publisher.load());
     usage::synced(host, scope.select(&published).environments());
     let made = async {
@@ -114,7 +116,7 @@ async fn update(
             sync_context: Some(rules.context.clone()),
         });
     }
-    Ok(messages)
+    Ok((messages, rules.heartbeat))
 }
 
 /// Runs until the provider leaves. `digest` is that of the rules which it has.
@@ -127,14 +129,14 @@ pub async fn run(
     let mut revisions = host.publisher.revisions();
     loop {
         revisions.borrow_and_update();
-        let messages = update(host, scope, &mut digest).await?;
+        let (messages, heartbeat) = update(host, scope, &mut digest).await?;
         for message in messages {
             if sender.send(Ok(message)).await.is_err() {
                 return Ok(());
             }
         }
         let next = tokio::time::Instant::now() + PACE;
-        if tokio::time::timeout(HEARTBEAT, revisions.changed()).await.is_ok() {
+        if tokio::time::timeout(heartbeat, revisions.changed()).await.is_ok() {
             tokio::time::sleep_until(next).await;
         }
     }

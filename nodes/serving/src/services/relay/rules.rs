@@ -15,11 +15,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::connectors::features;
 use crate::host::Host;
 
-/// A token with only the rights that it has at a relay. The relay's own has none, but shows that tokens are needed.
+/// A token with only the rights that it has at a relay, where `view` reads only the metrics. The relay's own has none, but shows that tokens are needed.
 fn caller(record: &TokenRecord, environment: &str) -> Option<RelayCaller> {
     let grant = Grant::of(record).filter(|grant| grant.covers(environment))?;
-    let roles =
-        [Role::Evaluate, Role::Track, Role::Browser].into_iter().filter(|role| grant.roles().contains(role));
+    let roles = [Role::Evaluate, Role::Track, Role::Browser, Role::View]
+        .into_iter()
+        .filter(|role| grant.roles().contains(role));
     let token = Token {
         name: format!("tokens/{}", record.token),
         key_id: record.key_id.clone(),
