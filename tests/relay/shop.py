@@ -8,6 +8,7 @@ import sys
 import time
 import uuid
 from datetime import UTC, datetime
+from typing import Any
 
 import requests
 from openfeature import api
@@ -20,7 +21,7 @@ HEADERS = {"authorization": f"Bearer {os.environ['FEATUREOPS_TOKEN']}"}
 
 def track(event: str, user: str, value: str) -> None:
     outcome = {"metric": event, "unit": user, "value": float(value), "eventTime": datetime.now(UTC).isoformat()}
-    body = {"batchId": str(uuid.uuid4()), "outcomes": [outcome]}
+    body: dict[str, Any] = {"batchId": str(uuid.uuid4()), "outcomes": [outcome]}
     for _ in range(60):
         try:
             path = "/featureops.v1.TrackingService/ReportActivity"

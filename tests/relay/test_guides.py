@@ -91,8 +91,7 @@ class Guides(unittest.TestCase):
                 return server.evaluate(flag, "user-1", token)["value"] is value
             return False
 
-        for server in (relay, distant):
-            wait_for("the flag", lambda own=server: serves(own, "checkout", True))
+        wait_for("the flag", lambda: serves(relay, "checkout", True) and serves(distant, "checkout", True))
         wait_for("the safe variant", lambda: serves(relay, "risky", False))
         self.assertIs(relay.evaluate("checkout", "user-1", token)["metadata"]["featureopsStale"], True)
         self.assertEqual(relay.report([{"metric": "purchase", "unit": "user-1"}], token)[0], 200)
