@@ -1,26 +1,46 @@
-"""A flag and a context give one answer: on a node, and in Python, Node.js and Chromium, under both hash versions.
+"""A flag and a context give one answer: on a node, on a relay, and in Python, Node.js and Chromium through either.
 
-It needs the built TypeScript tests, so the check names this file after the others. FEATUREOPS_LONG=1 generates more.
+It runs under both hash versions. It needs the built TypeScript tests, so the check names this file after the others.
+FEATUREOPS_LONG=1 generates more.
 """
 
 import json
 import os
 import random
 import subprocess
+import tempfile
 from pathlib import Path
+from typing import Any
 
+import requests
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
 
 import generated
 from generated import Json
-from harness import NodeTest, eventually, free_port
+from harness import BINARY, ENVIRONMENT, NodeTest, eventually, free_port
 
 SIZE = 4 if os.environ.get("FEATUREOPS_LONG") else 1
 SCRIPT = Path(__file__).parents[3] / "target/sdk/typescript/answers.js"
 SITE_PORT = free_port()
 # By context and flag: the variant and the reason.
 Answers = list[dict[str, list[str | None]]]
+EXPERIMENTS = {
+    "even": "--policy fixed",
+    "accounts": "--policy fixed --randomize-by accountId",
+    "bandit": "--policy thompson",
+    "held": "--policy fixed --holdout held",
+    "shipped": "--policy fixed --holdout held",
+    "left": "--policy fixed --layer page --layer-share 40%",
+    "right": "--policy fixed --layer page --layer-share 40% --holdout held",
+    "stopped-by-trip": "--policy fixed",
+}
+ROLLOUTS = {
+    "growing": "--stages 40:1d,100",
+    "by-account": "--stages 50:1d,100 --by accountId",
+    "for-staff": "--stages 70:1d,100 --for 'in-segment(staff)'",
+    "launched": "--stages 50:1s,100:1s",
+}
 
 
 def read(client: OpenFeatureClient, flags: list[str], contexts: list[Json]) -> Answers:
@@ -32,48 +52,111 @@ def read(client: OpenFeatureClient, flags: list[str], contexts: list[Json]) -> A
     return [{flag: one(flag, fields) for flag in flags} for fields in contexts]
 
 
+def is_same_reason(path: str, own: str | None, of_node: str | None) -> bool:
+    """A provider may word a reason differently, except SPLIT: guardrails tell a split's users by it."""
+    return own == of_node if path.startswith("OFREP") else (own == "SPLIT") == (of_node == "SPLIT")
+
+
+def reads_any(flags: dict[str, Json], key: str, texts: tuple[str, ...]) -> bool:
+    """Whether the flag or one of its prerequisites has one of these texts in its definition."""
+    needed = (reads_any(flags, own["flag"], texts) for own in flags[key].get("prerequisites", []))
+    return any(text in str(flags[key]) for text in texts) or any(needed)
+
+
 class Agreement(NodeTest):
     options = f"--cors-origin http://127.0.0.1:{SITE_PORT}"
 
-    def define(self, version: int, rng: random.Random) -> tuple[dict[str, Json], list[str]]:
-        """Returns the flags with only rules, and the keys of the others."""
-        environment = f"v{version}"
-        self.cli(f"environment set {environment} --fractional {version}")
+    def set_flag(self, environment: str, key: str, flag: Json) -> None:
+        """Also gives `flag` the buckets that the node keeps for its sticky splits."""
+        named = flag | {"name": f"environments/{environment}/flags/{key}", "forClients": True}
+        stored = self.post("/featureops.v1.FlagService/SetFlag", {"flag": named})
+        for split, kept in zip(generated.sticky_splits(flag), generated.sticky_splits(stored), strict=True):
+            split["runs"] = kept["runs"]
+            for arm, variant in enumerate(split["variants"]):
+                buckets = sum(run["length"] for run in kept["runs"] if run.get("arm", 0) == arm)
+                self.assertEqual(buckets, variant["weightBasisPoints"], kept)
+
+    def define_rules(self, environment: str, rng: random.Random) -> dict[str, Json]:
         there = f"--environment {environment}"
         self.cli(f"{there} segment set adults --clause 'age >= 18'")
         self.cli(f"{there} segment set listed")
-        name = f"environments/{environment}"
-        self.post(
-            "/featureops.v1.SegmentService/UpdateSegmentUnits",
-            {"name": f"{name}/segments/listed", "add": generated.LISTED},
-        )
+        self.cli(f"""{there} segment set staff --clause 'country = "FR"'""")
+        for segment, keys in generated.LISTS.items():
+            name = f"environments/{environment}/segments/{segment}"
+            self.post("/featureops.v1.SegmentService/UpdateSegmentUnits", {"name": name, "add": keys})
         native: dict[str, Json] = {}
-        for number in range(16 * SIZE):
-            native[f"rules-{number}"] = generated.native_flag(rng, list(native))
+        for key in (f"rules-{number}" for number in range(20 * SIZE)):
+            flag = native[key] = generated.native_flag(rng, list(native))
+            self.set_flag(environment, key, flag)
+            # New weights scatter a sticky split's buckets.
+            for split in generated.sticky_splits(flag):
+                split["variants"] = generated.weighted(rng)
+                del split["runs"]
+            self.set_flag(environment, key, flag)
+        for key in rng.sample(list(native), 2 * SIZE):
+            self.cli(f"{there} trip {key} --reason test")
+            native[key]["trip"] = True
+        for feature in ("'ramp'", "'runs'", "'staff'", "'listed'", "'2.10.0'", "'2.10.0.5'", "'prerequisites'"):
+            self.assertIn(feature, str([flag for flag in native.values() if "trip" not in flag]))
+        return native
+
+    def define_others(self, environment: str, rng: random.Random) -> list[str]:
+        """Flags that have no reference but the node."""
+        there = f"--environment {environment}"
         others = {
             f"logic-{n}": generated.plain_flag(rng) | {"targeting": json.dumps(generated.logic(rng))}
             for n in range(8 * SIZE)
         }
-        experiments = {"even": "", "accounts": "--randomize-by accountId", "bandit": "--policy thompson"}
-        others |= {key: generated.plain_flag(rng) | {"defaultVariant": "a"} for key in experiments}
-        for key, flag in (native | others).items():
-            self.post(
-                "/featureops.v1.FlagService/SetFlag",
-                {"flag": flag | {"name": f"{name}/flags/{key}", "forClients": True}},
-            )
+        others |= {key: generated.plain_flag(rng) | {"defaultVariant": "a"} for key in EXPERIMENTS | ROLLOUTS}
+        for key, flag in others.items():
+            self.set_flag(environment, key, flag)
+        for key, options in ROLLOUTS.items():
+            self.cli(f"{there} rollout start {key} --variant b --by-time {options}")
         self.cli(f"{there} metric set orders --kind count")
-        for key, options in experiments.items():
-            policy = "" if key == "bandit" else "--policy fixed"
+        self.cli(f"{there} holdout set held --share {rng.randint(30, 50)}%")
+        self.cli(f"{there} layer set page")
+        for key, options in EXPERIMENTS.items():
             arms = "--arm a --arm b --established b --primary-metric orders"
-            self.cli(f"{there} experiment create {key} --flag {key} {arms} {policy} {options}")
+            self.cli(f"{there} experiment create {key} --flag {key} {arms} {options}")
             self.cli(f"{there} experiment start {key}")
-        return native, list(others)
+        self.cli(f"{there} experiment stop shipped --ship b")
+        self.cli(f"{there} trip stopped-by-trip --reason test")
+        eventually(lambda: self.cli(f"{there} rollout status launched")["state"], "COMPLETED")
+        return list(others)
+
+    def start_relay(self, environment: str, upstream: str) -> str:
+        token = self.cli(f"token create edge-{environment} --role relay --in {environment}")["secret"]
+        folder, address = self.enterContext(tempfile.TemporaryDirectory()), f"127.0.0.1:{free_port()}"
+        command = [BINARY, "relay", "--upstream", upstream, "--data", folder, "--listen", address]
+        variables = ENVIRONMENT | {"FEATUREOPS_TOKEN": token}
+        process = subprocess.Popen([*command, *self.options.split()], env=variables, stdout=subprocess.DEVNULL)
+        self.addCleanup(self.enterContext(process).kill)
+        self.expect_current(f"http://{address}", True)
+        return f"http://{address}"
+
+    def over_ofrep(self, url: str, environment: str, flags: list[str], contexts: list[Json], bulk: bool) -> Answers:
+        session = self.enterContext(requests.Session())
+        session.headers.update({"authorization": f"Bearer {self.token}", "flagd-selector": f"source={environment}"})
+
+        def ask(path: str, fields: Json) -> Any:
+            return session.post(f"{url}/ofrep/v1/evaluate/flags{path}", json={"context": fields}).json()
+
+        def answers(fields: Json) -> dict[str, list[str | None]]:
+            found = ask("", fields)["flags"] if bulk else [ask(f"/{flag}", fields) for flag in flags]
+            for own in found:
+                self.assertEqual(own.get("value"), own.get("variant"), own)
+            return {own["key"]: [own.get("variant"), own.get("reason", own.get("errorCode"))] for own in found}
+
+        return [answers(fields) for fields in contexts]
 
     def check(self, version: int) -> None:
         rng, environment = random.Random(version), f"v{version}"
-        native, others = self.define(version, rng)
-        flags, usual = [*native, *others], 15 * SIZE
+        self.cli(f"environment set {environment} --fractional {version}")
+        native = self.define_rules(environment, rng)
+        flags, usual = [*native, *self.define_others(environment, rng)], 15 * SIZE
         contexts = [generated.context(rng, number, awkward=number >= usual) for number in range(40 * SIZE)]
+        link = self.relay()
+        edge = self.start_relay(environment, link.url)
 
         def on_node(fields: Json) -> dict[str, str | None]:
             request = {"environment": environment, "context": fields, "noExposure": True}
@@ -84,33 +167,59 @@ class Agreement(NodeTest):
         for fields, served in zip(contexts, expected, strict=True):
             for key in native:
                 self.assertEqual(served[key], generated.expected(native, key, fields, version), (native[key], fields))
+        for key in EXPERIMENTS | ROLLOUTS:
+            variants = {"stopped-by-trip": {"a"}, "launched": {"b"}}.get(key, {"a", "b"})
+            self.assertEqual({served[key] for served in expected}, variants, key)
 
-        answers: dict[str, Answers] = {}
-        for in_process in (False, True):
-            client = self.connect(environment=environment, in_process=in_process)[1]
-            answers[f"Python, in process: {in_process}"] = read(client, flags, contexts)
+        # The relay comes first, while it has no answer cached and no user is enrolled.
+        # Python's requests are slow, so its single reads through the relay take only the first contexts.
+        few = contexts if SIZE > 1 else contexts[:10]
+        answers: dict[str, Answers] = {
+            "OFREP on the relay": self.over_ofrep(edge, environment, flags, few, bulk=False),
+            "OFREP in bulk on the relay": self.over_ofrep(edge, environment, flags, contexts, bulk=True),
+        }
+        on_the_node = self.over_ofrep(self.url, environment, flags, contexts, bulk=True)
+        urls = {"the node": self.url, "the relay": edge}
+        for place, url in urls.items():
+            for in_process in (False, True):
+                client = self.connect(url, environment=environment, in_process=in_process)[1]
+                answers[f"Python on {place}, in process: {in_process}"] = read(
+                    client, flags, few if url == edge else contexts
+                )
         browser = self.cli(f"token create site-{version} --role browser --client-flags --in {environment}")["secret"]
-        job = {"url": self.url, "token": self.token, "browser": browser, "environment": environment, "port": SITE_PORT}
+        job = {"urls": urls, "token": self.token, "browser": browser, "environment": environment, "port": SITE_PORT}
         job_text = json.dumps(job | {"flags": flags, "contexts": contexts})
         answers |= json.loads(subprocess.check_output(["node", SCRIPT], input=job_text, text=True))
-        self.assertEqual(len(answers), 5)
-        remote = answers["Python, in process: False"]
-        for path, found in answers.items():
-            for fields, served, own, other in zip(contexts, expected, found, remote, strict=True):
-                for key in flags:
-                    self.assertEqual(own[key][0], served[key], (path, key, fields))
-                    # Guardrails tell a split's users by this reason.
-                    self.assertEqual(own[key][1] == "SPLIT", other[key][1] == "SPLIT", (path, key, fields))
+        self.assertEqual(sorted(map(len, answers.values())), [len(few)] * 3 + [len(contexts)] * 9)
+        differences = {
+            (path, key): (own[key], other[key], fields)
+            for path, found in answers.items()
+            for fields, served, own, other in zip(contexts, expected, found, on_the_node, strict=False)
+            for key in flags
+            if own[key][0] != served[key] or not is_same_reason(path, own[key][1], other[key][1])
+        }
+        self.assertFalse(differences)
 
-        relay = self.relay()
-        client = self.connect(relay.url, environment=environment, in_process=True)[1]
-        relay.mode = "down"
-        needs_node = ("listed", "prerequisites", "'org.length', 'operator'")
-        local = [key for key, flag in native.items() if not any(text in str(flag) for text in needs_node)]
+        client = self.connect(link.url, environment=environment, in_process=True)[1]
+        link.mode = "down"
+        lists, everywhere = ("'listed'", "'staff'"), ["even", "accounts", "stopped-by-trip", "growing", "launched"]
+        needs_node = (*lists, "prerequisites", "'org.length', 'operator'", "2.10.0.5")
+        local = [key for key in native if not reads_any(native, key, needs_node)]
         self.assertGreater(len(local), 4)
-        for served, own in zip(expected, read(client, [*local, "even", "accounts"], contexts[:usual]), strict=False):
-            for key, (variant, reason) in own.items():
-                self.assertEqual((variant, reason in ("STALE", "ERROR")), (served[key], False), key)
+        for fields, served in zip(contexts[:usual], expected, strict=False):
+            has_four_parts = fields.get("version", "").count(".") == 3 and "rc" not in fields["version"]
+            exact = [key for key in local if not (has_four_parts and reads_any(native, key, ("'version'",)))]
+            for key, (variant, reason) in read(client, exact + everywhere, [fields])[0].items():
+                self.assertEqual((variant, reason in ("STALE", "ERROR")), (served[key], False), (key, fields))
+
+        # The relay has the node's evaluator, so only the lists are beyond it. These contexts are not in its cache.
+        self.expect_current(edge, False)
+        unlisted = [key for key in native if not reads_any(native, key, lists)]
+        new = [generated.context(rng, number, awkward=number % 2 == 0) for number in range(200, 200 + usual)]
+        for fields, own in zip(new, self.over_ofrep(edge, environment, flags, new, bulk=True), strict=True):
+            served = on_node(fields)
+            for key in [*unlisted, *(key for key in flags if key.startswith("logic")), *everywhere]:
+                self.assertEqual(own[key][0], served[key], (key, fields))
 
     def test_version_2(self) -> None:
         self.check(2)

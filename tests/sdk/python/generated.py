@@ -2,6 +2,8 @@
 
 import random
 import re
+import time
+from datetime import datetime
 from typing import Any
 
 import cbor2
@@ -14,7 +16,7 @@ USUAL: dict[str, list[Any]] = {
     "email": ["ada@shop.example", "émile@mail.example", "😀@shop.example"],
     "age": [0, 1, 17, 18, 18.5, -3],
     "beta": [True, False],
-    "version": ["1.9.0", "2.10.0", "2.10.0-rc.1", "v3", "2.2", "latest"],
+    "version": ["1.9.0", "2.10.0", "2.10.0-rc.1", "v3", "2.2", "latest", "2.9.9.9", "2.10.0.4", "2.10.0.12"],
     "tags": [["x"], ["y", 1], [], [True]],
     "accountId": [7, "7", "acme", "größe", 8.0, 123456789012],
 }
@@ -32,6 +34,7 @@ CONDITIONS: list[tuple[str, str, list[Any]]] = [
     ("beta", "EQUALS", [True]),
     ("beta", "NOT_EQUALS", [False]),
     ("version", "GREATER_OR_EQUAL", ["2.10.0"]),
+    ("version", "GREATER_OR_EQUAL", ["2.10.0.5"]),
     ("tags", "CONTAINS", [1]),
     ("tags", "CONTAINS", ["x"]),
     ("org.plan", "EQUALS", ["pro"]),
@@ -39,8 +42,19 @@ CONDITIONS: list[tuple[str, str, list[Any]]] = [
     ("constructor", "NOT_EXISTS", []),
     ("", "IN_SEGMENT", ["adults"]),
     ("", "NOT_IN_SEGMENT", ["listed"]),
+    ("", "IN_SEGMENT", ["staff"]),
 ]
-LISTED = [f"user-{number}" for number in range(0, 200, 3)]
+# The segment `staff` also has everyone from France.
+LISTS = {
+    "listed": [f"user-{number}" for number in range(0, 200, 3)],
+    "staff": [f"{prefix}{number}" for prefix in ("user-", "ü", "用户😀") for number in range(0, 200, 2)],
+}
+# Over, under way and not begun. The long one moves too slowly for a user to cross it during a test.
+RAMPS = [
+    ("2020-01-01", "2020-01-02", 700, 6_300),
+    ("2000-01-01", "2060-01-01", 0, 10_000),
+    ("2090-01-01", "2090-01-02", 3_100, 9_000),
+]
 LOGIC: list[Json] = [
     {"==": [{"var": "age"}, 18]},
     {"!=": [{"var": "country"}, "DE"]},
@@ -70,18 +84,33 @@ def context(rng: random.Random, number: int, *, awkward: bool) -> Json:
     return fields
 
 
+def weighted(rng: random.Random) -> list[Json]:
+    share = rng.randrange(1, 10_000) if rng.random() < 0.9 else rng.choice([0, 10_000])
+    weights = zip(rng.sample(VARIANTS, 2), [share, 10_000 - share], strict=True)
+    return [{"variant": variant, "weightBasisPoints": weight} for variant, weight in weights]
+
+
+def ramp(rng: random.Random) -> Json:
+    (start, end, at_start, at_end), (variant, otherwise) = rng.choice(RAMPS), rng.sample(VARIANTS, 2)
+    times = {"startTime": f"{start}T00:00:00Z", "endTime": f"{end}T00:00:00Z"}
+    return {"variant": variant, "otherwise": otherwise, "startBasisPoints": at_start, "endBasisPoints": at_end, **times}
+
+
+def sticky_splits(flag: Json) -> list[Json]:
+    return [rule["split"] for rule in flag.get("rules", []) if rule.get("split", {}).get("sticky")]
+
+
 def native_flag(rng: random.Random, earlier: list[str]) -> Json:
     def rule(number: int) -> Json:
         picked = rng.sample(CONDITIONS, rng.choice([0, 1, 1, 2]))
         conditions = [{"attribute": name, "operator": op, "values": values} for name, op, values in picked]
-        share = rng.randrange(10_001)
-        weights = zip(rng.sample(VARIANTS, 2), [share, 10_000 - share], strict=True)
         split = {
-            "variants": [{"variant": variant, "weightBasisPoints": weight} for variant, weight in weights],
+            "variants": weighted(rng),
             "attribute": rng.choice(["", "", "accountId", "org.length"]),
+            "sticky": rng.random() < 0.4,
         }
-        serve = {"split": split} if rng.random() < 0.6 else {"variant": rng.choice(VARIANTS)}
-        return {"id": f"r{number}", "conditions": conditions, **serve}
+        serves: list[Json] = [{"split": split}, {"ramp": ramp(rng)}, {"variant": rng.choice(VARIANTS)}]
+        return {"id": f"r{number}", "conditions": conditions, **rng.choices(serves, [3, 1, 2])[0]}
 
     flag = plain_flag(rng) | {"rules": [rule(number) for number in range(rng.randint(1, 5))]}
     if earlier and rng.random() < 0.3:
@@ -112,6 +141,10 @@ def look_up(path: str, fields: Json) -> Any:
     return seen
 
 
+def parts(version: str) -> list[int]:
+    return [*map(int, version.lstrip("v").split(".")), 0, 0, 0][:4]
+
+
 def holds(condition: Json, fields: Json) -> bool:
     seen = look_up(condition["attribute"], fields)
 
@@ -119,8 +152,9 @@ def holds(condition: Json, fields: Json) -> bool:
     if operator.startswith("NOT_"):
         return not holds(condition | {"operator": operator.removeprefix("NOT_")}, fields)
     match operator:
-        case "IN_SEGMENT" if values == ["listed"]:
-            return fields.get("targetingKey") in LISTED
+        case "IN_SEGMENT" if values[0] in LISTS:
+            is_listed = fields.get("targetingKey") in LISTS[values[0]]
+            return is_listed or (values == ["staff"] and fields.get("country") == "FR")
         case "IN_SEGMENT":
             return kind(fields.get("age")) is float and fields["age"] >= 18
         case "EXISTS":
@@ -133,39 +167,57 @@ def holds(condition: Json, fields: Json) -> bool:
             return isinstance(seen, str) and isinstance(values[0], str) and values[0] in seen
         case "STARTS_WITH" | "ENDS_WITH":
             return isinstance(seen, str) and getattr(seen, operator.replace("_", "").lower())(tuple(values))
-        case "GREATER_OR_EQUAL" if values == ["2.10.0"]:
-            is_version = isinstance(seen, str) and re.fullmatch(r"v?\d+(\.\d+){0,2}", seen)
-            return bool(is_version) and [*map(int, seen.lstrip("v").split(".")), 0, 0][:3] >= [2, 10, 0]
+        case "GREATER_OR_EQUAL" if isinstance(values[0], str):
+            is_version = isinstance(seen, str) and re.fullmatch(r"v?\d+(\.\d+){0,3}", seen)
+            return bool(is_version) and parts(seen) >= parts(values[0])
     return kind(seen) is float and (seen < values[0] if operator == "LESS" else seen >= values[0])
 
 
-def bucket(version: int, key: str, attribute: str, fields: Json) -> int | None:
+def bucket(version: int, key: str, attribute: str, fields: Json) -> float | None:
+    """The user's place from 0 to 10,000, with the fraction that a ramp needs."""
     unit = look_up(attribute or "targetingKey", fields)
     if kind(unit) is float and unit is not None and unit % 1 == 0 and abs(unit) < 2**53:
         unit = str(int(unit))
     if not isinstance(unit, str) or not 0 < len(unit.encode()) <= 1_024:
         return None
     data = (key + unit).encode() if version == 2 else cbor2.dumps(key + unit if attribute else [key, unit])
-    return mmh3.hash(data, signed=False) * 10_000 >> 32
+    return mmh3.hash(data, signed=False) * 10_000 / 2**32
+
+
+def ranges(rule: Json) -> list[tuple[str, float]]:
+    """The variants of a split or a ramp, in the order of their buckets, and how many each has."""
+    if "ramp" in rule:
+        own = rule["ramp"]
+        start, end = (datetime.fromisoformat(own[name]).timestamp() for name in ("startTime", "endTime"))
+        progress = min(max((time.time() - start) / (end - start), 0), 1)
+        share = own["startBasisPoints"] + progress * (own["endBasisPoints"] - own["startBasisPoints"])
+        return [(own["variant"], share), (own["otherwise"], 10_000 - share)]
+    variants = rule["split"]["variants"]
+    if runs := rule["split"].get("runs"):
+        return [(variants[run.get("arm", 0)]["variant"], run["length"]) for run in runs]
+    return [(own["variant"], own["weightBasisPoints"]) for own in variants]
 
 
 def expected(flags: dict[str, Json], key: str, fields: Json, version: int) -> str | None:
     flag = flags[key]
     default: str | None = flag.get("defaultVariant")
+    if flag.get("trip"):
+        return "a"
     if flag.get("disabled"):
         return "a" if flag["disabledServesSafe"] else None
     if fields.get("targetingKey") in flag.get("forced", {}):
         return "c"
     for needed in flag.get("prerequisites", []):
-        if (
-            flags[needed["flag"]].get("disabled")
-            or expected(flags, needed["flag"], fields, version) not in needed["variants"]
-        ):
+        is_off = flags[needed["flag"]].get("disabled") and not flags[needed["flag"]].get("trip")
+        if is_off or expected(flags, needed["flag"], fields, version) not in needed["variants"]:
             return default
     for rule in flag["rules"]:
         if all(holds(condition, fields) for condition in rule["conditions"]):
             if "variant" in rule:
                 return str(rule["variant"])
-            place, (first, second) = bucket(version, key, rule["split"]["attribute"], fields), rule["split"]["variants"]
-            return default if place is None else (first if place < first["weightBasisPoints"] else second)["variant"]
+            if (place := bucket(version, key, rule.get("split", {}).get("attribute", ""), fields)) is None:
+                return default
+            for variant, length in ranges(rule):
+                if (place := place - length) < 0:
+                    return variant
     return default
