@@ -27,7 +27,7 @@ QUICK_SEED, QUICK_FAULTS = 1, ["node-frozen", "node-cut-off", "disk-full", "clus
 class Run:
     def __init__(self, servers: Servers, clients: Clients, slack: float) -> None:
         self.servers, self.clients, self.slack = servers, clients, slack
-        self.failures = 0
+        self.failures, self.began = 0, time.monotonic()
 
     def fail(self, message: str) -> None:
         self.failures += 1
@@ -83,7 +83,7 @@ class Run:
         return max(started, datetime.fromisoformat(self.servers.read(f"flag get {flag}")["trip"]["time"]).timestamp())
 
     def play(self, plan: Round, rng: random.Random) -> None:
-        print(f"round {plan.number}: {plan}")
+        print(f"round {plan.number}, at {time.monotonic() - self.began:.0f} s: {plan}")
         chosen = self.servers.choose(plan.hits_leader)
         clients = reference.clients(chosen, bool(self.servers.relays))
         timeline = Timeline(plan, reference.states(plan.fault, chosen))
@@ -102,11 +102,12 @@ class Run:
             late = self.trip(timeline, plan.late, timeline.states) if is_up else None
             deadlines = [deadline for own in clients for deadline in promises.under_fault(timeline, own, late)]
             self.wait(deadlines)
+            # Long enough for each client to read every flag again, now that it knows of the fault.
+            end = time.time() + reference.READS_PER_CYCLE * self.clients.pause + 0.5
             if is_up and self.servers.relays:
                 report = self.servers.run(f"flag get {plan.late} --reach", attempts=10)
                 self.check_reach(report, plan.late, timeline.states, is_settled=True)
-            # Long enough for each client to read every flag again, now that it knows of the fault.
-            time.sleep(reference.READS_PER_CYCLE * self.clients.pause + 0.5)
+            time.sleep(max(0, end - time.time()))
             self.judge(deadlines)
             timeline.repair = time.time()
         self.judge([deadline for own in clients for deadline in promises.after_repair(timeline, own)])

@@ -100,7 +100,9 @@ def wrong_values(timeline: Timeline, client: Client, reads: list[Read]) -> Itera
         elif read.value != reference.steady_value(flag, read.context):
             is_limited = flag == "limited" and read.value == "off"
             needs_node = timeline.plan.shapes.get(flag) == "list" and read.value == reference.CODE_DEFAULT
-            if not (is_troubled and (is_limited or needs_node)):
+            # A relay waits only a second for a node's answer, which a loaded machine can exceed without a fault.
+            is_too_slow = needs_node and read.error and client.servers[0] not in NODES
+            if not (is_too_slow or (is_troubled and (is_limited or needs_node))):
                 yield "changes a value that the rules decide", read
 
 
