@@ -117,13 +117,15 @@ test("a segment from a file gets the flag once a second person approves", async 
   const file = join(cluster.nodes[0].folder, "testers.csv");
   writeFileSync(file, "\ufeffPlan;User ID\r\npro;1001\r\nfree;007\r\n");
   await author.go("new/segments");
-  await author.fill({ Key: "testers" });
+  await author.fill({ Key: "testers", "User keys": "ada\n grace \nada" });
   await author.field("Upload a CSV").setInputFiles(file);
   await until("the file", () => author.field("Users to add").inputValue());
   await author.press("Review changes");
   await author.see("2 users to add");
   await author.press("Save changes");
   await author.see("Segment saved");
+  await author.go("segments/testers");
+  assert.equal(await author.field("User keys").inputValue(), "ada\ngrace");
 
   await author.go("flags/countdown");
   await author.press("+ Add rule");
@@ -138,7 +140,7 @@ test("a segment from a file gets the flag once a second person approves", async 
 
   await approve("Testers and a tenth");
   await everyNodeServes("countdown", "1001", "on");
-  assert.equal((await evaluate("countdown", "007")).variant, "on");
+  assert.deepEqual(await usersWithOn("countdown", ["007", "ada", "grace"]), ["007", "ada", "grace"]);
   const on = await usersWithOn("countdown");
   assert(on.length > 35 && on.length < 90, `${on.length} of 600`);
 });
@@ -246,9 +248,13 @@ test("the kill switch needs no approval, and a stopped node shows", async () => 
   await admin.go("flags/countdown");
   await admin.confirm("Kill switch", { Reason: "Complaints" });
   await everyNodeServes("countdown", "1001", "off");
+  await admin.go("flags/countdown");
+  await admin.see("Applied by 3 of 3 nodes");
   await cluster.nodes[2].stop();
   await until("a degraded cluster", async () => {
     await admin.go("cluster");
     return admin.page.getByText("Degraded").count();
   });
+  await admin.go("flags/countdown");
+  await admin.see("Applied by 2 of 3 nodes");
 });

@@ -100,18 +100,11 @@ fn a_full_disk() {
         let refused = refuses(&client).await;
         assert!(refused.message().len() > 10, "{refused}");
         // It says what is wrong, and goes on answering from memory.
-        let begin = Instant::now();
-        let ready = loop {
-            let ready = http::get(site.port, "/readyz?verbose").await.unwrap();
-            if ready.status == 503 {
-                break ready;
-            }
-            assert!(begin.elapsed() < NOTICE_MAX, "still ready without a disk: {}", ready.body);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        };
-        assert!(ready.body.contains("disk") && !ready.body.contains("restore"), "{}", ready.body);
-        println!("refused with: {refused}\n{}", ready.body);
-        says_one_thing(&ready.body);
+        // No other node could serve its clients, so it stays ready.
+        let ready = reports_full_disk(&site, 200).await;
+        assert!(!ready.contains("restore"), "{ready}");
+        println!("refused with: {refused}\n{ready}");
+        says_one_thing(&ready);
         evaluates(&client).await;
         // A rehearsal does not promise what nobody can do now, and neither text takes back what the other says.
         for refused in [rehearse_flag(&client).await.unwrap_err(), write_flag(&client).await.unwrap_err()] {
@@ -142,12 +135,11 @@ fn a_full_disk() {
             site.start_unready().await.unwrap_or_else(|ended| panic!("a start without room: {ended}"));
         evaluates(&client).await;
         let refused = write_flag(&client).await.unwrap_err();
-        let said = http::get(site.port, "/readyz?verbose").await.unwrap();
-        assert!(said.status == 503 && said.body.contains("disk"), "{}", said.body);
+        let said = reports_full_disk(&site, 200).await;
         // Nothing is lost, so nobody is to be sent to the backups.
-        assert!(!said.body.contains("disk loss") && !said.body.contains("restore"), "{}", said.body);
-        println!("a start without room: {refused}\n{}", said.body);
-        says_one_thing(&said.body);
+        assert!(!said.contains("disk loss") && !said.contains("restore"), "{said}");
+        println!("a start without room: {refused}\n{said}");
+        says_one_thing(&said);
         mirror.fill_disk(false);
         writes_again(&client).await;
         assert!(node.runs(), "the process ended: {}", node.output());
@@ -186,10 +178,23 @@ fn a_member_without_its_port_for_the_others_does_not_start_on_a_full_disk_either
         // As it was it starts, and says what is wrong with its disk.
         held.into_iter().for_each(|(name, value)| site.set(name, value));
         let started = site.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        let ready = http::get(site.port, "/readyz?verbose").await.unwrap();
-        assert!(ready.status == 503 && ready.body.contains("disk"), "{}", ready.body);
+        // The other members are ahead of it, so it is not ready.
+        reports_full_disk(site, 503).await;
         started.kill();
     });
+}
+
+/// Waits until `/readyz` names the disk with this status, and returns the text.
+async fn reports_full_disk(site: &Site, status: u16) -> String {
+    let begin = Instant::now();
+    loop {
+        let ready = http::get(site.port, "/readyz?verbose").await.unwrap();
+        if ready.status == status && ready.body.contains("[-] disk: ") {
+            return ready.body;
+        }
+        assert!(begin.elapsed() < NOTICE_MAX, "{}: {}", ready.status, ready.body);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Waits for a write to be taken, as long as a node may take to open its disk again.
@@ -205,7 +210,7 @@ async fn becomes_ready(site: &Site) {
     let begin = Instant::now();
     loop {
         let ready = http::get(site.port, "/readyz?verbose").await.unwrap();
-        if ready.status == 200 {
+        if ready.status == 200 && !ready.body.contains("[-] disk") {
             return;
         }
         assert!(begin.elapsed() < Duration::from_secs(10), "not ready with room: {}", ready.body);
@@ -237,11 +242,7 @@ fn a_bound_on_the_length_of_files_is_a_full_disk() {
         println!("refused with: {refused}");
         evaluates(&client).await;
         // The node looks at its disk a moment later, opens it again, and meets the bound again.
-        let begin = Instant::now();
-        while http::get(site.port, "/readyz?verbose").await.unwrap().status != 503 {
-            assert!(begin.elapsed() < NOTICE_MAX, "ready with files that are full");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        reports_full_disk(&site, 200).await;
         assert!(node.runs(), "the process ended: {}", node.output());
         evaluates(&client).await;
         node.kill();

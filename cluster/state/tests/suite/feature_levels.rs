@@ -193,3 +193,16 @@ fn a_restored_state_keeps_what_was_counted_and_ends_what_acts() {
     at(&mut later.state, position + 3, rotate(1));
     assert_eq!(later.state.receipts_until(1), None);
 }
+
+#[test]
+fn a_relay_token_waits_for_the_level_that_knows_its_role() {
+    let mut driver = Driver::new();
+    driver.raise(6);
+    let token = v1::Token {
+        name: "tokens/edge".into(),
+        roles: vec![v1::token::Role::Relay.into()],
+        ..v1::Token::default()
+    };
+    let create = entry::Command::CreateToken(log::CreateToken { token: Some(token), ..Default::default() });
+    assert_eq!(driver.refused(create), "FEATURE_LEVEL_TOO_LOW");
+}

@@ -85,6 +85,8 @@ export class Bulk {
       },
       lost: (url, isSilent) => {
         if (isSilent) nodes.leave(url);
+        // The next attempt at the same node would take seconds to fail.
+        if (isSilent && nodes.urls.length === 1) status.answered(this, false);
         this.stream = undefined;
         this.refreshNext();
       },

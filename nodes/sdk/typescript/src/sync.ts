@@ -109,7 +109,12 @@ export class Sync {
         longest = LONGEST_STALE_MS;
         if (canFollow && !signal.aborted) {
           const start = performance.now();
-          await this.nodes.postTo(this.call(signal, true), url).catch((error) => error.status === 408 && this.nodes.leave(url));
+          await this.nodes.postTo(this.call(signal, true), url).catch((error) => {
+            if (error.status !== 408 || signal.aborted) return;
+            this.nodes.leave(url);
+            // The next attempt at the same node would take seconds to fail.
+            if (this.nodes.urls.length === 1) status.answered(this, false);
+          });
           if (performance.now() - start > LONGEST_STALE_MS) failures = 0;
         }
       } catch (error) {

@@ -16,6 +16,7 @@ mod autonomy;
 mod cleanup;
 mod connect;
 mod covariates;
+mod delivery;
 mod environments;
 mod events;
 mod fixture;

@@ -167,6 +167,9 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
         "ReportActivity" => json!({
             "environment": "test", "batchId": format!("{environment}-{id}-0123456789"), "outcomes": outcomes,
         }),
+        "ReportRelay" => json!({ "parent": "environments/test", "batches": [{ "activity": {
+            "batchId": format!("relay-{environment}-{id}-0123456789"), "outcomes": outcomes,
+        } }] }),
         other => panic!("{other} can carry nested values: add a valid request for it"),
     }
 }

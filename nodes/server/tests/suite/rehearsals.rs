@@ -16,7 +16,7 @@ use tonic_types::StatusExt as _;
 const READS: &[&str] = &[
     "Analyze", "Ask", "Assess", "Check", "Get", "List", "Tail", "Export", "Explain", "Evaluate", "Replay",
     "Verify", "Report", "Stream", "Test", "Watch", "Search", "Find", "Design", "Generate", "Query", "Hash",
-    "Flush", "Prepare",
+    "Flush", "Prepare", "Resolve",
 ];
 
 #[test]

@@ -77,6 +77,11 @@ pub(super) struct Answers {
 }
 
 impl Answers {
+    /// Lets the next request ask a node, because clients refetch as soon as the relay is current again.
+    pub(super) fn end_pause(&self) {
+        self.paused_until_ms.store(0, Ordering::Relaxed);
+    }
+
     fn get(&self, key: u128) -> Option<Arc<Entry>> {
         self.shards
             .get(key as usize % SHARDS)?

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::{self, idle};
 use featureops_core::mirror;
+use featureops_core::replication::freshness;
 use featureops_proto::v1::{RulesUpdate, WatchRulesRequest};
 use prost::Message as _;
 use tokio::time::Instant;
@@ -138,6 +139,9 @@ impl Follower {
         }
         loop {
             let (is_current, digest) = (update.current, update.digest);
+            if is_current && !freshness::status(&host).1 {
+                relay.answers.end_pause();
+            }
             if update.rules.is_some() {
                 let (folder, bytes, host) =
                     (Arc::clone(&relay.folder), update.encode_to_vec(), Arc::clone(&host));

@@ -108,6 +108,15 @@ const MAX_TRANSIT_MS: i64 = 2_000;
 
 /// Moves times from the sender's clock to the node's.
 pub(crate) fn correct_times(request: &mut ReportActivityRequest, now_ms: i64) {
+    correct_times_after_transit(request, now_ms, MAX_TRANSIT_MS);
+}
+
+/// The same for a request that may have been under way for up to `max_transit_ms`.
+pub(super) fn correct_times_after_transit(
+    request: &mut ReportActivityRequest,
+    now_ms: i64,
+    max_transit_ms: i64,
+) {
     let Some(skew_ms) = request.send_time.as_ref().map(|sent| now_ms.saturating_sub(unix_ms(sent))) else {
         return;
     };
@@ -120,7 +129,7 @@ pub(crate) fn correct_times(request: &mut ReportActivityRequest, now_ms: i64) {
         .filter_map(|outcome| outcome.event_time.as_mut())
         .for_each(|time| shift(time, skew_ms));
     // A small difference may be time in transit. Adding it could move an exposure past an outcome from a faster request.
-    if !(0..=MAX_TRANSIT_MS).contains(&skew_ms) {
+    if !(0..=max_transit_ms).contains(&skew_ms) {
         request
             .evaluations
             .iter_mut()

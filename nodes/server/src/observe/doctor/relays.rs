@@ -29,7 +29,9 @@ pub(super) fn finding(host: &Host) -> Option<Finding> {
         _ => None,
     });
     let detail = match problems.take(NAMED).collect::<Vec<_>>().join("; ") {
-        none if none.is_empty() => format!("{} reporting", all.len()),
+        none if none.is_empty() => {
+            format!("{} reported within the last {} minutes", all.len(), SILENT_MS / 60_000)
+        }
         problems => format!("warning: {problems}"),
     };
     (!all.is_empty()).then(|| Finding::new("relays", false, None, detail, ""))
