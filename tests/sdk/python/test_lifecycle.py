@@ -1,6 +1,7 @@
 """Forked workers, and providers that are shut down and set again."""
 
 import multiprocessing
+import signal
 import socket
 import subprocess
 import sys
@@ -50,6 +51,12 @@ class Lifecycle(NodeTest):
         self.cli(f"trip {flag} --reason test")
         eventually(lambda: {tuple(get(user)) for user in served}, {("READY", "a")})
         server.terminate()
+        try:
+            server.wait(10)
+        except subprocess.TimeoutExpired:
+            # A worker that was just forked misses gunicorn's signal. One that hangs at exit ignores this one too.
+            for child in Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split():
+                os.kill(int(child), signal.SIGTERM)
         self.assertEqual(server.wait(DEADLINE_SECONDS), 0)
         self.assertGreater(len(workers), 4)
         self.assertEqual([line for line in log.read_text().splitlines() if "[INFO]" not in line], [])

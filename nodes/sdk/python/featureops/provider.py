@@ -123,7 +123,11 @@ class FeatureOpsProvider(AbstractProvider):
         self._sync: Sync | None = None
         self._in_process: InProcess | None = None
         if in_process or rules_file:
-            self._sync = self._new_sync(rules_file, environment)
+            try:
+                self._sync = self._new_sync(rules_file, environment)
+            except ModuleNotFoundError as error:
+                message = f"in_process and rules_file need the extra 'in-process'; install featureops with it ({error})"
+                raise ModuleNotFoundError(message, name=error.name) from error
         elif not local:
             # Without the extra, an outage has only the last known values.
             with suppress(ImportError):
