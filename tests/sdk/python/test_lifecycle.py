@@ -1,6 +1,7 @@
 """Forked workers, and providers that are shut down and set again."""
 
 import multiprocessing
+import os
 import signal
 import socket
 import subprocess
