@@ -626,6 +626,8 @@ mod tests {
             let is_read = is_read && !path.contains(".TokenService/");
             // A load's searches count with its events, and a check of the history repairs it.
             let is_read = is_read && !path.contains(".LoadService/") && method != "CheckHistory";
+            // A relay limits each of its callers itself, and its queue must empty quickly after an outage.
+            let is_read = is_read || path.contains(".RelayService/");
             assert_eq!(of(&path).unwrap().kind() == Kind::Read, is_read, "{path}");
         }
     }
