@@ -14,6 +14,8 @@ const LIMIT_WEIGHT: f64 = 1_000.0;
 const NARROW_BIN: f64 = 1.3;
 /// Control is sparse below this many events per period.
 const SPARSE_EVENTS: f64 = 5.0;
+/// A group's failures are taken for distinct users' up to this many, plus this multiple of the average group's.
+const GROUP_FAILURES: (f64, f64) = (3.0, 1.5);
 /// Periods over which a quantile's recent harm is checked against its bins.
 const RECENT_PERIODS: i64 = 5;
 
@@ -60,10 +62,12 @@ fn total(groups: impl Iterator<Item = [f64; 2]>) -> [f64; 2] {
 
 /// Counts each user's failures once, going back in time. Their other failures are left out of the events too.
 ///
-/// Only groups of users are known. The more groups have failed, the more users it takes to reach a new one.
+/// Only groups of users are known. The more groups have failed, the more users it takes to reach a new one, though never more
+/// than there were failures. Of a group that fails far more often than the others, as with a bot, only the first failures count.
 #[derive(Default)]
 pub struct Distinct {
-    has_failed: Vec<bool>,
+    /// By group: the failures that may be of distinct users.
+    failures: Vec<f64>,
     failed_groups: usize,
     /// Failures that have not counted.
     repeats: f64,
@@ -71,13 +75,15 @@ pub struct Distinct {
 
 impl Distinct {
     pub fn count(&mut self, rule: &GuardRule, cell: &Cell) -> [f64; 2] {
-        let Self { has_failed, failed_groups, repeats } = self;
-        has_failed.resize(has_failed.len().max(cell.clusters.len()), false);
-        let all = has_failed.len() as f64;
-        total(groups(rule, cell).zip(has_failed).map(|([n, failures], has_failed)| {
-            let mut users = 0.0;
-            *repeats += failures;
-            if failures > 1e-9 && !std::mem::replace(has_failed, true) {
+        let Self { failures: by_group, failed_groups, repeats } = self;
+        by_group.resize(by_group.len().max(cell.clusters.len()), 0.0);
+        let all = by_group.len() as f64;
+        let most = GROUP_FAILURES.0 + GROUP_FAILURES.1 * by_group.iter().sum::<f64>() / all;
+        total(groups(rule, cell).zip(by_group).map(|([n, failures], earlier)| {
+            let (mut users, is_first) = (0.0, failures > 1e-9 && *earlier <= 0.0);
+            let counted = if failures > 1e-9 { failures.min(most - *earlier).max(0.0) } else { 0.0 };
+            (*earlier, *repeats) = (*earlier + counted, *repeats + counted);
+            if is_first {
                 users = (all / (all - *failed_groups as f64)).min(repeats.max(1.0));
                 *failed_groups += 1;
             }

@@ -41,6 +41,9 @@ const RAISED_FAILURES: f64 = 6.0;
 const RAISED: ((f64, f64), (f64, f64)) = ((0.7, 2.0), (1.0, 2.4));
 /// The share by which a mean must be raised.
 const RAISED_MEAN: f64 = 0.5;
+/// Events without squares give only the variance across users, which more events of the same users never lower. From this
+/// many events on, one event's standard deviation is taken to be at most this many times the mean.
+const MANY_EVENTS: (f64, f64) = (20_000.0, 10.0);
 /// The search for the events that passing takes ends at this multiple.
 const MAX_GROWTH: f64 = 1e4;
 
@@ -193,8 +196,15 @@ pub fn check(
         None => {
             let (usual, value) =
                 (control.mean, if treated.weight > 0.0 { treated.mean } else { control.mean });
+            let variance = |side: &Summary| match is_latest
+                && side.cell.squares <= 0.0
+                && side.events >= MANY_EVENTS.0
+            {
+                true => side.variance.min((MANY_EVENTS.1 * side.mean).powi(2)),
+                false => side.variance,
+            };
             let (variances, sign, far) = (
-                [control.variance, treated.variance],
+                [&control, &treated].map(variance),
                 sign(rule),
                 worse_by(rule, usual, CLUSTERED_FACTOR).max(0.0),
             );

@@ -5,6 +5,7 @@
 //! rolls back: it keeps the rollout at its stage, or steps it back.
 
 mod day;
+mod mix;
 mod reference;
 mod series;
 mod tally;
@@ -249,6 +250,21 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    /// Leaves a mean without user ids to the gate and the totals while the variant's users explain its difference from control.
+    fn excuse_user_mix(&self, inputs: &mut GuardInputs) {
+        let is_plain_mean =
+            |own: &&Series| own.of_audience && is_mean(&own.rule) && quantile_of(&own.rule).is_none();
+        for audience in self.series.iter().filter(is_plain_mean) {
+            let usual =
+                Tally::load(self.record.series.get(&audience.key()).and_then(|own| own.usual.as_ref()));
+            for series in inputs.series.iter_mut().filter(|own| {
+                own.evidence() == GuardEvidence::Split && own.rule.as_ref() == Some(&audience.rule)
+            }) {
+                series.gross_only |= mix::explains(series, &usual, self.frame.stage);
+            }
+        }
+    }
+
     fn scope(&self, inputs: &GuardInputs, checks: &[(&Series, TotalsCheck)]) -> GuardScope {
         let mut scope = GuardScope { services: self.record.services.clone(), ..GuardScope::default() };
         let is_judged = |(series, check): &(&Series, TotalsCheck)| {
@@ -318,6 +334,7 @@ impl<'a> Comparison<'a> {
         };
         inputs.totals_checks.sort_by_key(|own| (std::cmp::Reverse(urgency(own)), own.of_audience));
         self.attribute_limits(inputs);
+        self.excuse_user_mix(inputs);
         (self.has_news || self.frame.settled - until >= STORED_PERIODS).then_some(self.record)
     }
 }

@@ -26,6 +26,8 @@ const SPANS: [i64; 8] = [3, 5, 8, 12, 20, 30, 45, HOUR];
 const Z: (f64, f64) = (2.0, 4.0);
 /// A baseline grows after the start until it has this many periods and events, or this many for a rate or a quantile.
 const FULL: (u32, f64, f64) = (10, 500.0, 2_000.0);
+/// A rate is as precise as its failures are many, so a route's baseline also grows until it has this many, or this many events.
+const FULL_ROUTE: (f64, f64) = (30.0, 20_000.0);
 /// The preceding hour needs this many periods with events.
 const MIN_PAST_PERIODS: u32 = 5;
 const USUAL: Allowance = Allowance { factors: (1.0, 1.0), slack: 0.0 };
@@ -98,7 +100,14 @@ impl Series {
         let new = || self.unharmed.range(first..).take_while(|(period, _)| **period <= last);
         let needed =
             if quantile_of(&self.rule).is_some() || !super::is_mean(&self.rule) { FULL.2 } else { FULL.1 };
-        let is_full = |usual: &Tally| usual.periods >= FULL.0 && usual.events >= needed;
+        let is_route_rate = !self.rule.route.is_empty() && !super::is_mean(&self.rule);
+        let lacks_failures = |usual: &Tally| {
+            usual.events * failure_rate(&self.rule, usual.mean()) < FULL_ROUTE.0
+                && usual.events < FULL_ROUTE.1
+        };
+        let is_full = |usual: &Tally| {
+            usual.periods >= FULL.0 && usual.events >= needed && !(is_route_rate && lacks_failures(usual))
+        };
         let all = (!is_full(&usual)).then(|| Tally::pooled(new().map(|(_, own)| own).chain([&usual])));
         let all = all.and_then(|all| Reference::new(&self.rule, all, 1.0, PRECEDING_HOUR));
         for (&period, own) in new() {

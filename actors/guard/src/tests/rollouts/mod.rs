@@ -24,7 +24,7 @@ fn seeds(quick: u64, full: u64) -> Range<u64> {
         let (first, end) = text.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let first = featureops_testkit::count(10_008, 40_000);
+    let first = featureops_testkit::count(10_008, 70_002);
     chosen.unwrap_or(first..first + featureops_testkit::count(quick, full))
 }
 
@@ -178,6 +178,15 @@ fn a_share_that_changes_during_an_outage_does_not_convict_the_variant() {
     for seed in [20_264, 20_897, 21_200, 30_299, 30_983] {
         let outcome = roll_out(Case::harmless(seed), 300);
         assert_ne!(outcome.end, End::LostTraffic, "{seed}: {outcome:?}");
+    }
+}
+
+/// Two variants that were given a slow account, a route whose baseline was low by chance, and a mean of events that lack squares.
+#[test]
+fn chance_in_the_users_or_the_baseline_does_not_stop_a_harmless_rollout() {
+    for seed in [40_472, 40_895, 40_178, 40_766] {
+        let outcome = roll_out(Case::harmless(seed), 600);
+        assert_eq!(outcome.end, End::Completed, "{seed}: {outcome:?}");
     }
 }
 
