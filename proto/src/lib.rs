@@ -52,6 +52,12 @@ pub const ALARM_POLICY: &str = "alarm/1";
 /// Starts the producer name of a load, whose events the history tells from live ones.
 #[doc(hidden)]
 pub const LOAD_PRODUCER_PREFIX: &str = "event-load-";
+/// The producer of a replacing load's rows starts with this, the load's id and a hyphen.
+#[doc(hidden)]
+pub const REPLACING_PRODUCER_PREFIX: &str = "event-load-replace-";
+/// The ids of replacing loads. The history's files hold them in the place of a phase, which is never that high.
+#[doc(hidden)]
+pub const REPLACING_LOAD_IDS: std::ops::Range<u32> = 1 << 16..1 << 31;
 
 /// The last arm of a contextual bandit. It is not a variant: a model picks one for each of its users.
 pub const PERSONALIZED_ARM: &str = "personalized";

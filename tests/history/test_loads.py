@@ -115,9 +115,10 @@ class Generated(LoadTest):
             for _ in range(7):
                 first = rng.randrange(len(rows))
                 part = rows[first : first + rng.randrange(1, 600)]
-                # A repeat may differ from the first version, which stays.
-                part += [(*row[:4], 1.25) for row in rng.sample(part, len(part) // 10)]
+                # A row that was sent before may differ from its first version, which stays.
                 before = set(seen)
+                part = [(*row[:4], 1.25) if (row[0], row[2]) in before and rng.random() < 0.3 else row for row in part]
+                part += rng.sample(part, len(part) // 10)
                 for row in part:
                     seen.setdefault((row[0], row[2]), row)
                 self.assertEqual(self.send(rng, part, before), len(seen) - len(before), seed)

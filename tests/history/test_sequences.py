@@ -242,7 +242,7 @@ class Folder(Sequences, unittest.TestCase):
     store = Folders
 
 
-class S3(Sequences, unittest.TestCase):
+class Seaweed(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         import boto3
@@ -269,6 +269,8 @@ class S3(Sequences, unittest.TestCase):
     def store(self, stack):
         return Bucket(stack, self.client)
 
+
+class S3(Sequences, Seaweed):
     def test_a_bucket_that_cannot_be_written_is_refused(self):
         with ExitStack() as stack:
             node = Node(stack, *self.store(stack).options)

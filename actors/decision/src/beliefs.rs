@@ -1,4 +1,4 @@
-//! What a bandit believes about the primary metric, from the ledger.
+//! What a bandit believes about the primary metric, from the ledger or, for replacing loads, from the history's sums.
 //!
 //! - If recent cohorts clearly prefer another arm than earlier ones, the earlier ones count less; see `drift.rs`.
 //! - No arm's variance is below the pooled one. An arm that has missed the rare large values looks both bad and certain.
@@ -127,6 +127,7 @@ pub(crate) fn beliefs(
     estimator: Estimator,
 ) -> Result<Option<Beliefs>, InputError> {
     let metric = metric_of(inputs, v1::Role::Primary)?;
+    let inputs = &*crate::loads::source_of(inputs, metric);
     let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
     let unbiased = timing::unbiased_cohorts(inputs);
     let all = (estimator.cohorts)(unbiased.as_deref().unwrap_or(inputs), metric, Scope::Learner)?;

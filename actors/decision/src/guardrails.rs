@@ -67,7 +67,9 @@ pub(crate) fn judge(inputs: &v1::DecisionInputs, estimator: Estimator) -> Result
     let planned = planned_for_pair(inputs.planned_units, arms);
     let mut judgements = Vec::new();
     for metric in guardrails() {
-        let Some(adjusted) = estimator.means(inputs, metric)? else { continue };
+        let Some(adjusted) = estimator.means(&crate::loads::source_of(inputs, metric), metric)? else {
+            continue;
+        };
         let limit_basis_points =
             if metric.limit_basis_points == 0 { LIMIT_BASIS_POINTS } else { metric.limit_basis_points };
         let units_min = if metric.minimum_units == 0 { UNITS_MIN } else { metric.minimum_units };

@@ -238,6 +238,7 @@ pub(crate) fn in_ledger(
     let judgements = judge(inputs, guardrails.estimator)?;
     let mut found = Vec::new();
     for metric in metrics() {
+        let inputs = &*crate::loads::source_of(inputs, metric);
         let guardrail = Guardrail { inputs, metric, ln_threshold: libm::log(comparisons as f64 / ALPHA) };
         let own = judgements.iter().filter(|judged| judged.metric == metric.metric);
         found.extend(own.clone().filter_map(|judged| guardrail.of_means(judged)));

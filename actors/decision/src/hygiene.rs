@@ -37,6 +37,9 @@ use crate::rules::Rules;
 use crate::{quality, sums};
 
 const MINUTE_MS: i64 = 60_000;
+/// A few reads are always under way at a stop. More than this many and this share of the users are reported.
+const AFTER_STOP_MIN: f64 = 5.0;
+const AFTER_STOP_SHARE_MAX: f64 = 0.005;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
 const DAY_MS: i64 = 24 * HOUR_MS;
 /// Events that count nowhere beyond this share are told of.
@@ -117,6 +120,14 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
              send exposures before metric events"
         );
         say("waiting_full", false, text);
+    }
+    let after_stop = evidence.verdicts.get("AFTER_STOP").copied().unwrap_or(0);
+    if after_stop as f64 > AFTER_STOP_SHARE_MAX * evidence.inputs.exposed_units as f64 + AFTER_STOP_MIN {
+        let text = format!(
+            "{after_stop} reads of the flag from before the stop arrived after it, and their users are missing from the result. \
+             If they came from one region or service, the result does not speak for its users"
+        );
+        say("after_stop", false, text);
     }
     let Edits { arms, audience } = evidence.edits;
     if arms > 0 {

@@ -30,6 +30,7 @@ mod guardrails;
 mod harms;
 pub mod hygiene;
 mod inputs;
+mod loads;
 pub mod matrix;
 mod means;
 pub mod moments;
@@ -66,6 +67,7 @@ pub mod internal {
         pub use crate::inputs::{is_balanced, is_fresh, is_from_history};
         pub use crate::policies::promotion::next_for as next_promotion_step;
         pub use crate::result::findings::{Context, missed_events};
+        pub use crate::result::past::piled_text;
         pub use crate::result::text::{harm_text, percent};
         pub use crate::result::users::{has_planned_size, tuned_users};
         pub use crate::result::{Judgement, exploratory, table};
@@ -77,6 +79,7 @@ pub mod internal {
     pub use crate::analysis::fieller::Fieller;
     pub use crate::hygiene::is_crossing_a_fault;
     pub use crate::inputs::RULES_VERSION;
+    pub use crate::loads::as_ledger;
     pub use crate::retired::verdict::assess_as_first_engine;
     pub use crate::skew::skewed_segment;
 }

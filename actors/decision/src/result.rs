@@ -11,6 +11,7 @@
 pub(crate) mod breaches;
 pub(crate) mod findings;
 pub(crate) mod margin;
+pub(crate) mod past;
 mod ruling;
 mod scorecard;
 pub(crate) mod table;

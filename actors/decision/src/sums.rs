@@ -32,6 +32,8 @@ pub(crate) fn of_result(inputs: &v1::DecisionInputs) -> Result<Vec<MetricSums>, 
             let mut stored = history.iter().flat_map(|own| &own.metrics);
             let own = stored.find(|own| own.metric.as_ref().is_some_and(|own| own.metric == metric.metric));
             own.cloned().unwrap_or_else(|| missing("it has not been computed yet"))
+        } else if metric.replaced {
+            missing("replacing loads bring its events, and the event history does not cover this phase")
         } else if let Some(input) = inputs.metrics.iter().find(|input| input.metric == metric.metric) {
             return of_ledger(inputs, input, metric);
         } else {

@@ -33,6 +33,16 @@ pub fn new_share(definition: &Experiment, weights: &[u32]) -> u32 {
         .sum()
 }
 
+/// Whether another system assigned the experiment's users.
+pub(crate) fn is_external(record: &ExperimentRecord) -> bool {
+    record.definition.as_ref().is_some_and(|own| own.external.is_some())
+}
+
+/// When that system stopped serving the variants.
+pub(crate) fn external_end_ms(record: &ExperimentRecord) -> Option<i64> {
+    record.definition.as_ref()?.external.as_ref()?.end_time.as_ref().map(featureops_proto::unix_ms)
+}
+
 /// When the experiment stopped enrolling users.
 pub fn enrollment_close_ms(record: &ExperimentRecord) -> Option<i64> {
     record.definition.as_ref()?.enrollment_close_time.as_ref().map(featureops_proto::unix_ms)
@@ -80,7 +90,7 @@ impl State {
     #[must_use]
     pub fn running_experiments(&self) -> Vec<Owned> {
         self.unarchived_experiments()
-            .filter(|record| record.state() == Phase::Running)
+            .filter(|record| record.state() == Phase::Running && !is_external(record))
             .map(|record| {
                 let (node, epoch) = record.owner.as_ref().map_or((0, 0), |owner| (owner.node, owner.epoch));
                 Owned { experiment: record.number, node, epoch }

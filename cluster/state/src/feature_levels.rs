@@ -89,7 +89,9 @@ fn needed(kind: &C) -> u32 {
         _ if changes::needs_strict_level(kind) => changes::STRICT_LEVEL,
         C::CreateExperiment(log::CreateExperiment { experiment: Some(experiment) })
         | C::UpdateExperiment(log::UpdateExperiment { experiment: Some(experiment), .. })
-            if experiment.duration_seconds != 0 || crate::policies::is_balanced(experiment) =>
+            if experiment.duration_seconds != 0
+                || experiment.external.is_some()
+                || crate::policies::is_balanced(experiment) =>
         {
             AUTOPILOT_LEVEL
         }

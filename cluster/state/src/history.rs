@@ -199,6 +199,13 @@ impl State {
         let Some(record) = self.experiments.get(&number) else { return Vec::new() };
         let spans =
             (1..).zip(&record.generations).map(|(id, generation)| PhaseSpan { id, generation: *generation });
+        if let Some(closed_ms) = crate::experiments::external_end_ms(record) {
+            let ended = |span: PhaseSpan| PhaseSpan {
+                generation: GenerationRecord { closed_ms, closed_position: 0, ..span.generation },
+                ..span
+            };
+            return spans.map(ended).collect();
+        }
         if !has_phases(record) {
             let open = |span: PhaseSpan| PhaseSpan {
                 generation: GenerationRecord { closed_ms: 0, ..span.generation },

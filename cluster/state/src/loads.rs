@@ -1,13 +1,18 @@
-//! Up to when the events that arrive by loads are complete.
+//! What the cluster knows of loads: up to when their events are complete, which load owns a period, and who was erased.
 
-use featureops_proto::v1::LoadedEvent;
+use featureops_proto::log::ErasedUser;
+use featureops_proto::v1::{LoadedEvent, ReplacedPeriod, ReplacedRows};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::State;
-use crate::store::Resource;
+use crate::state::key;
+use crate::store::{CLUSTER, Resource, WhenFull};
 
 /// The feature level of loads, and of event ids in the history.
 pub const LEVEL: u32 = 6;
+/// The feature level of replacing loads, loaded exposures, and erasures that loads respect.
+#[doc(hidden)]
+pub const REPLACING_LEVEL: u32 = 7;
 
 impl Resource for LoadedEvent {
     const COLLECTION: &'static str = "event-loads";
@@ -28,4 +33,133 @@ pub fn record_id(event: &str) -> String {
 pub fn complete_ms(state: &State, environment: &str, event: &str) -> Option<i64> {
     let stored = state.stored::<LoadedEvent>(environment, &record_id(event))?;
     Some(stored.value.complete_ms).filter(|ms| *ms != 0)
+}
+
+impl Resource for ReplacedRows {
+    const COLLECTION: &'static str = "replaced-rows";
+    const LEVEL: u32 = REPLACING_LEVEL;
+    const MAX_RECORDS: usize = 4_096;
+    const MAX_BYTES: usize = 512 << 10;
+    const AUDIT_NAME: &'static str = "load";
+    const ESSENTIAL: bool = true;
+
+    fn audited(&self) -> Vec<String> {
+        let rows = match self.event.as_str() {
+            "" => format!("exposures of {}", self.experiment),
+            event => format!("event {event}"),
+        };
+        let time = featureops_proto::timestamp;
+        let describe = |own: &ReplacedPeriod| {
+            format!(
+                "replaced {rows} from {} until {} by load {}",
+                time(own.start_ms),
+                time(own.end_ms),
+                own.load
+            )
+        };
+        Vec::from_iter(self.periods.iter().max_by_key(|own| own.position).map(describe))
+    }
+}
+
+impl Resource for ErasedUser {
+    const COLLECTION: &'static str = "erased-users";
+    const LEVEL: u32 = REPLACING_LEVEL;
+    const MAX_RECORDS: usize = 1_000_000;
+    const MAX_BYTES: usize = 64;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    /// The longest retention of the history. No load takes older rows.
+    const RETENTION_MS: Option<i64> = Some(400 * crate::learning::DAY_MS);
+    const ESSENTIAL: bool = true;
+}
+
+/// The id of the [`ReplacedRows`] of an experiment's exposures. An event's is its [`record_id`].
+#[doc(hidden)]
+#[must_use]
+pub fn exposures_id(experiment: &str) -> String {
+    format!("x{:016x}", xxh3_64(experiment.as_bytes()))
+}
+
+pub(crate) fn erased_id(user_hash: u64) -> String {
+    format!("u{user_hash:016x}")
+}
+
+/// The periods once `new` has taken its time from the others.
+#[doc(hidden)]
+#[must_use]
+pub fn with_period(periods: &[ReplacedPeriod], new: ReplacedPeriod) -> Vec<ReplacedPeriod> {
+    let before = periods.iter().map(|own| ReplacedPeriod { end_ms: own.end_ms.min(new.start_ms), ..*own });
+    let after = periods.iter().map(|own| ReplacedPeriod { start_ms: own.start_ms.max(new.end_ms), ..*own });
+    before.chain([new]).chain(after).filter(|own| own.start_ms < own.end_ms).collect()
+}
+
+/// An experiment that has stopped, for the exposures that were still under way.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct StoppedExperiment {
+    pub number: u32,
+    pub flag: String,
+    /// From the start of its last phase to its stop.
+    pub span_ms: std::ops::RangeInclusive<i64>,
+    /// Its flag's rules may no longer be those of that time.
+    pub is_flag_changed: bool,
+    /// A layer or a holdout kept users out whom no rule took.
+    pub has_outsiders: bool,
+}
+
+impl State {
+    /// An environment's experiments whose late events may still arrive. Empty below [`REPLACING_LEVEL`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lately_stopped(&self, environment: &str) -> Vec<StoppedExperiment> {
+        let mut numbers: Vec<u32> = self.ended.iter().map(|(_, _, number)| *number).collect();
+        numbers.sort_unstable();
+        numbers.dedup();
+        let describe = |number: u32| {
+            let record = self.experiments.get(&number).filter(|own| own.environment == environment)?;
+            let (definition, end_ms) =
+                (record.definition.as_ref()?, crate::optimizer::follow_up_end_ms(record)?);
+            let holds_everywhere =
+                || self.holdouts(environment, "", usize::MAX).iter().any(|own| own.everywhere);
+            Some(StoppedExperiment {
+                number,
+                flag: definition.flag.clone(),
+                span_ms: crate::optimizer::phase_start_ms(record)..=end_ms,
+                is_flag_changed: self.flag_record(environment, &definition.flag)?.update_ms > record.end_ms,
+                has_outsiders: !(definition.layer.is_empty() && definition.holdouts.is_empty())
+                    || holds_everywhere(),
+            })
+        };
+        numbers.into_iter().filter(|_| self.feature_level() >= REPLACING_LEVEL).filter_map(describe).collect()
+    }
+
+    /// The log time of an event's first replacing load.
+    pub(crate) fn replaced_since_ms(&self, environment: &str, event: &str) -> Option<i64> {
+        self.store
+            .get(ReplacedRows::COLLECTION, &key(environment, &record_id(event)))
+            .map(|own| own.create_ms)
+    }
+
+    /// The log time of a user's last erasure, from [`REPLACING_LEVEL`] on.
+    pub(crate) fn erased_ms(&self, environment: &str, user_hash: u64) -> Option<i64> {
+        let id = erased_id(user_hash);
+        let found = [environment, CLUSTER].map(|own| self.store.get(ErasedUser::COLLECTION, &key(own, &id)));
+        found.into_iter().flatten().map(|own| own.update_ms).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_period_cuts_and_splits_the_earlier_ones() {
+        let period = |(start_ms, end_ms, load)| ReplacedPeriod { start_ms, end_ms, load, position: 0 };
+        let after = |loads: &[(i64, i64, u32)]| {
+            loads.iter().fold(Vec::new(), |all, own| with_period(&all, period(*own)))
+        };
+        assert_eq!(after(&[(0, 10, 1), (4, 6, 2)]), [(0, 4, 1), (4, 6, 2), (6, 10, 1)].map(period));
+        assert_eq!(after(&[(0, 3, 1), (5, 9, 2), (2, 9, 3)]), [(0, 2, 1), (2, 9, 3)].map(period));
+        assert_eq!(after(&[(5, 9, 1), (0, 2, 2)]), [(0, 2, 2), (5, 9, 1)].map(period));
+    }
 }

@@ -348,7 +348,7 @@ impl State {
             follow_up: has_phases(record).then(|| FollowUpInputs {
                 window_minutes: optimizer.window_minutes,
                 limit_seconds: follow_up_limit_seconds(record),
-                end_ms: follow_up_end_ms(record).unwrap_or(0),
+                end_ms: crate::experiments::external_end_ms(record).or(follow_up_end_ms(record)).unwrap_or(0),
                 counts: frozen.counts.clone(),
             }),
         })

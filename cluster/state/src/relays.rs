@@ -44,9 +44,10 @@ pub(crate) fn needs_level(command: &C) -> bool {
     let of_segment =
         |segment: &Segment| segment.clauses.iter().flat_map(|own| &own.conditions).any(has_long_version);
     match command {
-        C::CreateToken(create) => {
-            create.token.iter().any(|token| token.roles().any(|role| role == Role::Relay))
-        }
+        C::CreateToken(create) => create
+            .token
+            .iter()
+            .any(|token| token.roles().any(|role| matches!(role, Role::Relay | Role::Load))),
         C::SetFlag(set) => set.flag.iter().any(of_flag),
         C::SetSegment(set) => set.segment.iter().any(of_segment),
         C::ImportFlags(import) => {

@@ -13,7 +13,7 @@ use crate::allocation::weights_of;
 use crate::apply::refuse;
 use crate::ledger::MAX_MINUTE;
 use crate::metrics::{MAX_LATE_SECONDS, late_limit_ms, window_minutes};
-use crate::optimizer::{follow_up_limit_seconds, has_phases, schedule};
+use crate::optimizer::{follow_up_end_ms, follow_up_limit_seconds, has_phases, schedule};
 use crate::store::{Change, Resource};
 
 /// The feature level from which the history judges experiments.
@@ -225,8 +225,14 @@ impl State {
             [&definition.numerator, &definition.denominator].map(|own| self.metric(&record.environment, own));
         let window =
             parts.iter().flatten().map(window_minutes).max().unwrap_or_else(|| window_minutes(&definition));
+        let is_replaced = |own: &Metric| {
+            self.replaced_since_ms(&record.environment, own.event_name()).is_some_and(|since_ms| {
+                follow_up_end_ms(record).is_none_or(|end_ms| since_ms <= end_ms + self.late_ms(record))
+            })
+        };
         let mut metric = ResultMetric {
             metric: key.to_owned(),
+            replaced: parts.iter().flatten().chain([&definition]).any(is_replaced),
             role: role.into(),
             form: form_of(&definition).into(),
             lower_is_better: definition.direction() == Direction::LowerIsBetter,

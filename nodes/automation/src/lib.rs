@@ -23,5 +23,5 @@ pub use handle::Automation;
 pub mod internal {
     pub use crate::insights::hygiene::add_to_result;
     pub use crate::insights::query::{add_to_query, is_plain};
-    pub use crate::results::{freshen, refresh_for_analysis};
+    pub use crate::results::{freshen, load_warnings, refresh_for_analysis};
 }

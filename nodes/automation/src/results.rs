@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use featureops_actors::supervisor;
 use featureops_core::store;
-use featureops_proto::v1::HistorySums;
+use featureops_decision::internal::result::piled_text;
+use featureops_proto::v1::{HistorySums, Metric};
 use featureops_state::State;
 use featureops_state::results::JudgedPhase;
 use featureops_state::store::put_record;
@@ -115,6 +116,43 @@ pub async fn freshen(automation: &Arc<Automation>, environment: &str, id: &str) 
     // A node without a majority cannot store sums, and still answers.
     let refreshed = refresh_experiment(automation, environment, id, Need::Status);
     let _ = tokio::time::timeout(STATUS_TIMEOUT, refreshed).await;
+}
+
+/// What the running experiments that read these events show about their times, as far as that is cheap to find.
+pub async fn load_warnings(
+    automation: &Arc<Automation>,
+    environment: &str,
+    events: &[String],
+) -> Vec<String> {
+    let readers = |state: &State| {
+        let is_loaded = |metric: &Metric| events.iter().any(|own| own == metric.event_name());
+        let reads = |phase: &JudgedPhase| {
+            let metrics =
+                state.result_inputs(phase.number, phase.generation).into_iter().flat_map(|own| own.metrics);
+            metrics.filter_map(|own| state.metric(environment, &own.metric)).any(|own| is_loaded(&own))
+        };
+        let mut phases = state.open_judged_phases();
+        phases.retain(|own| own.environment == environment && own.closed_ms == 0 && reads(own));
+        phases
+    };
+    let (phases, is_small) = automation.replica.read(|state| {
+        let phases = readers(state);
+        let is_small = !phases.is_empty() && is_cheap(state, &phases);
+        (phases, is_small)
+    });
+    if is_small {
+        let refreshed = Box::pin(refresh(automation, phases.clone(), Need::Status, true));
+        let _ = tokio::time::timeout(STATUS_TIMEOUT, refreshed).await;
+    }
+    automation.replica.read(|state| {
+        let warning = |phase: &JudgedPhase| {
+            let sums =
+                stored(state, phase).filter(|own| own.sequence >= state.history_sequence() || is_small)?;
+            let piled = sums.metrics.iter().map(|own| own.piled_events).max().filter(|own| *own > 0)?;
+            Some(format!("in the experiment '{}', {}", phase.experiment, piled_text(piled)))
+        };
+        phases.iter().find_map(warning).into_iter().collect()
+    })
 }
 
 /// Makes an experiment's result include every event that this node has applied. Returns whether it does.

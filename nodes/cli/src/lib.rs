@@ -33,6 +33,7 @@ mod doctor;
 mod environment;
 mod event;
 mod experiment;
+mod exposure;
 mod files;
 mod flag;
 mod guardrail;
@@ -178,7 +179,7 @@ enum Command {
     Unit(unit::UnitCommand),
     /// Send exposure events.
     #[command(subcommand)]
-    Exposure(facts::ExposureCommand),
+    Exposure(exposure::ExposureCommand),
     /// Send metric events.
     #[command(subcommand)]
     Outcome(facts::OutcomeCommand),
@@ -377,7 +378,10 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
     };
     let default_timeout = match request {
         Command::Ask(_) | Command::Mcp(_) => Some(ask::DEFAULT_TIMEOUT),
-        Command::Event(event::EventCommand::Load(_)) => Some(featureops_tools::facts::load::DEFAULT_TIMEOUT),
+        Command::Event(event::EventCommand::Load(_))
+        | Command::Exposure(exposure::ExposureCommand::Load(_)) => {
+            Some(featureops_tools::facts::load::DEFAULT_TIMEOUT)
+        }
         _ => None,
     };
     let session = Session::new(Settings::resolve(&GlobalArgs { default_timeout, ..cli.global })?)?;
@@ -410,7 +414,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Event(command) => Box::pin(event::run(&session, command)).await,
         Command::History(command) => Box::pin(history::run(&session, command)).await,
         Command::Unit(command) => unit::run(&session, command).await,
-        Command::Exposure(command) => facts::run_exposure(&session, command).await,
+        Command::Exposure(command) => exposure::run(&session, command).await,
         Command::Outcome(command) => facts::run_outcome(&session, command).await,
         Command::Replay(args) => replay::run(&session, args).await,
         Command::Trip(args) => trip::trip(&session, args).await,

@@ -70,6 +70,8 @@ pub enum RoleName {
     Browser,
     /// Only run `featureops relay` for one environment, which --in names
     Relay,
+    /// Track, and replace loaded rows with --replace, which can remove them
+    Load,
 }
 
 impl RoleName {
@@ -86,6 +88,7 @@ impl RoleName {
             Self::Agent => Role::Agent,
             Self::Browser => Role::Browser,
             Self::Relay => Role::Relay,
+            Self::Load => Role::Load,
         }
     }
 }

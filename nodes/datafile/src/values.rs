@@ -2,7 +2,7 @@
 
 use featureops_text::span::parse_moment;
 use jiff::civil::{Date, DateTime};
-use jiff::tz::Offset;
+use jiff::tz::{Offset, TimeZone};
 use prost_types::Timestamp;
 
 /// Whether text is empty or is what databases, spreadsheets, R or pandas write for a missing value.
@@ -83,6 +83,44 @@ pub fn event_time(text: &str) -> Result<Timestamp, &'static str> {
     time(&date.ok_or(NOT_A_TIME)?.to_string())
 }
 
+/// The zone of times that name none.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Zone(TimeZone);
+
+impl std::str::FromStr for Zone {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let fixed = || {
+            let epoch = format!("1970-01-01T00:00:00{text}").parse::<jiff::Timestamp>().ok()?;
+            Offset::from_seconds(i32::try_from(-epoch.as_second()).ok()?).ok().map(TimeZone::fixed)
+        };
+        let found = TimeZone::get(text).ok().or_else(fixed).map(Self);
+        found.ok_or("is no time zone that this machine knows; write a name such as America/New_York, or an offset such as -05:00")
+    }
+}
+
+impl Zone {
+    /// Corrects the time that [`event_time`] read from `text`, unless that is Unix time or has a zone of its own.
+    ///
+    /// Of an hour that a clock change repeats, the first is taken.
+    pub fn apply(&self, text: &str, time: Timestamp) -> Result<Timestamp, &'static str> {
+        let text = text.trim();
+        let has_zone = text.replacen(',', ".", 1).parse::<f64>().is_ok_and(|number| number >= 1e8)
+            || text.ends_with("UTC")
+            || text.ends_with("GMT")
+            || text.replace(" +", "+").replace(" -", "-").parse::<jiff::Timestamp>().is_ok()
+            || jiff::fmt::rfc2822::parse(text).is_ok();
+        if has_zone {
+            return Ok(time);
+        }
+        let local =
+            Offset::UTC.to_datetime(jiff::Timestamp::from_second(time.seconds).map_err(|_| NOT_A_TIME)?);
+        Ok(Timestamp { seconds: self.0.to_timestamp(local).map_err(|_| NOT_A_TIME)?.as_second(), ..time })
+    }
+}
+
 fn civil(text: &str) -> Result<DateTime, &'static str> {
     let parse = |date: &str| {
         [" %H:%M:%S%.f", " %H:%M", "T%H:%M", " %I:%M:%S %p", " %I:%M %p"]
@@ -105,13 +143,35 @@ fn civil(text: &str) -> Result<DateTime, &'static str> {
     }
 }
 
-/// RFC 3339, or only the date at midnight.
-pub(crate) fn time_text(seconds: i64, nanos: i32) -> String {
+/// RFC 3339 if the time is in UTC. A local one has no zone, and only the date at midnight.
+pub(crate) fn time_text(seconds: i64, nanos: i32, is_utc: bool) -> String {
     let text = Timestamp { seconds, nanos }.to_string();
-    text.trim_end_matches("T00:00:00Z").to_owned()
+    if is_utc { text } else { text.trim_end_matches('Z').trim_end_matches("T00:00:00").to_owned() }
 }
 
 /// The start of a value, safe to print in an error message.
 pub fn excerpt(text: &str) -> String {
     text.chars().take(60).map(|each| if each.is_control() { '\u{fffd}' } else { each }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zone_applies_only_to_times_without_one() {
+        let read = |zone: &str, text| {
+            zone.parse::<Zone>().unwrap().apply(text, event_time(text).unwrap()).unwrap().to_string()
+        };
+        for local in ["2026-01-15 07:00:00", "2026-01-15T07:00:00", "1/15/2026 7:00 AM", "46037,291667"] {
+            assert_eq!(read("-05:00", local), "2026-01-15T12:00:00Z", "{local}");
+        }
+        for zoned in
+            ["2026-01-15 12:00:00+00", "2026-01-15T13:00:00+01:00", "2026-01-15 12:00:00 UTC", "1768478400"]
+        {
+            assert_eq!(read("-05:00", zoned), "2026-01-15T12:00:00Z", "{zoned}");
+        }
+        assert_eq!(read("America/New_York", "2026-07-15 08:00"), "2026-07-15T12:00:00Z");
+        assert!("Mars/Olympus".parse::<Zone>().is_err());
+    }
 }

@@ -1,14 +1,16 @@
 //! What a metric reads from an event. Intake and history queries share this, so that they count alike.
 
+use std::collections::BTreeMap;
+
 use featureops_proto::log::event_log::Source;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::metric::Kind as MetricKind;
 use featureops_proto::v1::{Condition, Metric};
-use prost_types::Value;
 use prost_types::value::Kind;
+use prost_types::{ListValue, Value};
 
 use crate::compile::Conditions;
-use crate::condition;
+use crate::condition::{self, Test};
 use crate::context::{Path, Seen};
 use crate::refusal::{CompileError, refused};
 
@@ -20,7 +22,7 @@ pub type Properties<'p, 'v> = &'p dyn Fn(&str) -> Option<&'v Value>;
 
 /// Finds a property among nested ones. A key that holds dots itself comes first.
 #[must_use]
-pub fn nested<'v>(fields: &'v std::collections::BTreeMap<String, Value>, name: &str) -> Option<&'v Value> {
+pub fn nested<'v>(fields: &'v BTreeMap<String, Value>, name: &str) -> Option<&'v Value> {
     fields.get(name).or_else(|| {
         let (first, rest) = name.split_once('.')?;
         match &fields.get(first)?.kind {
@@ -28,6 +30,38 @@ pub fn nested<'v>(fields: &'v std::collections::BTreeMap<String, Value>, name: &
             _ => None,
         }
     })
+}
+
+/// The properties with each field of a list of objects as a list of its own, as `products.category`. `None` without such a list.
+#[doc(hidden)]
+#[must_use]
+pub fn with_list_fields(fields: &BTreeMap<String, Value>) -> Option<BTreeMap<String, Value>> {
+    let mut lists = BTreeMap::new();
+    fields.iter().for_each(|(name, value)| collect_items(name, value, false, &mut lists));
+    let list = |(name, values)| (name, Kind::ListValue(ListValue { values }).into());
+    (!lists.is_empty()).then(|| lists.into_iter().map(list).chain(fields.clone()).collect())
+}
+
+/// Adds the distinct values below a name that lie in an object in a list.
+fn collect_items(name: &str, value: &Value, is_item: bool, lists: &mut BTreeMap<String, Vec<Value>>) {
+    let is_object = |own: &&Value| matches!(own.kind, Some(Kind::StructValue(_)));
+    match &value.kind {
+        Some(Kind::StructValue(inner)) => {
+            let is_deep = |own: &Value| matches!(own.kind, Some(Kind::StructValue(_) | Kind::ListValue(_)));
+            for (key, value) in inner.fields.iter().filter(|(_, own)| is_item || is_deep(own)) {
+                collect_items(&format!("{name}.{key}"), value, is_item, lists);
+            }
+        }
+        Some(Kind::ListValue(list)) => {
+            let items = list.values.iter().filter(|own| is_item || is_object(own));
+            items.for_each(|item| collect_items(name, item, true, lists));
+        }
+        Some(Kind::StringValue(_) | Kind::NumberValue(_) | Kind::BoolValue(_)) if is_item => {
+            let values = lists.entry(name.to_owned()).or_default();
+            values.extend((!values.contains(value)).then(|| value.clone()));
+        }
+        _ => {}
+    }
 }
 
 /// Conditions in the flags' rule language, all of which must hold.
@@ -85,7 +119,16 @@ impl Filter {
                 (Seen::Missing, Some(value)) if name == VALUE => Seen::Number(value),
                 (seen, _) => seen,
             };
-            condition.test.holds(&seen)
+            let holds_for = |item: &Value| condition.test.holds(&Seen::of(Some(item)));
+            match (&seen, &condition.test) {
+                (_, Test::Exists | Test::NotExists | Test::Contains(_)) => condition.test.holds(&seen),
+                // A name with a dot reaches into a list: some item must match, and under a negation none.
+                (Seen::List(items), Test::NotEquals(_) | Test::NotIn(_)) if name.contains('.') => {
+                    items.iter().all(holds_for)
+                }
+                (Seen::List(items), _) if name.contains('.') => items.iter().any(holds_for),
+                _ => condition.test.holds(&seen),
+            }
         })
     }
 }
@@ -186,8 +229,6 @@ impl EventReader {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use prost_types::Struct;
 
     use super::*;
@@ -208,6 +249,28 @@ mod tests {
         assert_eq!(read(&total, Source::Api, None, &[("cart.total", "n/a".into())]), Reading::MissingValue);
         let cart = Kind::StructValue(Struct { fields: [("total".to_owned(), "27.5".into())].into() });
         assert_eq!(read(&total, Source::Api, None, &[("cart", cart.into())]), Reading::Value(27.5));
+    }
+
+    #[test]
+    fn a_filter_reaches_into_a_list_of_objects() {
+        let product = |category: &str, price: f64| -> Value {
+            let fields = [("category".to_owned(), category.into()), ("price".to_owned(), price.into())];
+            Kind::StructValue(Struct { fields: fields.into() }).into()
+        };
+        let list = Kind::ListValue(ListValue { values: vec![product("hats", 9.0), product("shoes", 80.0)] });
+        let fields = with_list_fields(&[("products".to_owned(), list.into())].into()).unwrap();
+        let holds = |attribute: &str, operator: Operator, value: Value| {
+            let (attribute, values) = (attribute.to_owned(), vec![value]);
+            let condition = Condition { attribute, operator: operator.into(), values, options: None };
+            Filter::new(&[condition], "filter").unwrap().holds(&|name| nested(&fields, name))
+        };
+        assert!(holds("products.category", Operator::Equals, "shoes".into()));
+        assert!(!holds("products.category", Operator::Equals, "bags".into()));
+        assert!(!holds("products.category", Operator::NotEquals, "shoes".into()));
+        assert!(holds("products.category", Operator::NotEquals, "bags".into()));
+        assert!(holds("products.price", Operator::Greater, 50.0.into()));
+        assert!(!holds("products.price", Operator::Greater, 80.0.into()));
+        assert_eq!(with_list_fields(&[("total".to_owned(), 3.0.into())].into()), None);
     }
 
     #[test]

@@ -70,6 +70,8 @@ pub struct Audience {
     pub(crate) rules: Vec<Rule>,
     /// The attributes that the filter reads.
     pub(crate) attributes: BTreeSet<String>,
+    /// Only users who had this event count. Empty: none is needed.
+    pub(crate) activation_event: String,
 }
 
 impl Audience {
@@ -85,12 +87,19 @@ impl Audience {
         }
         let names = filter.iter().map(|own| own.attribute.clone());
         let attributes = names.filter(|name| !name.is_empty() && name != TARGETING_KEY_ATTRIBUTE).collect();
-        Ok(Self { rules, attributes })
+        Ok(Self { rules, attributes, activation_event: String::new() })
+    }
+
+    /// The same audience, less the users who did not have an event after their exposure.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn activated_by(self, event: &str) -> Self {
+        Self { activation_event: event.to_owned(), ..self }
     }
 
     #[must_use]
     pub fn is_everyone(&self) -> bool {
-        self.rules.is_empty()
+        self.rules.is_empty() && self.activation_event.is_empty()
     }
 }
 

@@ -59,14 +59,22 @@ pub fn path(part: &HistoryPart, table: Table) -> String {
     format!("{}/date={}/{}.parquet", table.name(), crate::date(part.first_ms), part_id(part))
 }
 
+const RESTORED: &str = "the cluster was restored from a backup, which has nothing from this period";
+const OFF: &str = "the history was off";
+
+/// Whether the history took nothing during a gap, so that no load has lost rows to it.
+#[doc(hidden)]
+#[must_use]
+pub fn is_pause(gap: &history_part::Gap) -> bool {
+    [RESTORED, OFF].contains(&gap.cause.as_str())
+}
+
 #[must_use]
 pub fn gap_of(entry: &OutboxEntry) -> history_part::Gap {
     let cause = match entry.lost {
         // Only a restore gives a gap a value.
-        0 if !entry.value.is_empty() => {
-            "the cluster was restored from a backup, which has nothing from this period"
-        }
-        0 => "the history was off",
+        0 if !entry.value.is_empty() => RESTORED,
+        0 => OFF,
         _ => "its buffer was full, because files could not be written",
     };
     history_part::Gap {
@@ -122,7 +130,8 @@ pub fn encode_entries<'e>(
 impl Tables<'_> {
     fn add_events(&mut self, environment: &str, log: EventLog, arrival: Row) {
         let source = SOURCES.iter().find(|(source, _)| *source == log.source()).map_or("", |(_, name)| name);
-        let tag = if log.is_load { LOAD } else { source };
+        let replacing = (log.replacing_load != 0).then(|| crate::replaced::tag(log.replacing_load));
+        let tag = replacing.as_deref().unwrap_or(if log.is_load { LOAD } else { source });
         let (groups, properties) =
             (self.groups.entry(Table::Events).or_default(), Bytes::from(log.properties));
         let key = |name: &str| Key {
@@ -161,6 +170,7 @@ impl Tables<'_> {
                     event_time: arrival.time,
                     user: row.user,
                     other: id.cast_signed(),
+                    detail: log.contents.get(at).map_or(0, |content| (*content).into()),
                     ..arrival
                 });
             }
@@ -234,8 +244,13 @@ pub fn encode_own(
             kind: if time.is_some() { 1 } else { TIMELESS },
             detail: 0,
         };
-        let properties: BTreeMap<_, _> =
-            event.attributes.iter().map(|(name, value)| (name, Json(value))).collect();
+        let flattened = featureops_evaluation::events::with_list_fields(&event.attributes);
+        let properties: BTreeMap<_, _> = flattened
+            .as_ref()
+            .unwrap_or(&event.attributes)
+            .iter()
+            .map(|(name, value)| (name, Json(value)))
+            .collect();
         let json = serde_json::to_vec(&properties).map_err(|error| error.to_string())?;
         let key =
             Key { environment: environment.to_owned(), name: event.metric.clone(), tag: FILE.to_owned() };

@@ -82,7 +82,7 @@ pub(crate) struct Row {
     pub other: i64,
     /// Whether an event has its own time, or the phase.
     pub kind: i64,
-    /// The experiment in an event's receipt, or the allocation's version.
+    /// The experiment in an event's receipt, the allocation's version, or the fingerprint of the row that an id stands for.
     pub detail: i64,
 }
 
@@ -100,10 +100,25 @@ pub(crate) struct Columns {
 
 impl Columns {
     pub fn push(&mut self, row: Row, value: f64, json: ByteArray) {
+        self.push_numbers(row, value);
+        self.json.push(json);
+    }
+
+    fn push_numbers(&mut self, row: Row, value: f64) {
         let cells = [row.time, row.event_time, row.position, row.user, row.other, row.kind, row.detail];
         self.integers.iter_mut().zip(cells).for_each(|(column, cell)| column.push(cell));
         self.values.push(value);
-        self.json.push(json);
+    }
+
+    /// The rows that `keep` returns, with their JSON if that was read.
+    pub fn select(&self, keep: impl Fn(Row) -> Option<Row>) -> Self {
+        let mut kept = Self { start: self.start, ..Self::default() };
+        for (at, (row, value)) in self.rows().zip(&self.values).enumerate() {
+            let Some(row) = keep(row) else { continue };
+            kept.push_numbers(row, *value);
+            kept.json.extend(self.json.get(at).cloned());
+        }
+        kept
     }
 
     pub fn append(&mut self, other: &Self) {
@@ -145,18 +160,22 @@ fn checksum(data: &[u8], index: &str) -> String {
 
 pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
     let [name, tag, other, kind, detail, json] = table.columns();
-    let repeated = Kind::Integer(Spread::Repeated);
+    // Most of these columns are constant or rise, and their differences cost less to write than a dictionary.
+    let spread = |at: usize| {
+        let rises = groups.values().all(|own| own.integers.get(at).is_some_and(|column| column.is_sorted()));
+        if rises { Spread::Close } else { Spread::Repeated }
+    };
     let schema = [
         ("environment", Kind::Text),
         (name, Kind::Text),
         (tag, Kind::Text),
-        ("time", Kind::Time(Spread::Repeated)),
+        ("time", Kind::Time(spread(0))),
         ("event_time", Kind::Time(Spread::Close)),
-        ("log_position", repeated),
+        ("log_position", Kind::Integer(spread(2))),
         ("user_hash", Kind::Integer(Spread::Distinct)),
-        (other, if table == Table::Events { repeated } else { Kind::Integer(Spread::Distinct) }),
-        (kind, repeated),
-        (detail, repeated),
+        (other, Kind::Integer(if table == Table::Events { spread(4) } else { Spread::Distinct })),
+        (kind, Kind::Integer(spread(5))),
+        (detail, Kind::Integer(spread(6))),
         ("value", Kind::OptionalNumber),
         (json, Kind::Text),
     ];

@@ -85,7 +85,12 @@ fn of_metric(job: &Job<'_>, metric: &MetricPlan, figures: &Figures) -> MetricSum
         sums.groups
             .iter_mut()
             .for_each(|own| own.followed_minutes = own.followed_minutes.saturating_sub(lag));
-        return MetricSums { loaded_ms: metric.loaded_ms.unwrap_or(0), ..sums };
+        return MetricSums {
+            loaded_ms: metric.loaded_ms.unwrap_or(0),
+            piled_events: figures.tallies.iter().filter_map(crate::scan::Tally::piled).sum(),
+            crossed_users: job.selection.crossed,
+            ..sums
+        };
     };
     MetricSums {
         metric: Some(metric.describe(false)),

@@ -144,6 +144,7 @@ impl<'a> Job<'a> {
             directory,
             with_attributes,
             with_traits,
+            activation_event: &self.plan.audience.activation_event,
             rows,
             row_bytes,
             room,

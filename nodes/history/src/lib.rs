@@ -30,6 +30,8 @@ mod passes;
 pub mod plan;
 mod population;
 pub mod query;
+#[doc(hidden)]
+pub mod replaced;
 mod sample;
 mod scan;
 mod selection;

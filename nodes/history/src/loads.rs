@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::Result;
 use crate::entries::{EVENT_ID, LOAD};
 use crate::format::{Key, Read, Table};
-use crate::ids::IdSet;
+use crate::ids::{IdMap, IdSet};
 use crate::source::Source;
 
 /// Selects the events that a load may repeat.
@@ -45,7 +45,7 @@ impl Overlap<'_> {
     }
 }
 
-fn require_all_files(source: &Source) -> Result<()> {
+pub(crate) fn require_all_files(source: &Source) -> Result<()> {
     let refuse = |text| Err(format!("cannot tell which events were loaded before, because {text}"));
     source.gaps().into_iter().next().map_or(Ok(()), |gap| refuse(gap.text))
 }
@@ -55,14 +55,23 @@ fn require_all_files(source: &Source) -> Result<()> {
 /// # Errors
 /// A file cannot be read, so an id may have been missed.
 pub fn known_ids(source: &Source, environment: &str, ids: &[u64]) -> Result<Vec<bool>> {
+    Ok(contents(source, environment, ids)?.iter().map(Option::is_some).collect())
+}
+
+/// For each of these keyed ids that the files have, the fingerprint of its row. 0: it has none.
+///
+/// # Errors
+/// A file cannot be read, so an id may have been missed.
+pub fn contents(source: &Source, environment: &str, ids: &[u64]) -> Result<Vec<Option<u32>>> {
     let asked: IdSet = ids.iter().map(|id| id.cast_signed()).collect();
-    let found = Mutex::new(IdSet::default());
+    let found = Mutex::new(IdMap::default());
     let wanted = |key: &Key| (key.environment == environment && key.tag == EVENT_ID).then_some(Read::Numbers);
     source.each(Table::Links, &wanted, &|_, columns| {
-        let own: Vec<i64> = columns.rows().map(|row| row.other).filter(|id| asked.contains(id)).collect();
+        let own = columns.rows().filter(|row| asked.contains(&row.other));
+        let own: Vec<(i64, u32)> = own.map(|row| (row.other, row.detail as u32)).collect();
         found.lock().extend(own);
     })?;
     require_all_files(source)?;
     let found = found.into_inner();
-    Ok(ids.iter().map(|id| found.contains(&id.cast_signed())).collect())
+    Ok(ids.iter().map(|id| found.get(&id.cast_signed()).copied()).collect())
 }

@@ -41,8 +41,14 @@ pub struct Subject {
     pub span: GenerationRecord,
     /// Users' earlier events may then depend on their variant.
     pub has_earlier_phase: bool,
-    /// For a holdout: only users who met a shipped flag from then on count, from that meeting. 0: all do.
+    /// For a holdout: the first ship. Only users who met a shipped flag count, from that meeting. 0: all do.
     pub shipped_ms: i64,
+    /// For a holdout: when each of the experiments shipped.
+    pub ships_ms: std::collections::BTreeMap<String, i64>,
+    /// Earlier events do not count. 0: all do.
+    pub since_ms: i64,
+    /// Another system assigned the users.
+    pub is_external: bool,
     /// The weights follow the results.
     pub learns: bool,
     /// The allocation's last version in the phase, or an upper bound.
@@ -239,6 +245,14 @@ impl MetricPlan {
             ));
         }
         Ok(())
+    }
+
+    /// Counts events until the end, unless the metric is about a later period, as retention is.
+    #[doc(hidden)]
+    pub fn follow_to_the_end(&mut self) {
+        if self.start_minutes() == 0 {
+            self.measures.iter_mut().for_each(|own| own.window_minutes = NO_WINDOW_MINUTES);
+        }
     }
 
     /// Whether a query adds up all users' totals as the ledger does.

@@ -2,6 +2,7 @@
 //!
 //! An id stands for the unit of its last link, for all of its events. It therefore does not matter when a link arrives.
 
+mod activation;
 pub mod traits;
 
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use crate::Result;
 use crate::entries::{HELD_OUT, SIGN_IN, USER};
 use crate::format::{Columns, Key, NO_PROPERTIES, Read, Row, Table};
 use crate::grouping::Grouping;
-use crate::ids::IdMap;
+use crate::ids::{IdMap, IdSet};
 use crate::plan::Subject;
 use crate::sorted::{Hashed, Part, Sorted};
 use crate::source::Source;
@@ -85,6 +86,10 @@ pub struct Population {
     pub links: Sorted<Link>,
     /// The distinct JSON objects. The first is empty.
     pub attributes: Vec<Box<[u8]>>,
+    /// By unit: whether it had the activation event. Empty without one.
+    pub activated: Vec<bool>,
+    /// Of an experiment that another system assigned: the units with exposures to two variants.
+    pub crossed: IdSet,
     directory: Directory,
     is_holdout: bool,
 }
@@ -145,9 +150,9 @@ fn in_sample(subject: &Subject, row: &Row) -> bool {
     in_phase(subject, row) && row.other.cast_unsigned() <= subject.last_hash()
 }
 
-fn is_counted(subject: &Subject, row: &Row) -> bool {
-    in_sample(subject, row)
-        && (subject.shipped_ms == 0 || (row.kind == 0 && row.event_time >= subject.shipped_ms))
+/// `shipped_ms` is the ship of the row's experiment, if only the time after it counts.
+fn is_counted(subject: &Subject, row: &Row, shipped_ms: i64) -> bool {
+    in_sample(subject, row) && (shipped_ms == 0 || (row.kind == 0 && row.event_time >= shipped_ms))
 }
 
 /// Finds the subjects that a group of exposures or links belongs to.
@@ -236,6 +241,8 @@ pub struct Order<'a> {
     pub directory: Directory,
     pub with_attributes: bool,
     pub with_traits: bool,
+    /// Empty: none.
+    pub activation_event: &'a str,
     /// In all parts.
     pub rows: Size,
     /// With what the metrics will hold.
@@ -292,7 +299,8 @@ impl<'a> Loading<'a> {
     fn add_exposures(&mut self, key: &Key, columns: &Columns) {
         let (subject, expected) = (self.order.subject, self.expected(self.order.rows.units));
         let arm = arm_of(subject, key).unwrap_or(0);
-        for (at, row) in columns.rows().enumerate().filter(|(_, row)| is_counted(subject, row)) {
+        let shipped_ms = subject.ships_ms.get(&key.name).copied().unwrap_or(subject.shipped_ms);
+        for (at, row) in columns.rows().enumerate().filter(|(_, row)| is_counted(subject, row, shipped_ms)) {
             // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
             let (id, links) = (row.other, &self.population.links);
             let key = links.find(id).and_then(|at| links.get(at as usize)).map_or(id, |link| link.target);
@@ -347,6 +355,9 @@ impl<'a> Loading<'a> {
             a.hash().cmp(&b.hash()).then_with(|| (order(a), attributes(a)).cmp(&(order(b), attributes(b))))
         });
         self.units.dedup_by(|later, first| {
+            if later.key == first.key && later.arm != first.arm && self.order.subject.is_external {
+                self.population.crossed.insert(first.key);
+            }
             // A receipt enrolled it before its exposure arrived.
             if later.key == first.key && first.attributes == 0 {
                 first.attributes = later.attributes;
@@ -441,6 +452,7 @@ pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Popula
         let population = &mut loading.population;
         population.links.iter_mut().for_each(|link| link.unit = population.units.find(link.target));
         loading.apply_traits(source)?;
+        loading.find_activated(source)?;
     }
     let finish = |Loading { population, is_full, .. }: Loading<'_>| (!is_full).then_some(population);
     Ok(all.into_iter().map(finish).collect())

@@ -128,9 +128,14 @@ fn selection_notes(selection: &Selection, plan: &Plan) -> Vec<QueryNote> {
         notes.push(note("audience", format!("{} of {} were left out", count_text(gone), plural(all, noun))));
     }
     if same_shares(kept, gone).is_some_and(|p| p < MISMATCH_P) {
+        let event = &plan.audience.activation_event;
+        let of_event = format!(
+            "the variants differ in how many of their users reach '{event}', so the variant affects that and the comparison is \
+             biased; choose an event from before the changed step"
+        );
         let text = "the users left out are not spread over the variants as the others are, so the comparison may be biased; \
                     filter only by what the variant cannot change";
-        notes.push(note("sample_ratio", text));
+        notes.push(note("sample_ratio", if event.is_empty() { text } else { &of_event }));
     }
     notes
 }
@@ -141,6 +146,9 @@ fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
         result.notes.extend((count > 0).then(|| note(id, format!("{key}: {text}"))))
     };
     let events = |count: u64| plural(count, "event");
+    if let Some(piled) = tally.piled() {
+        say("events_before_exposure", 1, result::piled_text(piled));
+    }
     if tally.events == 0 {
         say(
             "no_events",

@@ -23,6 +23,10 @@ const WAIT_MS: i64 = 60_000;
 /// [`Hit::day`] of an event from before the exposure, and of one without a time.
 pub const BEFORE: i32 = -1;
 pub const NO_DAY: i32 = i32::MAX;
+/// A time that lacks its zone is off by up to this long. Events of the exposure's own visit come within the first of these.
+const ZONE_MS: std::ops::Range<i64> = 15 * MINUTE_MS..14 * 60 * MINUTE_MS;
+/// Events pile up if there are this many, this many times as many as a day earlier, and one for this many after the exposure.
+const PILE: (u64, u64, u64) = (20, 3, 4);
 const CACHE_SLOTS: usize = 256;
 /// The definitions of one event whose values are read once for all experiments.
 const SHARED_READERS: usize = 32;
@@ -65,12 +69,28 @@ pub struct Tally {
     pub late: u64,
     pub waited_too_long: u64,
     pub other_receipts: u64,
+    /// Loaded events around their user's first exposure: in the same hours of the day before, just before it, and just after.
+    around_exposure: [u64; 3],
     /// By property: how often it was null, text, a number, a boolean, or something else.
     pub types: BTreeMap<String, [u64; 5]>,
 }
 
 impl Tally {
+    /// The events just before their users' exposures, if they pile up there as when times lack their zone.
+    pub fn piled(&self) -> Option<u64> {
+        let [day_before, before, after] = self.around_exposure;
+        (before >= PILE.0 + PILE.1 * day_before && PILE.2 * before > after).then_some(before)
+    }
+
+    fn note_distance(&mut self, after_ms: i64) {
+        let [day_before, before, after] = &mut self.around_exposure;
+        *day_before += u64::from(ZONE_MS.contains(&(-after_ms - DAY_MS)));
+        *before += u64::from(ZONE_MS.contains(&-after_ms));
+        *after += u64::from((0..ZONE_MS.end).contains(&after_ms));
+    }
+
     pub fn add(&mut self, other: Self) {
+        self.around_exposure.iter_mut().zip(other.around_exposure).for_each(|(sum, count)| *sum += count);
         self.events += other.events;
         self.joined += other.joined;
         self.counted += other.counted;
@@ -113,6 +133,7 @@ impl Properties {
 /// Events of one name that were decoded together.
 struct Chunk<'a> {
     origin: Origin,
+    is_loaded: bool,
     columns: &'a Columns,
     rows: Vec<Row>,
 }
@@ -249,7 +270,8 @@ pub fn run(source: &Source, scans: &[Scan<'_>]) -> Result<()> {
             if let Some(route) = routes.get(&(key.environment.as_str(), key.name.as_str())) {
                 // A file's cell that is empty is no 1.
                 let origin = if key.tag == FILE { Origin::Kafka } else { source_of(&key.tag) };
-                deliver(scans, route, &Chunk { origin, columns, rows: columns.rows().collect() });
+                let is_loaded = key.tag == FILE || crate::replaced::load_of_tag(&key.tag).is_some();
+                deliver(scans, route, &Chunk { origin, is_loaded, columns, rows: columns.rows().collect() });
             }
         })?;
         scans.iter().flat_map(|scan| &scan.listeners).for_each(|own| own.meter.lock().end_round());
@@ -321,6 +343,7 @@ impl Scan<'_> {
             || row.position < span.closed_position as i64
             || has_time && row.event_time <= span.closed_ms + TICK_MS;
         let counts = is_after_start
+            && row.event_time >= subject.since_ms
             && is_before_end
             && (measure.start_minutes..=measure.window_minutes).contains(&age)
             && minute <= row.time / MINUTE_MS + EARLY_MINUTES;
@@ -348,6 +371,9 @@ impl Scan<'_> {
             else {
                 continue;
             };
+            if (chunk.is_loaded && plan.subject.holdout.is_empty()) || plan.subject.is_external {
+                tally.note_distance(row.event_time - unit.time_ms);
+            }
             let Some((day, age)) = self.age(measure, row, joined, with_past) else { continue };
             let value = values.at(chunk, at, plan.scaler);
             let subject = if plan.per_user { found.member } else { Some(found.unit) };

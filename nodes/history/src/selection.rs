@@ -21,6 +21,9 @@ pub struct Selection {
     /// Users by variant: those in the audience, and the rest.
     pub kept: Vec<u64>,
     pub gone: Vec<u64>,
+    /// As in [`Population`].
+    pub crossed: u64,
+    activated: u64,
     labels: BTreeMap<Box<str>, u64>,
     has_more_labels: bool,
     /// The attributes that some user has.
@@ -31,7 +34,16 @@ impl Selection {
     pub fn new(plan: &Plan) -> Self {
         let (none, segments) = (vec![0; plan.subject.variants.len()], vec![ALL.to_owned()]);
         let (labels, has_more_labels, seen) = Default::default();
-        Self { segments, kept: none.clone(), gone: none, labels, has_more_labels, seen }
+        Self {
+            segments,
+            kept: none.clone(),
+            gone: none,
+            crossed: 0,
+            activated: 0,
+            labels,
+            has_more_labels,
+            seen,
+        }
     }
 
     pub fn enrolled(&self) -> u64 {
@@ -43,7 +55,7 @@ impl Selection {
         if plan.audience.is_everyone() && plan.by.is_empty() {
             return Vec::new();
         }
-        let Population { units, links, attributes: objects, .. } = population;
+        let Population { units, links, attributes: objects, activated, .. } = population;
         let links = links.iter().filter(|_| !plan.audience.is_everyone());
         let mut linked: Vec<(u32, i64)> = links.filter_map(|link| Some((link.unit?, link.id))).collect();
         linked.sort_unstable();
@@ -61,7 +73,8 @@ impl Selection {
                 let own = linked.iter().skip(linked.partition_point(|own| own.0 < at));
                 ids.clear();
                 ids.extend(own.take_while(|own| own.0 == at).map(|own| own.1).chain([unit.key]));
-                let is_kept = plan.audience.rules.iter().all(|rule| rule.holds(&attributes, &ids));
+                let is_kept = activated.get(at as usize) != Some(&false)
+                    && plan.audience.rules.iter().all(|rule| rule.holds(&attributes, &ids));
                 unit.segment = if is_kept { 0 } else { LEFT_OUT };
             }
         }
@@ -109,22 +122,30 @@ impl Selection {
     }
 
     pub fn count(&mut self, population: &Population) {
+        self.crossed += population.crossed.len() as u64;
+        self.activated += population.activated.iter().filter(|own| **own).count() as u64;
         for unit in population.units.iter() {
             let users = if unit.segment == LEFT_OUT { &mut self.gone } else { &mut self.kept };
             users.get_mut(usize::from(unit.arm)).into_iter().for_each(|users| *users += 1);
         }
     }
 
-    /// Fails if the plan names an attribute that no user has.
+    /// Fails if the plan names an attribute or an activation event that no user has.
     pub fn check(&self, plan: &Plan) -> Result<()> {
+        let event = &plan.audience.activation_event;
+        if !event.is_empty() && self.enrolled() > 0 && self.activated == 0 {
+            return Err(format!(
+                "no user had the event '{event:.128}' after their exposure; see the names with 'featureops event list'"
+            ));
+        }
         let mut asked = plan.audience.attributes.iter().chain([&plan.by]).filter(|name| !name.is_empty());
         let Some(missing) = asked.find(|name| self.enrolled() > 0 && !self.seen.contains(*name)) else {
             return Ok(());
         };
         let have = Vec::from_iter(self.seen.iter().map(String::as_str)).join(", ");
         Err(format!(
-            "no exposure has the user attribute '{missing:.128}' (they have: {}). If evaluations or earlier identify calls \
-             send it, keep it from now on with 'featureops history set --keep'. To filter by an event's property, use --event-where",
+            "no exposure has the user attribute '{missing:.128}' (they have: {}). Join it from a table of your users with --users. If \
+             evaluations send it, keep it from now on with 'featureops history set --keep'. To filter by an event's property, use --event-where",
             if have.is_empty() { "none" } else { &have }
         ))
     }

@@ -16,6 +16,7 @@ use crate::Result;
 use crate::entries::{Encoded, FILE, path};
 use crate::erase::Erased;
 use crate::format::{Columns, File, Key, Read, Table, Wanted};
+use crate::replaced::Replaced;
 
 const MAX_THREADS: usize = 8;
 const MAX_NAMED_FILES: usize = 10;
@@ -64,6 +65,7 @@ pub struct Source {
     erased: Erased,
     /// Event names that the caller's own files replace.
     replaced: BTreeSet<String>,
+    loads: Replaced,
     failures: Mutex<BTreeMap<usize, String>>,
     pub(crate) budget: usize,
     pub progress: Arc<Progress>,
@@ -72,8 +74,8 @@ pub struct Source {
 impl Source {
     #[must_use]
     pub fn new(files: Arc<dyn Files>, progress: Arc<Progress>) -> Self {
-        let (entries, erased, replaced, failures) = Default::default();
-        Self { files, entries, erased, replaced, failures, budget: BUDGET_BYTES, progress }
+        let (entries, erased, replaced, loads, failures) = Default::default();
+        Self { files, entries, erased, replaced, loads, failures, budget: BUDGET_BYTES, progress }
     }
 
     pub fn add_stored(&mut self, part: &HistoryPart, table: Table) {
@@ -96,6 +98,12 @@ impl Source {
     pub fn add_own(&mut self, file: Bytes, names: impl Iterator<Item = String>) {
         self.add_memory(Table::Events, file);
         self.replaced.extend(names);
+    }
+
+    /// Makes the rows of committed replacing loads count, instead of those that they replace.
+    #[doc(hidden)]
+    pub fn follow_loads(&mut self, loads: Replaced) {
+        self.loads = loads;
     }
 
     fn add_memory(&mut self, table: Table, bytes: Bytes) {
@@ -150,9 +158,15 @@ impl Source {
         let is_replaced =
             |key: &Key| table == Table::Events && key.tag != FILE && self.replaced.contains(&key.name);
         let least = if self.erased.is_empty() { Read::Numbers } else { Read::WithJson };
-        let wanted = |key: &Key| wanted(key).filter(|_| !is_replaced(key)).map(|read| read.max(least));
+        let wanted = |key: &Key| {
+            wanted(key)
+                .filter(|_| !is_replaced(key) && !self.loads.hides(table, key))
+                .map(|read| read.max(least))
+        };
         self.each_file(table, &|file| {
             file.each(&wanted, &mut |key, columns| {
+                let counted = self.loads.filter(table, key, columns);
+                let columns = counted.as_ref().unwrap_or(columns);
                 let left = (!self.erased.is_empty()).then(|| self.erased.filter(table, key, columns));
                 take(key, left.flatten().as_ref().unwrap_or(columns));
             })

@@ -4,6 +4,7 @@ use featureops_proto::v1;
 
 use crate::harms::{ALPHA, Guardrails, Harm, in_ledger};
 use crate::inputs::{is_from_history, variant};
+use crate::loads::is_replaced;
 use crate::number::{number, ten_digits};
 use crate::records::{common, sentence};
 use crate::weights::WHOLE;
@@ -29,6 +30,14 @@ fn trusted(inputs: &v1::DecisionInputs) -> Option<v1::DecisionInputs> {
     Some(own)
 }
 
+fn has_untrusted_events(inputs: &v1::DecisionInputs, metric: &str) -> bool {
+    let slots = inputs.metrics.iter().filter(|own| own.metric == metric).map(|own| own.slot as usize);
+    let cells = || inputs.strata.iter().flat_map(|cohort| &cohort.arms);
+    slots
+        .flat_map(|slot| cells().filter_map(move |cell| cell.untrusted.get(slot)?.squares))
+        .any(|own| own.get() != 0)
+}
+
 /// The record of a trip, if the findings call for one. It needs approval unless trusted events alone show the harm.
 pub(crate) fn decide(
     inputs: &v1::DecisionInputs,
@@ -40,7 +49,9 @@ pub(crate) fn decide(
     if trusted.is_none() && !is_from_history(inputs) {
         return Some(proposal);
     }
-    let own = in_ledger(trusted.as_ref().unwrap_or(inputs), guardrails).unwrap_or_default();
+    let mut own = in_ledger(trusted.as_ref().unwrap_or(inputs), guardrails).unwrap_or_default();
+    // The history's sums cannot be taken apart by sender.
+    own.retain(|harm| !(is_replaced(inputs, &harm.metric) && has_untrusted_events(inputs, &harm.metric)));
     record(inputs, &own, guardrails).or_else(|| {
         let text = if in_ledger(inputs, guardrails).unwrap_or_default().iter().any(Harm::trips) {
             "It shows only with events from a browser's token, or from one that is limited to other flags, so a \

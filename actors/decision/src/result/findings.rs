@@ -98,7 +98,10 @@ pub(super) fn warnings(
             say("stale_load", false, text);
         }
         let is_read = history.is_some_and(|history| history.unreadable.is_empty());
-        if is_judged && is_read && !own.unavailable.is_empty() {
+        if is_judged
+            && (is_read || metric.replaced && !is_from_history(inputs))
+            && !own.unavailable.is_empty()
+        {
             let text = format!(
                 "The metric {name} cannot be computed: {}. Correct it and start a new experiment.",
                 own.unavailable
@@ -112,6 +115,7 @@ pub(super) fn warnings(
             say("uncapped", false, text);
         }
     }
+    found.extend(super::past::warnings(inputs, sums));
     found.extend(missed_events(inputs).filter(|_| !is_from_history(inputs)));
     found.extend(context.block.clone().filter(|block| found.iter().all(|own| own.id != block.id)));
     let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();

@@ -38,6 +38,7 @@ impl State {
         self.experiments.insert(number, Arc::new(record));
         self.experiment_numbers.insert(id, number);
         self.unarchived.insert(number);
+        self.start_external(ctx, number);
         Ok(self.experiment_done(number, effects))
     }
 
@@ -94,11 +95,13 @@ impl State {
         number: u32,
         given: &Experiment,
     ) -> Result<ExperimentRecord, Refusal> {
-        let given = &self.with_bandit(id, given, number)?;
+        let given = &self.with_bandit(id, &self.external_definition(ctx, given)?, number)?;
         self.check_definition(id, given)?;
         self.check_placement(&id.0, given)?;
-        loosened(given).map_or(Ok(()), |what| ctx.require_human(what))?;
-        self.check_control(ctx, &key(&id.0, &given.flag), given)?;
+        if given.external.is_none() {
+            loosened(given).map_or(Ok(()), |what| ctx.require_human(what))?;
+            self.check_control(ctx, &key(&id.0, &given.flag), given)?;
+        }
         let (shape, metrics) = self.shape(id, given)?;
         let definition = Experiment {
             policy: if given.policy() == Policy::Unspecified {

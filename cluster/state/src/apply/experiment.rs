@@ -172,18 +172,28 @@ impl State {
         self.check_primary_cap(&record.environment, definition)?;
         let started = self.under_current_rules(record);
         let slots = self.take_share(record)?;
-        let record = &started;
-        let base = self.clock.minute().saturating_sub(BASE_MARGIN_MINUTES);
-        let mut ledger = Ledger::new(base, shape_of(record));
-        self.begin_parts(record, &mut ledger);
-        self.ledgers.insert(record.number, ledger);
-        self.open_routes(record);
-        if let Some(stored) = self.experiment_mut(record.number) {
-            stored.clone_from(record);
+        self.begin_running(ctx, ExperimentRecord { layer_slots: slots, ..started }, &weights);
+        self.start_policy(record.number, current.bandit);
+        if let Some(stored) = self.flag_mut(flag) {
+            stored.experiment = record.number;
+            // What a person did before the start is what the experiment starts from.
+            stored.cool_down_until_ms = 0;
+        }
+        Ok(())
+    }
+
+    /// Gives a draft its ledger, its weights and its first phase.
+    pub(super) fn begin_running(&mut self, ctx: &Context, record: ExperimentRecord, weights: &[u32]) {
+        let (number, base) = (record.number, self.clock.minute().saturating_sub(BASE_MARGIN_MINUTES));
+        let mut ledger = Ledger::new(base, shape_of(&record));
+        self.begin_parts(&record, &mut ledger);
+        self.ledgers.insert(number, ledger);
+        self.open_routes(&record);
+        if let Some(stored) = self.experiment_mut(number) {
+            *stored = record;
             stored.state = Phase::Running as i32;
             stored.start_ms = ctx.now_ms;
-            stored.runs = runs_of(&weights);
-            stored.layer_slots = slots;
+            stored.runs = runs_of(weights);
             stored.allocation_version = 1;
             stored.owner = Some(OwnerRecord::default());
             stored.generations = vec![GenerationRecord {
@@ -192,15 +202,8 @@ impl State {
                 ..GenerationRecord::default()
             }];
         }
-        self.ramp_allocated(record.number);
-        self.start_optimizer(record.number);
-        self.start_policy(record.number, current.bandit);
-        if let Some(stored) = self.flag_mut(flag) {
-            stored.experiment = record.number;
-            // What a person did before the start is what the experiment starts from.
-            stored.cool_down_until_ms = 0;
-        }
-        Ok(())
+        self.ramp_allocated(number);
+        self.start_optimizer(number);
     }
 
     fn check_primary_cap(&self, environment: &str, definition: &Experiment) -> Result<(), Refusal> {
@@ -214,7 +217,7 @@ impl State {
     }
 
     /// A draft with the rules that the feature level gives it. It keeps them until its end.
-    fn under_current_rules(&self, draft: &ExperimentRecord) -> ExperimentRecord {
+    pub(super) fn under_current_rules(&self, draft: &ExperimentRecord) -> ExperimentRecord {
         let mut record = draft.clone();
         if self.feature_level() >= crate::results::LEVEL {
             record.slots.iter_mut().for_each(|slot| slot.caps_both_ways = slot.cap != 0);
@@ -268,7 +271,7 @@ impl State {
         Ok(self.experiment_done(number, effects))
     }
 
-    /// The flag of an experiment in one of the phases.
+    /// The flag of an experiment in one of the phases, whose traffic is to change.
     pub(super) fn in_phase(
         &self,
         number: u32,
@@ -276,6 +279,15 @@ impl State {
         etag: &str,
         phases: &[Phase],
     ) -> Result<Key, Refusal> {
+        if self.experiments.get(&number).is_some_and(|record| crate::experiments::is_external(record)) {
+            let message =
+                "another system assigned its users, so change its traffic there; here it can only be stopped";
+            return refuse(ErrorCode::WrongState, "name", name, message);
+        }
+        self.flag_in_phase(number, name, etag, phases)
+    }
+
+    fn flag_in_phase(&self, number: u32, name: &str, etag: &str, phases: &[Phase]) -> Result<Key, Refusal> {
         let Some(record) = self.experiments.get(&number) else {
             return refuse(ErrorCode::NotFound, "name", name, "no such experiment");
         };
@@ -298,8 +310,9 @@ impl State {
         ctx.require_human("stopping an experiment")?;
         let number = self.named_experiment(&c.name)?;
         let phases = [Phase::Running, Phase::Paused, Phase::Tripped, Phase::Draft];
-        let flag = self.in_phase(number, &c.name, &c.etag, &phases)?;
+        let flag = self.flag_in_phase(number, &c.name, &c.etag, &phases)?;
         if let Some(serve) = &c.serve {
+            self.in_phase(number, &c.name, &c.etag, &phases)?;
             if self.experiments.get(&number).is_some_and(|record| record.state() == Phase::Draft) {
                 let message =
                     "a draft holds no flag: stop it without serve, and set the flag's default by itself";
@@ -383,7 +396,7 @@ impl State {
             self.supersede(ctx, flag, effects);
             self.give_back_growth(ctx, number, flag, effects);
         }
-        effects.push(flag_changed(flag));
+        effects.extend((!flag.1.is_empty()).then(|| flag_changed(flag)));
     }
 
     /// The level that a start gave was for the experiment, not for the next one on the flag.

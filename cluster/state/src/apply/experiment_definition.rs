@@ -14,6 +14,8 @@ use crate::state::{Key, key};
 
 /// Guardrails and secondary metrics of one experiment.
 const MAX_METRICS: usize = 32;
+/// The name of an arm of an experiment without a flag.
+const MAX_VARIANT_BYTES: usize = 128;
 const MAX_TEXT_BYTES: usize = 4_096;
 
 impl State {
@@ -22,15 +24,16 @@ impl State {
             refuse(ErrorCode::InvalidArgument, field, value, message)
         };
         let flag = self.flags.get(&key(&id.0, &given.flag)).filter(|record| !record.archived);
-        let Some(flag) = flag.and_then(|record| record.definition.as_ref()) else {
+        let flag = flag.and_then(|record| record.definition.as_ref());
+        if flag.is_none() && given.external.is_none() {
             return refuse(
                 ErrorCode::NotFound,
                 "experiment.flag",
                 &given.flag,
                 "no such flag in this environment",
             );
-        };
-        if flag.safe_variant.is_none() {
+        }
+        if flag.is_some_and(|flag| flag.safe_variant.is_none()) {
             return bad(
                 "experiment.flag",
                 given.flag.clone(),
@@ -46,7 +49,12 @@ impl State {
         }
         for (at, arm) in given.arms.iter().enumerate() {
             let field = format!("experiment.arms[{at}].variant");
-            if !flag.variants.contains_key(&arm.variant) && !crate::policies::is_generated_arm(given, arm) {
+            if flag.is_none() && !(1..=MAX_VARIANT_BYTES).contains(&arm.variant.len()) {
+                return bad(&field, arm.variant.clone(), "must have 1 to 128 bytes");
+            }
+            if flag.is_some_and(|flag| !flag.variants.contains_key(&arm.variant))
+                && !crate::policies::is_generated_arm(given, arm)
+            {
                 return bad(&field, arm.variant.clone(), "not among the flag's variants");
             }
             if given.arms.iter().take(at).any(|earlier| earlier.variant == arm.variant) {

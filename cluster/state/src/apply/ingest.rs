@@ -16,6 +16,7 @@ use featureops_proto::v1::{Role, Verdict};
 use super::linking::Units;
 use super::replies::{Verdicts, completed, sent_events};
 use crate::State;
+use crate::experiments::is_external;
 use crate::ledger::{Enrolled, Exposed, Held, Occurrence};
 use crate::metrics::{MAX_LATE_SECONDS, window_minutes};
 use crate::optimizer::{follow_up_end_ms, has_phases, phase_start_ms};
@@ -178,6 +179,7 @@ impl State {
 
     /// Applies all of a batch but its outcomes.
     pub(super) fn exposures(&mut self, batch: &mut Batch) -> Verdicts {
+        self.drop_erased_rows(batch);
         self.drop_repeated_messages(batch);
         let mut list = Vec::with_capacity(batch.exposures.len() + batch.outcomes.len());
         self.remember_holdout_slots(batch);
@@ -212,6 +214,12 @@ impl State {
         let Some(record) = self.experiments.get(&event.experiment) else { return Verdict::UnknownExperiment };
         if record.environment != batch.environment {
             return Verdict::UnknownExperiment;
+        }
+        if record.state() == Phase::Stopped && !is_external(record) {
+            return self.exposure_after_stop(&std::sync::Arc::clone(record), event);
+        }
+        if is_external(record) {
+            return self.external_exposure(batch, event);
         }
         if !matches!(record.state(), Phase::Running | Phase::Paused) {
             return Verdict::NotRunning;

@@ -206,11 +206,12 @@ impl State {
         for (experiment, slots) in &plan {
             self.join_one(*experiment, slots, run, &mut events, &mut found);
         }
+        let mut evicted = Vec::new();
         for (joining, found) in run.drain(..).zip(found) {
             let outcome = joining.outcome;
             let verdict = if self.routes.contains_key(&outcome.metric) {
                 // While it waits it may still count, whatever other experiments said.
-                match (self.wait(&joining, found), found.verdict) {
+                match (self.wait(&joining, found, &mut evicted), found.verdict) {
                     (_, Some(Verdict::Counted)) => Verdict::Counted,
                     (true, _) | (false, None) => Verdict::Waiting,
                     (false, Some(verdict)) => verdict,
@@ -220,6 +221,7 @@ impl State {
             };
             judge(verdicts, joining.batch, outcome, verdict);
         }
+        self.count_evicted(evicted);
     }
 
     /// All of the run that concerns one experiment.
@@ -325,28 +327,37 @@ impl State {
         self.left(experiment, &left);
     }
 
-    /// Reports an evicted outcome in every experiment that might still have counted it.
-    fn count_evicted(&mut self, gone: &Held) {
-        self.note_dropped(gone);
-        for route in self.routes.get(&gone.metric).into_iter().flatten() {
-            if let Some(ledger) = self.ledgers.get_mut(&route.experiment)
-                && (!gone.joined || ledger.row(gone.unit).is_none())
+    /// Reports each evicted outcome in every experiment that might still have counted it. Like a run, they are taken
+    /// experiment by experiment.
+    fn count_evicted(&mut self, mut evicted: Vec<Held>) {
+        evicted.iter().for_each(|gone| self.note_dropped(gone));
+        evicted.sort_unstable_by_key(|gone| (gone.metric, gone.unit));
+        for of_metric in evicted.chunk_by(|a, b| a.metric == b.metric) {
+            for route in
+                of_metric.first().and_then(|gone| self.routes.get(&gone.metric)).into_iter().flatten()
             {
-                *ledger.verdicts.entry(Verdict::WaitingFull as i32).or_default() += 1;
+                let Some(ledger) = self.ledgers.get_mut(&route.experiment) else { continue };
+                let was_counted = |gone: &Held| {
+                    gone.joined && ledger.may_have(gone.unit) && ledger.row(gone.unit).is_some()
+                };
+                let missed = of_metric.iter().filter(|gone| !was_counted(gone)).count() as u64;
+                if missed > 0 {
+                    *ledger.verdicts.entry(Verdict::WaitingFull as i32).or_default() += missed;
+                }
             }
         }
     }
 
     /// Where one experiment took it, another's exposure may still be on its way: it waits for that one too (below feature
     /// level 4, only while there is room to spare). Returns whether it waits.
-    fn wait(&mut self, joining: &Joining<'_>, found: Found) -> bool {
+    fn wait(&mut self, joining: &Joining<'_>, found: Found, evicted: &mut Vec<Held>) -> bool {
         let joined = found.verdict.is_some();
         let always = self.feature_level() >= crate::optimizer::LEVEL;
         if joined && !(found.absent && (always || self.waiting.has_room_to_spare())) {
             return false;
         }
-        if always && let Some(gone) = self.waiting.make_room(self.clock.now_ms()) {
-            self.count_evicted(&gone);
+        if always {
+            evicted.extend(self.waiting.make_room(self.clock.now_ms()));
         }
         let held = Held {
             unit: joining.outcome.unit_hash,

@@ -3,7 +3,7 @@
 //! A link always points at an enrolled unit, so an event counts at most once even if links form a chain or a cycle. A link
 //! that arrives before its device is enrolled is remembered among the latest 65,536.
 
-use featureops_proto::log::{Batch, DoorVerdict, ExperimentRecord, GroupFact, HistoryIdentity, OutcomeFact};
+use featureops_proto::log::{Batch, ExperimentRecord, GroupFact, HistoryIdentity, OutcomeFact};
 use featureops_proto::v1::Verdict;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -97,23 +97,7 @@ impl State {
                 None => self.message_ids.insert(key, ()),
             }
         }
-        if repeated.is_empty() {
-            return;
-        }
-        let sent = super::replies::sent_events(batch);
-        let further =
-            (sent..).zip(&batch.origins).filter(|(_, origin)| repeated.binary_search(origin).is_ok());
-        let all: Vec<u32> = repeated.iter().copied().chain(further.map(|(index, _)| index)).collect();
-        let is_new = |index: u32| all.binary_search(&index).is_err();
-        batch.exposures.retain(|event| is_new(event.index));
-        batch.outcomes.retain(|event| is_new(event.index));
-        batch.door.retain(|verdict| is_new(verdict.index));
-        batch.door.extend(all.iter().map(|&index| DoorVerdict { index, verdict: Verdict::Duplicate.into() }));
-        if let Some(log) = &mut batch.events {
-            for index in repeated {
-                log.users.get_mut(index as usize).into_iter().for_each(|user| *user = 0);
-            }
-        }
+        super::loaded::drop_events(batch, &repeated, Verdict::Duplicate);
     }
 
     /// Applies a batch's links to every experiment of its environment, and notes whom holdouts held.

@@ -46,6 +46,7 @@ impl State {
         self.check_room_for_erasure()?;
         self.check_room_for_export_erasure()?;
         let unit = c.unit_hash;
+        self.keep_out_of_loads(ctx, only.as_deref(), unit)?;
         let covers = |environment: &str| only.as_deref().is_none_or(|only| only == environment);
         let names = self.names_of(unit, covers);
         let mut ids = names.clone();

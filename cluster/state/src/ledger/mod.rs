@@ -27,6 +27,7 @@ mod ordered;
 mod packing;
 mod pages;
 mod phases;
+mod presence;
 mod rows;
 mod run;
 mod sample;

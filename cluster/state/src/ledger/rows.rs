@@ -6,6 +6,7 @@
 //! ```
 
 use super::ordered::{Ordered, Slot};
+use super::presence::Presence;
 
 /// What the ledger knows of one exposed unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +56,7 @@ impl Slot for Packed {
 
 /// A table of rows keyed by hash.
 #[derive(Debug, Clone, Default)]
-pub struct Rows(Ordered<Packed>);
+pub struct Rows(Ordered<Packed>, Presence);
 
 impl Rows {
     /// Rows held.
@@ -65,12 +66,17 @@ impl Rows {
 
     /// Bytes of the table.
     pub fn bytes(&self) -> usize {
-        self.0.bytes()
+        self.0.bytes() + self.1.bytes()
     }
 
     /// The row of a hash.
     pub fn get(&self, hash: u64) -> Option<Row> {
         self.0.get(hash).map(unpack)
+    }
+
+    /// True for every hash that has a row, and for a few others. Much faster than [`Self::get`].
+    pub fn may_have(&self, hash: u64) -> bool {
+        self.1.may_have(hash)
     }
 
     /// Prefetches a hash's row.
@@ -90,7 +96,9 @@ impl Rows {
 
     /// Writes a row, replacing one of the same hash.
     pub fn put(&mut self, row: Row) {
-        self.0.put(pack(row));
+        if self.0.put(pack(row)) && !self.1.try_add(row.hash) {
+            self.1 = presence(&self.0);
+        }
     }
 
     /// Removes a row.
@@ -107,8 +115,14 @@ impl Rows {
     pub fn of(rows: &[Row]) -> Option<Self> {
         let rise = rows.windows(2).all(|pair| matches!(pair, [a, b] if a.hash < b.hash));
         let in_range = rows.last().is_none_or(|last| last.hash >> HASH_BITS == 0);
-        (rise && in_range).then(|| Self(Ordered::of(rows.iter().map(|row| pack(*row)))))
+        let table = (rise && in_range).then(|| Ordered::of(rows.iter().map(|row| pack(*row))))?;
+        let presence = presence(&table);
+        Some(Self(table, presence))
     }
+}
+
+fn presence(table: &Ordered<Packed>) -> Presence {
+    Presence::of(table.len(), table.iter().map(Slot::order))
 }
 
 fn pack(row: Row) -> Packed {
@@ -152,6 +166,19 @@ mod tests {
         )
     }
 
+    #[test]
+    fn the_filter_passes_every_row_and_few_other_hashes() {
+        let hash = |n: u64| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()) >> 16;
+        let mut grown = Rows::default();
+        for hash in (0..20_000).map(hash) {
+            grown.put(Row { hash, seen: 0, minute: 1, arm: 0, generation: 1, crossed: false });
+        }
+        for table in [Rows::of(&Vec::from_iter(grown.iter())).unwrap(), grown] {
+            assert!((0..20_000).all(|n| table.may_have(hash(n))));
+            assert!((20_000..40_000).filter(|n| table.may_have(hash(*n))).count() < 1_500);
+        }
+    }
+
     proptest! {
         #[test]
         fn the_table_equals_a_map(rows in proptest::collection::vec((row(), any::<u8>()), 0..400)) {
@@ -166,6 +193,7 @@ mod tests {
                 table.put(row);
                 model.insert(row.hash, row);
                 prop_assert_eq!(table.get(row.hash), Some(row));
+                prop_assert!(model.keys().all(|hash| table.may_have(*hash)));
             }
             prop_assert_eq!(table.len(), model.len());
             let sorted: Vec<Row> = model.values().copied().collect();

@@ -83,6 +83,14 @@ impl Ledger {
         slots: &[Option<usize>],
         mut judge: impl FnMut(u32, Option<Verdict>),
     ) {
+        let may_count = |event: &&Event| {
+            let is_absent = self.keeps(event.unit) && !self.may_have(event.unit);
+            if is_absent && slot_of(slots, event).is_some() {
+                judge(event.place, None);
+            }
+            !is_absent
+        };
+        let events: &[Event] = &Vec::from_iter(events.iter().filter(may_count).copied());
         let parts =
             || events.chunk_by(|a, b| shard_of(a.unit) == shard_of(b.unit)).flat_map(|p| p.chunks(PART));
         let tables = self.tables_of(slots);

@@ -227,6 +227,11 @@ impl Ledger {
         self.shards.get(shard_of(unit))?.rows.get(key_of(unit))
     }
 
+    /// False only if the unit has no row. Much faster than [`Self::row`].
+    pub fn may_have(&self, unit: u64) -> bool {
+        self.shards.get(shard_of(unit)).is_some_and(|shard| shard.rows.may_have(key_of(unit)))
+    }
+
     /// The unit's enrollment in its first arm, if it crossed.
     pub fn side(&self, unit: u64) -> Option<Side> {
         self.shards.get(shard_of(unit))?.side.get(&key_of(unit)).copied()

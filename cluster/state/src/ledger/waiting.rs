@@ -45,7 +45,12 @@ pub struct Waiting {
     next: u64,
     /// Numbers of those that were joined.
     joined: BTreeSet<u64>,
-    by_unit: BTreeMap<u64, BTreeSet<u64>>,
+    /// Each outcome's unit and number.
+    by_unit: BTreeSet<(u64, u64)>,
+}
+
+fn numbers_of(by_unit: &BTreeSet<(u64, u64)>, unit: u64) -> impl Iterator<Item = &u64> {
+    by_unit.range((unit, 0)..=(unit, u64::MAX)).map(|(_, number)| number)
 }
 
 impl Waiting {
@@ -56,7 +61,7 @@ impl Waiting {
 
     /// Whether the unit has outcomes waiting.
     pub fn has(&self, unit: u64) -> bool {
-        self.by_unit.contains_key(&unit)
+        numbers_of(&self.by_unit, unit).next().is_some()
     }
 
     /// Less than half full.
@@ -73,7 +78,7 @@ impl Waiting {
         } else {
             None
         };
-        self.by_unit.entry(held.unit).or_default().insert(self.next);
+        self.by_unit.insert((held.unit, self.next));
         if held.joined {
             self.joined.insert(self.next);
         }
@@ -96,7 +101,7 @@ impl Waiting {
 
     /// Calls `join` for every outcome the unit has waiting; those for which it is true are marked as joined.
     pub fn meet(&mut self, unit: u64, mut join: impl FnMut(&Held) -> bool) {
-        for number in self.by_unit.get(&unit).into_iter().flatten() {
+        for number in numbers_of(&self.by_unit, unit) {
             if let Some(held) = self.held.get_mut(number)
                 && join(held)
             {
@@ -108,7 +113,7 @@ impl Waiting {
 
     /// Drops the unit's outcomes for which `gone` is true. Returns how many.
     pub fn forget(&mut self, unit: u64, gone: impl Fn(&Held) -> bool) -> u32 {
-        let numbers: Vec<u64> = self.by_unit.get(&unit).into_iter().flatten().copied().collect();
+        let numbers: Vec<u64> = numbers_of(&self.by_unit, unit).copied().collect();
         let mut forgotten = 0;
         for number in numbers {
             if self.held.get(&number).is_some_and(&gone) {
@@ -131,12 +136,7 @@ impl Waiting {
     fn drop_one(&mut self, number: u64) -> Option<Held> {
         let held = self.held.remove(&number)?;
         self.joined.remove(&number);
-        if let Some(numbers) = self.by_unit.get_mut(&held.unit) {
-            numbers.remove(&number);
-            if numbers.is_empty() {
-                self.by_unit.remove(&held.unit);
-            }
-        }
+        self.by_unit.remove(&(held.unit, number));
         Some(held)
     }
 }

@@ -40,6 +40,8 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::GateSums>(),
     RecordKind::of::<featureops_proto::v1::RolloutBaseline>(),
     RecordKind::of::<featureops_proto::v1::RelayStatus>(),
+    RecordKind::of::<featureops_proto::v1::ReplacedRows>(),
+    RecordKind::of::<featureops_proto::log::ErasedUser>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

@@ -87,12 +87,20 @@ pub(super) fn compare(question: &Question, answer: &Answer, result: &mut QueryRe
     let Some(material) = id.and_then(|id| Material::of(state, &subject.environment, id)) else { return };
     let findings = material.findings().into_iter().filter(|finding| ABOUT_USERS.contains(&finding.id));
     result.notes.extend(findings.map(|finding| note(finding.id, finding.text)));
-    if !question.is_unfiltered() || question.plan.per_user || question.plan.complete_windows {
+    if !question.is_unfiltered()
+        || subject.is_external
+        || question.plan.per_user
+        || question.plan.complete_windows
+    {
         return;
     }
     let view = material.view();
-    let is_asked =
-        |key: &str| question.plan.metrics.iter().any(|own| own.key == key && own.has_plain_totals());
+    let scorecard = view.inputs.optimizer.iter().flat_map(|own| &own.result).flat_map(|own| &own.metrics);
+    let replaced: Vec<&str> = scorecard.filter(|own| own.replaced).map(|own| own.metric.as_str()).collect();
+    let is_asked = |key: &str| {
+        !replaced.contains(&key)
+            && question.plan.metrics.iter().any(|own| own.key == key && own.has_plain_totals())
+    };
     for input in view.metrics.iter().filter(|input| is_asked(&input.metric)) {
         let difference = subject.variants.iter().zip(&view.arms).find_map(|(variant, arm)| {
             let rows = result.rows.iter().filter(|row| row.metric == input.metric && row.variant == *variant);
@@ -126,6 +134,7 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
     let has = |verdict: &str| view.verdicts.get(verdict).is_some_and(|count| *count > 0);
     let known = [
         (view.kept < 1.0, "the ledger was thinned to a part of the users"),
+        (has("STORED"), "exposures from before the stop arrived after it, and only the history has them"),
         (!result.gaps.is_empty(), "the history has a gap"),
         (has("WAITING_FULL"), "too many events waited for their exposure, so the ledger dropped some"),
         (has("NO_ROOM") || has("SUM_OVERFLOW"), "the ledger had no room for some events"),

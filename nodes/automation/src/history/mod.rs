@@ -1,6 +1,8 @@
 //! Connects the event history's queries to a node: which files hold a period, and what is missing from them.
 
+mod holdout;
 mod ledger;
+mod loads;
 mod question;
 pub mod samples;
 mod sums;
@@ -8,10 +10,10 @@ mod sums;
 use std::sync::{Arc, OnceLock};
 
 use featureops_core::refusal;
-use featureops_history::entries::{encode_entries, gap_of};
+use featureops_history::entries::{encode_entries, gap_of, is_pause};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
-use featureops_history::loads::Overlap;
+use featureops_history::plan::Plan;
 use featureops_history::source::{Files, Progress, Source};
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{HistoryPart, history_part};
@@ -64,6 +66,17 @@ pub fn parts(state: &State) -> impl Iterator<Item = HistoryPart> {
 /// What was received from `since_ms` on and is not kept, oldest first. Neighbors with one cause are merged.
 #[must_use]
 pub fn gaps(state: &State, since_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
+    gaps_of(state, since_ms, until_ms, true)
+}
+
+/// The gaps that concern a plan. Loaded rows arrive at any time, and are not missed while the history takes nothing.
+fn gaps_of_plan(state: &State, plan: &Plan, until_ms: i64) -> Vec<HistoryGap> {
+    let subject = &plan.subject;
+    let is_loaded = subject.is_external && plan.metrics.iter().all(|own| own.loaded_ms.is_some());
+    gaps_of(state, subject.span.opened_ms, if subject.is_external { i64::MAX } else { until_ms }, !is_loaded)
+}
+
+fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Vec<HistoryGap> {
     let Some(header) = state.history_header() else { return Vec::new() };
     let whole = |start_ms, end_ms, cause: &str| history_part::Gap {
         start_ms,
@@ -74,13 +87,14 @@ pub fn gaps(state: &State, since_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
     let writer = state.history_progress(WRITER);
     let buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries()).map(AsRef::as_ref);
     let all = [
-        whole(0, header.start_ms - 1, "the history was not on yet"),
+        whole(0, if with_pauses { header.start_ms - 1 } else { 0 }, "the history was not on yet"),
         whole(0, writer.deleted_ms, &writer.deleted_cause),
     ]
     .into_iter()
     .chain(parts(state).flat_map(|part| part.gaps))
     .chain(buffered.filter(|entry| entry.kind() == Kind::Gap).chain(state.history_open_gap()).map(gap_of))
-    .chain((!header.recording).then(|| {
+    .filter(|gap| with_pauses || !is_pause(gap))
+    .chain((with_pauses && !header.recording).then(|| {
         whole(
             header.stop_ms,
             state.log_time_ms(),
@@ -130,6 +144,7 @@ impl History {
         progress: Arc<Progress>,
     ) -> Result<Source, Status> {
         let mut source = Source::new(Arc::clone(self.files(state)?), progress);
+        source.follow_loads(loads::replaced(state));
         let erased = Erased::new(state.history_header().map_or(&[], |header| &header.erasures));
         for part in parts(state) {
             if part.last_ms >= start_ms {
@@ -147,44 +162,6 @@ impl History {
         add_buffer(&mut source, state)?;
         source.leave_out(&erased);
         Ok(source)
-    }
-
-    /// For each keyed event id, whether the history has it among the events from `since_ms` on. It blocks.
-    ///
-    /// # Errors
-    /// A file cannot be read.
-    #[doc(hidden)]
-    pub fn known_ids(
-        &self,
-        state: &State,
-        environment: &str,
-        ids: &[u64],
-        since_ms: i64,
-    ) -> Result<Vec<bool>, Status> {
-        let mut source = Source::new(Arc::clone(self.files(state)?), Arc::default());
-        source.progress.leaves_core_free.store(true, std::sync::atomic::Ordering::Relaxed);
-        for part in parts(state).filter(|part| part.events > 0 && part.max_event_ms >= since_ms) {
-            source.add_stored(&part, Table::Links);
-        }
-        add_buffer(&mut source, state)?;
-        featureops_history::loads::known_ids(&source, environment, ids).map_err(unavailable)
-    }
-
-    /// The events that the history has of a load's names and period. It blocks.
-    ///
-    /// # Errors
-    /// A file cannot be read.
-    #[doc(hidden)]
-    pub fn overlap(&self, state: &State, asked: &Overlap<'_>) -> Result<(u64, Option<i64>), Status> {
-        let mut source = Source::new(Arc::clone(self.files(state)?), Arc::default());
-        source.progress.leaves_core_free.store(true, std::sync::atomic::Ordering::Relaxed);
-        let (from_ms, until_ms) = (*asked.period.start(), *asked.period.end());
-        for part in parts(state).filter(|part| part.max_event_ms >= from_ms && part.min_event_ms <= until_ms)
-        {
-            source.add_stored(&part, Table::Events);
-        }
-        add_buffer(&mut source, state)?;
-        asked.count(&source).map_err(unavailable)
     }
 }
 

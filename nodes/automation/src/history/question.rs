@@ -9,7 +9,6 @@ use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
 use featureops_core::refusal;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::internal::result::tuned_users;
-use featureops_decision::sample_ratio::{self, Shares};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::entries::encode_own;
@@ -23,13 +22,14 @@ use featureops_proto::v1::{
     DecisionInputs, Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult, QueryRow,
     Segment,
 };
-use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
+use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
+use featureops_text::internal::segment::TRAITS_EVENT;
 use tonic::Status;
 
-use super::{History, gaps, ledger, parts, unavailable};
+use super::{History, gaps_of_plan, holdout, ledger, loads, parts, unavailable};
 
 const MAX_METRICS: usize = 16;
 /// Gaps that a refusal names.
@@ -48,6 +48,8 @@ pub struct OwnEvents {
     /// By name.
     rows: BTreeMap<String, u64>,
     events: usize,
+    /// Some are the rows of a table of users.
+    has_users: bool,
 }
 
 impl OwnEvents {
@@ -72,7 +74,9 @@ impl OwnEvents {
             (key.hash(event.unit.as_bytes()), anonymous.map_or(0, |id| key.hash(id.as_str().as_bytes())))
         };
         self.files.push(encode_own(environment, events, &hash).map_err(Status::internal)?);
-        self.names.extend(events.iter().map(|event| event.metric.clone()));
+        let is_user = |event: &&Outcome| event.metric == TRAITS_EVENT && event.event_time.is_none();
+        self.has_users |= events.iter().any(|event| is_user(&event));
+        self.names.extend(events.iter().filter(|event| !is_user(event)).map(|event| event.metric.clone()));
         events.iter().for_each(|event| *self.rows.entry(event.metric.clone()).or_default() += 1);
         self.events += events.len();
         let bytes: usize = self.files.iter().map(Bytes::len).sum();
@@ -169,6 +173,7 @@ pub(super) fn of_experiment(state: &State, name: Name<'_>, phase: u32) -> Result
     subject.experiments = vec![name.id.to_owned()];
     subject.variants = experiment.arms.iter().map(|arm| arm.variant.clone()).collect();
     subject.covariates = experiment.covariates.iter().map(|own| own.attribute.clone()).collect();
+    subject.is_external = experiment.external.is_some();
     subject.unit_attribute.clone_from(&experiment.unit_attribute);
     subject.planned_users = planned_for_pair(tuned_users(&inputs), experiment.arms.len());
     Ok((subject, Phase { experiment, number: number as u32, is_last, inputs }))
@@ -204,53 +209,6 @@ fn check_caps(request: &QueryExperimentRequest) -> Result<(), Status> {
     }
 }
 
-/// After a ship, a holdout measures what was shipped. `is_whole` also counts the time before.
-fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, Status> {
-    let holdout = state.holdout(name.environment, name.id);
-    let holdout = holdout.ok_or_else(|| {
-        refusal::not_found("name", &Name::format(name.environment, Collection::Holdouts, name.id))
-    })?;
-    let mut experiments = state.experiments(name.environment, "", usize::MAX);
-    // Nobody was held out of what ended before the holdout applied, and an experiment that ran then has earlier users.
-    let since_ms = holdout.everywhere_time.as_ref().map_or(0, unix_ms);
-    let held_from_start = |own: &Experiment| {
-        let is_later = own.start_time.is_some_and(|time| unix_ms(&time) >= since_ms);
-        own.holdouts.iter().any(|id| id == name.id) || (holdout.everywhere && is_later)
-    };
-    let held_at_end =
-        |own: &Experiment| holdout.everywhere && own.end_time.is_none_or(|time| unix_ms(&time) > since_ms);
-    experiments.retain(|own| own.start_time.is_some() && (held_from_start(own) || held_at_end(own)));
-    let mut subject = Subject::default();
-    let ships = experiments.iter().filter(|own| !own.shipped_variant.is_empty() && !is_whole);
-    let cause = match ships.filter_map(|own| own.end_time.as_ref().map(unix_ms)).max() {
-        _ if experiments.is_empty() => format!("no experiment has run with the holdout '{}' yet", name.id),
-        Some(shipped_ms) => {
-            experiments.retain(|own| !own.shipped_variant.is_empty());
-            // Being held out has already changed the users' past.
-            (subject.shipped_ms, subject.has_earlier_phase) = (shipped_ms, true);
-            String::new()
-        }
-        None => {
-            // Until a ship, an experiment that divides accounts has no rows for single users.
-            experiments.retain(|own| own.unit_attribute.is_empty() && held_from_start(own));
-            format!(
-                "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
-                name.id
-            )
-        }
-    };
-    let start_ms = experiments.iter().filter_map(|own| own.start_time.as_ref().map(unix_ms)).min();
-    let start_ms = start_ms.ok_or_else(|| unavailable(cause))?;
-    subject.experiments =
-        experiments.iter().map(|own| id_of(&own.name, Collection::Experiments).to_owned()).collect();
-    (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());
-    subject.holdout = name.id.to_owned();
-    subject.variants = vec!["held-out".to_owned(), "others".to_owned()];
-    subject.span.opened_ms = start_ms;
-    subject.planned_users = planned_for_pair(0, 2);
-    Ok(subject)
-}
-
 impl Question {
     /// The environment that a request is about.
     ///
@@ -278,9 +236,16 @@ impl Question {
             Err(_) => {
                 let name =
                     Name::parse(&request.name, Collection::Holdouts).map_err(refusal::bad_name("name"))?;
-                (of_holdout(&state, name, request.phase == 1)?, None)
+                (holdout::subject(&state, name, &request)?, None)
             }
         };
+        if phase.is_some() && request.since.is_some() {
+            return Err(refusal::invalid(
+                "since",
+                "",
+                "applies only to a holdout; an experiment's --days shows its course",
+            ));
+        }
         subject.after_stop = request.after_stop;
         let experiment = phase.as_ref().map(|phase| &phase.experiment);
         let mut keys = request.metrics.clone();
@@ -316,16 +281,21 @@ impl Question {
             let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)
                 .map_err(|error| refusal::invalid("metrics", key, error))?;
             plan.key.clone_from(key);
+            if phase.is_none() && !request.complete_windows {
+                plan.follow_to_the_end();
+            }
             if let Some(level) = request.cap_quantile {
                 plan.cap_at_quantile(level).map_err(|error| refusal::invalid("metrics", key, error))?;
             }
             Ok(plan)
         };
         let metrics = keys.iter().map(plan_of).collect::<Result<Vec<_>, Status>>()?;
-        let is_read =
-            |name: &&String| metrics.iter().flat_map(|own| &own.measures).any(|own| own.event == **name);
+        let is_read = |name: &&String| {
+            **name == request.activation_event
+                || metrics.iter().flat_map(|own| &own.measures).any(|own| own.event == **name)
+        };
         let unread_events: Vec<String> = own.names.iter().filter(|name| !is_read(name)).cloned().collect();
-        if !own.is_empty() && unread_events.len() == own.names.len() {
+        if !unread_events.is_empty() && unread_events.len() == own.names.len() {
             let read: Vec<&str> =
                 metrics.iter().flat_map(|own| &own.measures).map(|own| own.event.as_str()).collect();
             let fix = format!(
@@ -340,7 +310,7 @@ impl Question {
         let audience =
             Audience::new(&request.filter, &request.exclude_segments, &segments).map_err(unavailable)?;
         let mut plan = new_plan(&state, subject, metrics, &own.names);
-        (plan.audience, plan.by) = (audience, request.by.clone());
+        (plan.audience, plan.by) = (audience.activated_by(&request.activation_event), request.by.clone());
         (plan.per_user, plan.complete_windows) = (request.per_user, request.complete_windows);
         Ok(Self { state, request, plan, phase, own, unread_events })
     }
@@ -372,7 +342,7 @@ impl Question {
 
     pub(super) fn gaps(&self) -> Vec<HistoryGap> {
         let subject = &self.plan.subject;
-        gaps(&self.state, subject.span.opened_ms, subject.end_ms() + LATE_MS)
+        gaps_of_plan(&self.state, &self.plan, subject.end_ms() + LATE_MS)
     }
 
     /// Runs the query on this node. It blocks.
@@ -403,6 +373,7 @@ impl Question {
         }
         let mut location = Location::default();
         (location.root, location.has_links) = (root.to_owned(), has(Table::Links));
+        location.loads = loads::replaced(&self.state);
         let moved = elsewhere
             .iter()
             .filter(|part| part.last_ms >= self.plan.subject.span.opened_ms && !part.files.is_empty());
@@ -520,39 +491,14 @@ impl Question {
             );
             result.notes.push(note("whole_units", text));
         }
-        if self.plan.subject.shipped_ms != 0 {
-            let text = format!(
-                "this measures what was shipped: users count from when they met a shipped flag after the last ship, at {}. \
-                 --phase 1 also counts the time of the experiments",
-                timestamp(self.plan.subject.shipped_ms / 1_000 * 1_000)
-            );
-            result.notes.push(note("since_ship", text));
+        if self.own.has_users {
+            let text = "your table has no times, so use only attributes that were fixed before the exposure; one that the variant \
+                        can change biases the comparison";
+            result.notes.push(note("user_table", text));
         }
+        self.note_holdout_period(&mut result);
         self.check_holdout_share(&mut result);
         ledger::compare(self, &answer, &mut result);
         Ok(result)
-    }
-
-    fn check_holdout_share(&self, result: &mut QueryResult) {
-        let subject = &self.plan.subject;
-        let Some(holdout) = self.state.holdout(&subject.environment, &subject.holdout) else { return };
-        let first = self.plan.metrics.first().map(|metric| &metric.key);
-        let users = |variant: &String| {
-            result
-                .rows
-                .iter()
-                .filter(|row| row.variant == *variant && Some(&row.metric) == first)
-                .map(|row| u64::from(row.users))
-                .sum()
-        };
-        let units: Vec<u64> = subject.variants.iter().map(users).collect();
-        let share = f64::from(holdout.basis_points) / 1e4;
-        if sample_ratio::p_value(&[Shares { units: &units, expected: &[share, 1.0 - share] }])
-            .is_some_and(|p| p < sample_ratio::ALPHA)
-        {
-            let text = "the held-out users are not the holdout's share of all, so the comparison may be biased. They are recorded only when a \
-                        node or a featureops SDK evaluates the flag, and only since the holdout applies";
-            result.notes.push(note("sample_ratio", text));
-        }
     }
 }

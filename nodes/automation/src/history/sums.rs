@@ -12,7 +12,7 @@ use featureops_proto::{Collection, Name};
 use featureops_state::State;
 
 use super::question::{Phase, new_plan, of_experiment};
-use super::{History, gaps, ledger};
+use super::{History, gaps_of_plan, ledger};
 
 /// A phase of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,9 +49,6 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
     if state.history_header().is_none() {
         return Err(Failure::Gap("the history is off".to_owned()));
     }
-    if let Some(gap) = gaps(state, subject.span.opened_ms, subject.end_ms()).into_iter().next() {
-        return Err(Failure::Gap(gap.text));
-    }
     let mut listed = state.result_inputs(wanted.number, wanted.generation).ok_or_else(unknown)?.metrics;
     let followed_minutes = listed.iter().flat_map(|own| [own.start_minutes, own.window_minutes]).collect();
     listed.retain(|own| !wanted.after_stop || own.role() == Role::Guardrail);
@@ -64,8 +61,12 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
     }
     let optimizer = phase.inputs.optimizer.as_ref();
     let limit_seconds = optimizer.and_then(|own| own.follow_up.as_ref()?.limit_seconds);
+    let plan = new_plan(state, subject, plans, &Default::default());
+    if let Some(gap) = gaps_of_plan(state, &plan, plan.subject.end_ms()).into_iter().next() {
+        return Err(Failure::Gap(gap.text));
+    }
     let scorecard = Scorecard {
-        plan: new_plan(state, subject, plans, &Default::default()),
+        plan,
         has_primary: metrics.first().is_some_and(|(own, why)| own.role() == Role::Primary && why.is_none()),
         followed_minutes,
         limit_minutes: limit_seconds.map(|seconds| u32::try_from(seconds / 60).unwrap_or(0)),

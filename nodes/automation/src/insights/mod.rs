@@ -11,6 +11,7 @@
 pub mod attention;
 mod confirmation;
 pub mod draft;
+mod external;
 mod fields;
 pub mod hygiene;
 pub mod message;
@@ -125,7 +126,7 @@ impl Print {
     /// `None` when there is no such experiment.
     #[must_use]
     pub fn of(state: &State, environment: &str, id: &str) -> Option<Self> {
-        state.experiment_view(environment, id).map(|view| Self::of_view(&view))
+        external::view(state, environment, id).map(|view| Self::of_view(&view))
     }
 
     fn of_view(view: &ExperimentView) -> Self {
@@ -167,7 +168,7 @@ impl Material {
     /// `None` when there is no such experiment.
     #[must_use]
     pub fn of(state: &State, environment: &str, id: &str) -> Option<Self> {
-        let view = state.experiment_view(environment, id)?;
+        let view = external::view(state, environment, id)?;
         Some(Self {
             look: Look::of(state, environment, &view),
             traffic: Traffic::of(state, environment, id, &view),
@@ -281,6 +282,7 @@ impl Material {
     /// Everything that is wrong with the data, or that a reader must know about them.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let mut findings = self.look.findings(&self.view);
+        external::adjust(&self.view, &mut findings);
         findings.extend(phases::moved(&self.view, self.moved_users));
         if self.predates_level {
             findings.extend(windows::older_rules(&self.view, &self.windows, self.log_time_ms));

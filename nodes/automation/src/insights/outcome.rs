@@ -170,6 +170,7 @@ fn users_per_day(view: &ExperimentView) -> Option<f64> {
 fn outlook(view: &ExperimentView, found: &Judgement) -> Vec<DetectableEffect> {
     let result = &found.result;
     if view.experiment.state() != Phase::Running
+        || view.experiment.external.is_some()
         || has_no_winner(result)
         || !matches!(result.reading(), Reading::Early | Reading::Inconclusive)
     {
@@ -234,6 +235,10 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (Phase::Stopped | Phase::Unspecified, _) => String::new(),
         (Phase::Tripped, _) => "Fix the cause and resume the flag, or stop the experiment.".to_owned(),
         (_, Reading::Blocked) => "Do not decide on these numbers. Fix the cause first.".to_owned(),
+        _ if view.experiment.external.as_ref().is_some_and(|own| own.end_time.is_some()) => {
+            "Once all of its events are loaded, stop the experiment. That keeps the result for later designs."
+                .to_owned()
+        }
         (_, Reading::Mixed) => {
             "Decide whether the gain is worth the harm; it will not ship automatically.".to_owned()
         }
@@ -274,6 +279,12 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
                     "It ships automatically once its minimum duration has passed.".to_owned()
                 }
                 (true, true) => "It ships automatically after its confirmation.".to_owned(),
+                (true, false) if view.experiment.external.is_some() => {
+                    format!(
+                        "Ship '{}' in the system that assigns the users, and stop the experiment.",
+                        result.variant
+                    )
+                }
                 (true, false) => format!("Ship '{}'.", result.variant),
                 (false, _) => format!(
                     "{} for users to complete the window of the guardrail {open}{until}. If you ship sooner, {afterwards}.",

@@ -54,7 +54,7 @@ fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<
     })
 }
 
-fn totals(inputs: &DecisionInputs, arm: usize) -> ArmTotals {
+pub(super) fn totals(inputs: &DecisionInputs, arm: usize) -> ArmTotals {
     let mut totals = ArmTotals { units: 0, marked: 0, sums: Vec::new() };
     for cell in inputs.strata.iter().filter_map(|cohort| cohort.arms.get(arm)) {
         totals.units += cell.units;

@@ -155,6 +155,9 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
         reasons.push(format!("the experiment is {}", view.experiment.state().as_str_name()));
         return reasons;
     }
+    if view.experiment.external.is_some() {
+        return vec!["another system assigns its users".to_owned()];
+    }
     match view.reallocate {
         AutonomyLevel::A4Bounded | AutonomyLevel::A5Autopilot => {}
         level => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_history::source::Progress;
-use featureops_proto::v1::{HistorySums, LoadedEvent, MetricSums};
+use featureops_proto::v1::{HistorySums, LoadedEvent, MetricSums, ReplacedRows};
 use featureops_state::history::WRITER;
 use featureops_state::results::JudgedPhase;
 use featureops_state::{AUTOPILOT_LEVEL, State};
@@ -33,10 +33,15 @@ fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
     sums.time_ms / 60_000 == state.log_time_ms() / 60_000
         && sums.sequence == state.history_sequence()
         && sums.position >= erased.max(phase.closed_position)
-        && sums.position >= state.stored_revision::<LoadedEvent>().1
+        && sums.position
+            >= state.stored_revision::<LoadedEvent>().1.max(state.stored_revision::<ReplacedRows>().1)
         && sums.unreadable.is_empty()
         && state.records_history()
         && (sums.is_final || (!is_closing(state, phase) && has_same_metrics()))
+}
+
+fn is_external(state: &State, phase: &JudgedPhase) -> bool {
+    state.experiment_by_number(phase.number).is_some_and(|own| own.external.is_some())
 }
 
 /// Whether the phase's late events are in.
@@ -69,6 +74,13 @@ fn update(
         Ok(metrics) => {
             (sums.metrics, sums.time_ms, sums.is_final) = (metrics, now_ms, is_closing(state, phase));
             (sums.unreadable, sums.unreadable_since_ms) = (String::new(), 0);
+            return;
+        }
+        // It has no ledger to switch to, and a load may still close the gap.
+        Err(Failure::Gap(cause) | Failure::Unreadable(cause))
+            if is_external(state, phase) && !is_closing(state, phase) =>
+        {
+            sums.unreadable = cause;
             return;
         }
         Err(Failure::Gap(cause)) => cause,

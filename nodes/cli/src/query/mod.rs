@@ -1,13 +1,15 @@
 //! `experiment query` and `holdout query`: results computed from the event history.
 
 mod own_events;
+mod own_users;
 mod show;
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_api::rpc::history_service_client::HistoryServiceClient;
-use featureops_proto::v1::query_experiment_request::Dialect;
+use featureops_datafile::values::{Zone, event_time};
+use featureops_proto::v1::query_experiment_request::{Dialect, Since};
 use featureops_proto::{Collection, v1};
 use featureops_text::rule::parse_clause;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -30,8 +32,10 @@ enum Sql {
   featureops experiment query checkout-test --where 'plan = \"pro\"' --exclude-segment staff --cap 500
   featureops experiment query checkout-test --metric refunds --after-stop --cap p99
   featureops experiment query checkout-test --metric refunds --events refunds.csv
+  featureops experiment query checkout-test --users users.csv --by signup_channel
+  featureops experiment query checkout-test --activated-by 'Checkout Started'
   featureops experiment query checkout-test --sql duckdb | duckdb
-  featureops holdout query q3 --metric revenue")]
+  featureops holdout query q3 --metric revenue --last 14d")]
 pub struct QueryArgs {
     key: String,
     /// A metric, also one that was defined after the start. Repeatable [default: the primary metric].
@@ -55,7 +59,7 @@ pub struct QueryArgs {
     /// Follow enrolled users beyond the stop, to the end of each metric's window. The verdict stays as it was.
     #[arg(long)]
     after_stop: bool,
-    /// An earlier phase of the experiment, from 1 [default: the latest]. For a holdout, 1 also counts the time before the last ship.
+    /// An earlier phase of the experiment, from 1 [default: the latest]. For a holdout, 1 also counts the time before the ships.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     phase: Option<u32>,
     /// With --randomize-by: report means per user instead of per randomized unit.
@@ -76,6 +80,21 @@ pub struct QueryArgs {
     /// Join your own table by its column user_id. Optional columns: event, value and time; others are properties.
     #[arg(long, value_name = "FILE")]
     events: Option<PathBuf>,
+    /// Join a table of users by its column user_id, so that --by and --where can use its other columns.
+    #[arg(long, value_name = "FILE", conflicts_with = "sql")]
+    users: Option<PathBuf>,
+    /// Only users who had this event after their exposure. Choose one that the variant cannot affect.
+    #[arg(long, value_name = "EVENT")]
+    activated_by: Option<String>,
+    /// For a holdout: only events from this time on, or from the ship of this experiment on [default: all].
+    #[arg(long, value_name = "TIME|EXPERIMENT")]
+    since: Option<String>,
+    /// For a holdout: only the events of the latest period, such as 14d.
+    #[arg(long, value_name = "SPAN", conflicts_with = "since", value_parser = featureops_text::span::parse_span)]
+    last: Option<std::time::Duration>,
+    /// The zone of times that have none, in --events and --since [default: UTC].
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<Zone>,
     #[command(flatten)]
     table: TableArgs,
 }
@@ -88,6 +107,7 @@ pub fn conditions(option: &str, rules: &[String]) -> Result<Vec<v1::Condition>, 
 }
 
 pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> Result<(), Failure> {
+    let last = args.last.map(|span| Since::LastSeconds(i64::try_from(span.as_secs()).unwrap_or(i64::MAX)));
     let query = v1::QueryExperimentRequest {
         name: session.name(collection, &args.key)?,
         metrics: args.metric.clone(),
@@ -109,19 +129,32 @@ pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> 
         .into(),
         local: args.local,
         events: Vec::new(),
+        activation_event: args.activated_by.unwrap_or_default(),
+        since: args.since.map(|text| since(text, args.time_zone.as_ref())).or(last),
     };
-    let batches = match &args.events {
-        Some(path) => {
-            own_events::read(path, &args.table, only_event(session, &args.metric).await?.as_deref())?
-        }
+    let mut batches = match &args.events {
+        Some(path) => own_events::read(
+            path,
+            &args.table,
+            only_event(session, &args.metric).await?.as_deref(),
+            args.time_zone,
+        )?,
         None => Vec::new(),
     };
+    if let Some(path) = &args.users {
+        batches.extend(own_users::read(path, &args.table, &query)?);
+    }
     let result = ask(session, query, batches).await?;
     if args.sql.is_some() && session.settings.output == Output::Table {
         result.gaps.iter().for_each(|gap| progress(&format!("warning: {}", gap.text)));
         return print(&result.sql);
     }
     session.show(&result, |page| show::describe(page, &result, args.days))
+}
+
+fn since(text: String, zone: Option<&Zone>) -> Since {
+    let time = event_time(&text).and_then(|time| zone.map_or(Ok(time), |zone| zone.apply(&text, time)));
+    time.map_or(Since::SinceShip(text), Since::SinceTime)
 }
 
 /// The event that all these metrics read, if it is one.

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use featureops_datafile::Table;
+use featureops_datafile::values::Zone;
 use featureops_proto::v1;
 use featureops_tools::facts::events::EventColumns;
 use prost::Message;
@@ -10,13 +11,18 @@ use prost::Message;
 use crate::failure::Failure;
 use crate::table_args::{RowReport, TableArgs, in_file};
 
-const MAX_ROWS: usize = 5_000_000;
+pub const MAX_ROWS: usize = 5_000_000;
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The rows as encoded requests, which take a fraction of the memory of decoded ones.
-pub fn read(path: &Path, args: &TableArgs, default_name: Option<&str>) -> Result<Vec<Vec<u8>>, Failure> {
+pub fn read(
+    path: &Path,
+    args: &TableArgs,
+    default_name: Option<&str>,
+    zone: Option<Zone>,
+) -> Result<Vec<Vec<u8>>, Failure> {
     let invalid = in_file(path);
-    let (mut columns, mut batches, mut rows) = (EventColumns::default(), vec![Vec::new()], 0);
+    let (mut columns, mut batches, mut rows) = (EventColumns::default().in_zone(zone), vec![Vec::new()], 0);
     let mut table = Table::open(path, &columns.options(args.options())).map_err(invalid)?;
     let named = |mut event: v1::Outcome| {
         if event.metric.is_empty() {
@@ -33,22 +39,9 @@ pub fn read(path: &Path, args: &TableArgs, default_name: Option<&str>) -> Result
                 "has more than 5,000,000 rows; sum them by user first, or use --sql".to_owned(),
             ));
         }
-        Ok(columns.event(row).and_then(named).map(|event| {
-            // Concatenated messages decode as one, with their lists joined.
-            let encoded =
-                v1::QueryExperimentRequest { events: vec![event], ..v1::QueryExperimentRequest::default() }
-                    .encode_to_vec();
-            match batches.last_mut().filter(|batch| batch.len() < BATCH_BYTES) {
-                Some(batch) => batch.extend(encoded),
-                None => batches.push(encoded),
-            }
-        }))
+        Ok(columns.event(row).and_then(named).map(|event| append(&mut batches, event)))
     })?;
-    if report.malformed > 0 {
-        let mut failure = invalid(format!("{} of {} rows are malformed", report.malformed, report.rows));
-        failure.notes = report.errors;
-        return Err(failure);
-    }
+    require_wellformed(path, report)?;
     if rows == 0 {
         return Err(invalid("has no rows".to_owned()));
     }
@@ -58,4 +51,23 @@ pub fn read(path: &Path, args: &TableArgs, default_name: Option<&str>) -> Result
 /// A batch that [`read`] encoded.
 pub fn decode(batch: Vec<u8>) -> v1::QueryExperimentRequest {
     v1::QueryExperimentRequest::decode(bytes::Bytes::from(batch)).unwrap_or_default()
+}
+
+pub fn append(batches: &mut Vec<Vec<u8>>, event: v1::Outcome) {
+    // Concatenated messages decode as one, with their lists joined.
+    let encoded = v1::QueryExperimentRequest { events: vec![event], ..v1::QueryExperimentRequest::default() }
+        .encode_to_vec();
+    match batches.last_mut().filter(|batch| batch.len() < BATCH_BYTES) {
+        Some(batch) => batch.extend(encoded),
+        None => batches.push(encoded),
+    }
+}
+
+pub fn require_wellformed(path: &Path, report: RowReport) -> Result<(), Failure> {
+    if report.malformed == 0 {
+        return Ok(());
+    }
+    let mut failure = in_file(path)(format!("{} of {} rows are malformed", report.malformed, report.rows));
+    failure.notes = report.errors;
+    Err(failure)
 }

@@ -56,7 +56,9 @@ impl Grant {
         let mut roles: Vec<Role> = definition.roles().collect();
         let is_agent = roles.contains(&Role::Agent);
         if roles.contains(&Role::Admin) {
-            roles.extend([Role::Evaluate, Role::Track, Role::Edit, Role::Approve, Role::Operate]);
+            roles.extend([Role::Evaluate, Role::Track, Role::Edit, Role::Approve, Role::Operate, Role::Load]);
+        } else if roles.contains(&Role::Load) {
+            roles.push(Role::Track);
         }
         if is_agent {
             roles.push(Role::Edit);

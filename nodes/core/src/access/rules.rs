@@ -2,7 +2,7 @@
 //! walks every service fails until somebody has decided.
 
 use featureops_proto::v1::token::Role::{
-    self, Admin, Agent, Approve, Browser, Edit, Evaluate, Operate, Relay, Track, View,
+    self, Admin, Agent, Approve, Browser, Edit, Evaluate, Load, Operate, Relay, Track, View,
 };
 
 use At::{Handler, Listed, Names, Nothing, Whole};
@@ -107,6 +107,7 @@ const TRACK: Rule = rule(&[Track], Handler, Any);
 pub const SDK_EVENTS: Rule = rule(&[Track, Browser], Handler, Any);
 const RELAY: Rule = rule(&[Relay, Admin], Handler, All);
 const LOAD: Rule = rule(&[Track], Names(&["parent"]), All);
+const REPLACE: Rule = rule(&[Load], Names(&["parent"]), All);
 const TELEMETRY: Rule = rule(&[Track], Handler, All);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
 const PUBLIC: Rule = Rule { roles: &[], strangers: Strangers::Always, at: Nothing, flags: Any };
@@ -156,7 +157,14 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
     ("featureops.v1.RelayService", &[("WatchRules", RELAY), ("ResolveFlags", RELAY), ("ReportRelay", RELAY)]),
     (
         "featureops.v1.LoadService",
-        &[("PrepareLoad", LOAD), ("FindEvents", LOAD), ("GetOverlap", LOAD), ("ReportLoad", LOAD)],
+        &[
+            ("PrepareLoad", LOAD),
+            ("FindEvents", LOAD),
+            ("GetOverlap", LOAD),
+            ("ReportLoad", LOAD),
+            ("BeginReplacement", REPLACE),
+            ("CommitReplacement", REPLACE),
+        ],
     ),
     (
         "featureops.v1.AdministrationService",

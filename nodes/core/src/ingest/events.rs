@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_evaluation::events::{Reading, nested};
+use featureops_evaluation::events::{Reading, nested, with_list_fields};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id};
 use featureops_proto::log::event_log::{Name, Source};
 use featureops_proto::log::{
@@ -16,7 +16,7 @@ use prost_types::{Struct, Value};
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::ids::{keyed_id, named_id};
+use super::ids::{content, keyed_content, keyed_id, named_id, replacing_load};
 use super::properties::{ALL_DROPPED, Object};
 use super::validation::{Door, UNIT_BYTES_MAX, check_outcome, fixed_point};
 use crate::access::grant::Grant;
@@ -41,6 +41,9 @@ pub struct Envelope {
     pub holdout_slots: Vec<HoldoutSlotFact>,
     /// Deduplicates a batch that has no producer.
     pub batch_id: Option<u64>,
+    /// The indexes of the exposures whose experiment has stopped, and may not have chosen their variant.
+    #[doc(hidden)]
+    pub uncertain_exposures: BTreeSet<u32>,
 }
 
 impl Envelope {
@@ -100,7 +103,13 @@ impl Door<'_> {
             envelope,
             events: sent.exposures.len() + sent.outcomes.len(),
             batch,
-            log: EventLog { source: envelope.source.into(), ..EventLog::default() },
+            log: EventLog {
+                source: envelope.source.into(),
+                is_load: intake.keeps_ids
+                    && sent.producer.starts_with(featureops_proto::LOAD_PRODUCER_PREFIX),
+                replacing_load: replacing_load(&sent.producer).filter(|_| intake.replaces_rows).unwrap_or(0),
+                ..EventLog::default()
+            },
             names: BTreeMap::new(),
             links: BTreeSet::new(),
         };
@@ -110,8 +119,11 @@ impl Door<'_> {
         }
         sent.exposures.iter().for_each(|exposure| builder.exposure(exposure));
         sent.outcomes.iter().for_each(|outcome| builder.outcome(outcome));
-        let Builder { mut batch, mut log, .. } = builder;
-        log.is_load = intake.keeps_ids && sent.producer.starts_with(featureops_proto::LOAD_PRODUCER_PREFIX);
+        let Builder { mut batch, log, .. } = builder;
+        if log.replacing_load != 0 {
+            // Nothing of it may count before its commit.
+            batch.links.clear();
+        }
         batch.groups.sort_by_key(|group| group.index);
         batch.held_out.clone_from(&envelope.held_out);
         batch.holdout_slots.clone_from(&envelope.holdout_slots);
@@ -169,6 +181,7 @@ impl<'a> Builder<'a> {
             let unit = validator.unit_key.hash_attribute(attribute, id.as_str());
             record.user_hash = std::mem::replace(&mut record.unit_hash, unit);
         }
+        record.is_uncertain = self.envelope.uncertain_exposures.contains(&index);
         record.anonymous_hash = self.link_in(&event.attributes, &event.unit);
         record.second = 1 + event.event_time.as_ref().map_or(0, |time| time.seconds.rem_euclid(60) as u32);
         if registry.intake().records_history()
@@ -199,18 +212,23 @@ impl<'a> Builder<'a> {
             Ok(record) => record,
         };
         let groups = self.identify(event, &mut record);
-        self.keep(event, &record, &groups);
+        let flattened = with_list_fields(&event.attributes);
+        let properties = flattened.as_ref().unwrap_or(&event.attributes);
+        self.keep(event, properties, &record, &groups);
+        if self.log.replacing_load != 0 {
+            let is_kept = self.log.users.get(index as usize).is_some_and(|user| *user != 0);
+            return self.reject(index, if is_kept { Verdict::Stored } else { Verdict::UnknownMetric });
+        }
         self.note_id(event, index as usize, !readers.is_empty());
         let mut own_index = Some(index);
         for metric in readers {
-            let value = match metric
-                .reader
-                .read(self.envelope.source, event.value, &|name| nested(&event.attributes, name))
-            {
-                Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
-                Reading::MissingValue => Err(Verdict::MissingValue),
-                _ => continue,
-            };
+            let value =
+                match metric.reader.read(self.envelope.source, event.value, &|name| nested(properties, name))
+                {
+                    Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
+                    Reading::MissingValue => Err(Verdict::MissingValue),
+                    _ => continue,
+                };
             let index = own_index.take().unwrap_or_else(|| {
                 self.batch.origins.push(index);
                 (self.events + self.batch.origins.len() - 1) as u32
@@ -246,6 +264,10 @@ impl<'a> Builder<'a> {
         let id = keyed_id(self.validator.unit_key, named_id(&event.metric, message));
         set(&mut self.batch.message_ids, (at, self.events), Some(id), 0);
         set(&mut self.log.ids, (at, self.events), (is_kept && intake.keeps_ids).then_some(id), 0);
+        if is_kept && self.log.is_load && intake.replaces_rows {
+            let content = keyed_content(self.validator.unit_key, id, content(event));
+            set(&mut self.log.contents, (at, self.events), Some(content), 0);
+        }
     }
 
     /// Completes who the event belongs to, and returns the hashes of its randomization attributes.
@@ -274,7 +296,13 @@ impl<'a> Builder<'a> {
     }
 
     /// Adds the event's row for the history.
-    fn keep(&mut self, event: &Outcome, record: &OutcomeFact, groups: &[(&str, u64)]) {
+    fn keep(
+        &mut self,
+        event: &Outcome,
+        properties: &BTreeMap<String, Value>,
+        record: &OutcomeFact,
+        groups: &[(&str, u64)],
+    ) {
         let (intake, log) = (self.validator.published.registry.intake(), &mut self.log);
         if !intake.records_history() || event.metric.is_empty() {
             return;
@@ -289,7 +317,7 @@ impl<'a> Builder<'a> {
         let Some(seen) = seen.filter(|_| !event.attributes.is_empty()) else { return };
         let start = log.properties.len();
         let mut object = Object::new(&mut log.properties);
-        intake.keep(self.environment).write(&mut object, &event.attributes, ("", 0), seen);
+        intake.keep(self.environment).write(&mut object, properties, ("", 0), seen);
         groups.iter().for_each(|(name, hash)| object.add_hash(name, *hash));
         if start + object.finish() > MAX_PROPERTY_BYTES {
             log.properties.truncate(start);

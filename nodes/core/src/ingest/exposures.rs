@@ -458,7 +458,11 @@ impl Sender {
 fn end_of(verdict: Verdict) -> End {
     match verdict {
         Verdict::Counted | Verdict::Repeated | Verdict::CrossedTwice | Verdict::Thinned => End::Held,
-        Verdict::NotRunning | Verdict::ExpiredReceipt | Verdict::EnrollmentClosed => End::Closed,
+        Verdict::NotRunning
+        | Verdict::ExpiredReceipt
+        | Verdict::EnrollmentClosed
+        | Verdict::Stored
+        | Verdict::AfterStop => End::Closed,
         _ => End::Judged,
     }
 }

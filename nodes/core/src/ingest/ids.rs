@@ -1,8 +1,11 @@
-//! The hashes of event ids. Not a stable interface.
+//! The hashes of event ids and of loaded rows. Not a stable interface.
 
 use featureops_evaluation::UnitKey;
+use featureops_proto::unix_ms;
 use featureops_proto::v1::Outcome;
-use xxhash_rust::xxh3::xxh3_64;
+use prost::Message as _;
+use prost_types::value::Kind;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Order 7 and refund 7 are different events.
 pub(super) fn named_id(name: &str, id_hash: u64) -> u64 {
@@ -19,4 +22,39 @@ pub fn event_id(event: &Outcome) -> u64 {
 #[must_use]
 pub fn keyed_id(key: &UnitKey, id: u64) -> u64 {
     key.hash(&id.to_le_bytes())
+}
+
+/// The fingerprint of a row's user, time, value and properties. It is never 0.
+///
+/// A new metric may change the spelling of a column's name, or read its numbers as text. Neither changes the fingerprint.
+#[must_use]
+pub fn content(event: &Outcome) -> u32 {
+    let number = |number: f64, seed| xxh3_64_with_seed(&(number + 0.0).to_le_bytes(), seed);
+    let property = |(name, value): (&String, &prost_types::Value)| {
+        let letters = name.bytes().filter(u8::is_ascii_alphanumeric);
+        let seed = letters
+            .fold(0_u64, |seed, own| seed.wrapping_mul(131).wrapping_add(own.to_ascii_lowercase().into()));
+        match (featureops_evaluation::events::number(value), &value.kind) {
+            (Some(own), _) => number(own, seed),
+            (None, Some(Kind::StringValue(text))) => xxh3_64_with_seed(text.as_bytes(), seed),
+            _ => xxh3_64_with_seed(&value.encode_to_vec(), seed),
+        }
+    };
+    let properties = event.attributes.iter().map(property).fold(0, u64::wrapping_add);
+    let time = event.event_time.as_ref().map_or(0, unix_ms).cast_unsigned();
+    let seed = number(event.value.unwrap_or(f64::INFINITY), properties ^ time);
+    (xxh3_64_with_seed(event.unit.as_bytes(), seed) as u32).max(1)
+}
+
+/// The same as the log and the history hold it, where it must not reveal the row.
+#[must_use]
+pub fn keyed_content(key: &UnitKey, id: u64, content: u32) -> u32 {
+    (key.hash(&(id ^ u64::from(content).rotate_left(17)).to_le_bytes()) as u32).max(1)
+}
+
+/// The replacing load that a producer's name stands for.
+#[must_use]
+pub fn replacing_load(producer: &str) -> Option<u32> {
+    let (id, _) = producer.strip_prefix(featureops_proto::REPLACING_PRODUCER_PREFIX)?.split_once('-')?;
+    id.parse().ok().filter(|id| featureops_proto::REPLACING_LOAD_IDS.contains(id))
 }

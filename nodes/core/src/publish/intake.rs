@@ -82,6 +82,8 @@ pub struct Intake {
     records_history: bool,
     /// The cluster's feature level keeps event ids in the history.
     pub(crate) keeps_ids: bool,
+    /// The cluster knows replacing loads, and keeps the fingerprints of loaded rows.
+    pub(crate) replaces_rows: bool,
     keep: Arc<[String]>,
     no_keep: Arc<[String]>,
     settings_revision: (usize, u64),
@@ -136,6 +138,7 @@ impl Intake {
     pub(super) fn refresh(&mut self, state: &State) {
         self.is_available = state.feature_level() >= history::LEVEL;
         self.keeps_ids = state.feature_level() >= featureops_state::loads::LEVEL;
+        self.replaces_rows = state.feature_level() >= featureops_state::loads::REPLACING_LEVEL;
         self.records_history = state.records_history();
         let revision = state.stored_revision::<HistorySettings>();
         if std::mem::replace(&mut self.settings_revision, revision) != revision {
@@ -199,7 +202,10 @@ impl Published {
         let listed = intake.keep.iter().map(String::as_str).filter(|name| !DEFAULT_KEEP.contains(name));
         let declared: BTreeSet<&str> = experiment.attributes().filter(|name| !keep.has(name)).collect();
         let mut object = Object::new(&mut out);
-        for name in DEFAULT_KEEP.iter().copied().chain(listed).chain(declared) {
+        // A context has far fewer names than the default list.
+        let sent = context.sent().into_iter().flat_map(|sent| sent.fields.keys().map(String::as_str));
+        for name in sent.filter(|name| DEFAULT_KEEP.binary_search(name).is_ok()).chain(listed).chain(declared)
+        {
             find(name).into_iter().for_each(|value| object.add(name, value));
         }
         let segments = segments_of(&self.snapshot, &experiment.environment, context, MAX_SEGMENTS);

@@ -103,7 +103,7 @@ impl Decoder {
                     Ok(column)
                 }
                 None if converted == ConvertedType::DATE => {
-                    run.cells(reader, |days, column| push_time(i64::from(days) * 86_400, 1, column))
+                    run.cells(reader, |days, column| push_time(i64::from(days) * 86_400, (1, false), column))
                 }
                 None if scale != 0 => run.numbers(reader, |value| f64::from(*value) / divisor, f64::from),
                 None if unsigned => run.numbers(reader, |value| *value as u32, f64::from),
@@ -116,7 +116,7 @@ impl Decoder {
                 None => run.numbers(reader, |value| *value, |value| value as f64),
             },
             ColumnReader::Int96ColumnReader(reader) => {
-                run.cells(reader, |time, column| push_time(time.to_micros(), 1_000_000, column))
+                run.cells(reader, |time, column| push_time(time.to_micros(), (1_000_000, true), column))
             }
             ColumnReader::FloatColumnReader(reader) => run.numbers(reader, |value| *value, f64::from),
             ColumnReader::DoubleColumnReader(reader) => run.numbers(reader, |value| *value, f64::from),
@@ -193,22 +193,26 @@ impl Run {
     }
 }
 
-fn ticks_per_second(descriptor: &ColumnDescPtr) -> Option<i64> {
+/// Of a column of times: its ticks per second, and whether its times are in UTC.
+fn ticks_per_second(descriptor: &ColumnDescPtr) -> Option<(i64, bool)> {
     match (descriptor.logical_type_ref(), descriptor.converted_type()) {
-        (Some(LogicalType::Timestamp(time)), _) => Some(match time.unit {
-            TimeUnit::MILLIS => 1_000,
-            TimeUnit::MICROS => 1_000_000,
-            TimeUnit::NANOS => 1_000_000_000,
-        }),
-        (_, ConvertedType::TIMESTAMP_MILLIS) => Some(1_000),
-        (_, ConvertedType::TIMESTAMP_MICROS) => Some(1_000_000),
+        (Some(LogicalType::Timestamp(time)), _) => Some((
+            match time.unit {
+                TimeUnit::MILLIS => 1_000,
+                TimeUnit::MICROS => 1_000_000,
+                TimeUnit::NANOS => 1_000_000_000,
+            },
+            time.is_adjusted_to_u_t_c,
+        )),
+        (_, ConvertedType::TIMESTAMP_MILLIS) => Some((1_000, true)),
+        (_, ConvertedType::TIMESTAMP_MICROS) => Some((1_000_000, true)),
         _ => None,
     }
 }
 
-fn push_time(ticks: i64, rate: i64, column: &mut Column) {
+fn push_time(ticks: i64, (rate, is_utc): (i64, bool), column: &mut Column) {
     let nanos = ticks.rem_euclid(rate) * (1_000_000_000 / rate);
-    column.push(Kind::Text, &time_text(ticks.div_euclid(rate), nanos as i32));
+    column.push(Kind::Text, &time_text(ticks.div_euclid(rate), nanos as i32, is_utc));
 }
 
 fn push_bytes(value: &ByteArray, descriptor: &ColumnDescPtr, column: &mut Column) {

@@ -1,6 +1,6 @@
 //! Completes the attributes of exposures with the traits that `identify` calls had reported by then.
 //!
-//! A later trait is left out, because the variant may have caused it.
+//! A later trait is left out, because the variant may have caused it. A caller's table of users has no times, and comes first.
 
 use std::cmp::Reverse;
 
@@ -10,11 +10,15 @@ use serde_json::{Map, Value};
 
 use super::Loading;
 use crate::Result;
+use crate::entries::TIMELESS;
 use crate::format::{Columns, Key, Read, Table};
 use crate::source::Source;
 
 /// An exposure's time is cut to the second, and a sender's clock is corrected only if it is two seconds off.
 pub const TRAITS_SLACK_MS: i64 = 3_000;
+
+/// The time of a row of a caller's table.
+const OF_TABLE: i64 = i64::MAX;
 
 /// A unit, the time of a call, and the index of its traits.
 type Reported = (u32, Reverse<i64>, u32);
@@ -22,13 +26,16 @@ type Reported = (u32, Reverse<i64>, u32);
 impl Loading<'_> {
     fn add_traits(&mut self, reported: &mut Vec<Reported>, columns: &Columns) {
         let since_ms = self.order.subject.period().0;
-        for (at, row) in columns.rows().enumerate().filter(|(_, row)| row.event_time >= since_ms) {
+        for (at, row) in
+            columns.rows().enumerate().filter(|(_, row)| row.event_time >= since_ms || row.kind == TIMELESS)
+        {
             let population = &self.population;
             let ids = (population.units.find(row.user), population.links.find(row.user));
             let Some(unit) = population.find(&row, ids, None, false).map(|own| own.unit) else { continue };
             let exposed = population.units.get(unit as usize);
             if exposed.is_some_and(|own| row.event_time < own.time_ms + TRAITS_SLACK_MS) {
-                let row = (unit, Reverse(row.event_time), self.intern(columns.json_at(at)));
+                let time_ms = if row.kind == TIMELESS { OF_TABLE } else { row.event_time };
+                let row = (unit, Reverse(time_ms), self.intern(columns.json_at(at)));
                 super::push(reported, row, 0);
             }
         }
@@ -41,7 +48,7 @@ impl Loading<'_> {
         }
     }
 
-    /// The exposure's own value of an attribute wins, and then the latest trait.
+    /// The table's value of an attribute wins, then the exposure's own, and then the latest trait.
     fn merge_traits(&mut self, mut reported: Vec<Reported>) {
         let objects = &self.population.attributes;
         reported.sort_unstable_by_key(|&(unit, time, traits)| {
@@ -51,7 +58,8 @@ impl Loading<'_> {
             let at = same.first().map_or(0, |own| own.0 as usize);
             let own = self.population.units.get(at).map_or(0, |unit| unit.attributes);
             let mut all = Map::new();
-            for object in [own].into_iter().chain(same.iter().map(|own| own.2)) {
+            let of_table = same.iter().filter(|own| own.1.0 == OF_TABLE).map(|own| own.2);
+            for object in of_table.chain([own]).chain(same.iter().map(|own| own.2)) {
                 let json = self.population.attributes.get(object as usize);
                 let fields = json.and_then(|json| serde_json::from_slice::<Map<String, Value>>(json).ok());
                 for (name, value) in fields.unwrap_or_default() {

@@ -150,13 +150,55 @@ impl Property<'_> {
         }
     }
 
-    fn contains(self, value: &Value) -> String {
+    fn in_list(self, value: &Value) -> String {
         let dialect = self.dialect;
         let element = dialect.literal(&serde_json::to_string(&Json(value)).unwrap_or_default());
         let list = self.call("json_extract", "JSONExtractArrayRaw");
         let in_list =
             dialect.pick(format!("json_contains({list}, {element})"), format!("has({list}, {element})"));
-        let in_list = format!("({} and {in_list})", self.is("'ARRAY'", "'Array'"));
+        format!("({} and {in_list})", self.is("'ARRAY'", "'Array'"))
+    }
+
+    /// `whole`, or for a name with a dot also `of_items` if the value is a list.
+    fn or_items(self, whole: String, of_items: impl FnOnce() -> String) -> String {
+        if !self.name.contains('.') {
+            return whole;
+        }
+        format!("(coalesce({whole}, false) or ({} and {}))", self.is("'ARRAY'", "'Array'"), of_items())
+    }
+
+    /// The largest or the smallest number in a list.
+    fn extreme(self, is_largest: bool) -> String {
+        let (duckdb, clickhouse) =
+            if is_largest { ("list_max", "arrayMax") } else { ("list_min", "arrayMin") };
+        let list = self.call("json_extract", "JSONExtractArrayRaw");
+        self.dialect.pick(
+            format!("{duckdb}(try_cast({list} as double[]))"),
+            format!("{clickhouse}(arrayMap(x -> toFloat64OrNull(x), {list}))"),
+        )
+    }
+
+    /// Whether a text in a list starts or ends with a part. In compact JSON, only an item's own quote follows a bracket or comma.
+    fn has_item_with(self, part: &str, is_start: bool) -> String {
+        let quoted = serde_json::to_string(part).unwrap_or_default();
+        let needles = match is_start {
+            true => {
+                ["[", ","].map(|before| format!("{before}{}", quoted.strip_suffix('"').unwrap_or_default()))
+            }
+            false => {
+                ["]", ","].map(|after| format!("{}{after}", quoted.strip_prefix('"').unwrap_or_default()))
+            }
+        };
+        let (find, raw) = (self.dialect.pick("strpos", "position"), self.raw());
+        joined(
+            needles.iter().map(|own| format!("{find}({raw}, {}) > 0", self.dialect.literal(own))),
+            "or",
+            "",
+        )
+    }
+
+    fn contains(self, value: &Value) -> String {
+        let (dialect, in_list) = (self.dialect, self.in_list(value));
         match &value.kind {
             Some(Kind::StringValue(text)) => {
                 format!(
@@ -174,29 +216,44 @@ impl Property<'_> {
     pub fn condition(self, condition: &Condition) -> String {
         let (dialect, first) = (self.dialect, condition.values.first().and_then(|value| value.kind.as_ref()));
         let compare = |sign: &str| match first {
-            Some(Kind::NumberValue(number)) => format!("{} {sign} {number:e}", self.number()),
+            Some(Kind::NumberValue(number)) => self
+                .or_items(format!("{} {sign} {number:e}", self.number()), || {
+                    format!("{} {sign} {number:e}", self.extreme(sign.starts_with('>')))
+                }),
             _ => "false".to_owned(),
         };
-        let affix = |duckdb: &str, clickhouse: &str| {
+        let affix = |duckdb: &str, clickhouse: &str, is_start: bool| {
             let texts = condition.values.iter().filter_map(|value| match &value.kind {
-                Some(Kind::StringValue(text)) => Some(dialect.literal(text)),
+                Some(Kind::StringValue(text)) => Some(text),
                 _ => None,
             });
-            let tests =
-                texts.map(|text| format!("{}({}, {text})", dialect.pick(duckdb, clickhouse), self.text()));
+            let tests = texts.map(|text| {
+                let whole = format!(
+                    "{}({}, {})",
+                    dialect.pick(duckdb, clickhouse),
+                    self.text(),
+                    dialect.literal(text)
+                );
+                self.or_items(whole, || self.has_item_with(text, is_start))
+            });
             joined(tests, "or", "false")
         };
         let operator = condition.operator();
         let holds = match operator {
-            Operator::Equals | Operator::NotEquals | Operator::In | Operator::NotIn => {
-                joined(condition.values.iter().map(|value| self.equals(value)), "or", "false")
-            }
+            Operator::Equals | Operator::NotEquals | Operator::In | Operator::NotIn => joined(
+                condition
+                    .values
+                    .iter()
+                    .map(|value| self.or_items(self.equals(value), || self.in_list(value))),
+                "or",
+                "false",
+            ),
             Operator::Less => compare("<"),
             Operator::LessOrEqual => compare("<="),
             Operator::Greater => compare(">"),
             Operator::GreaterOrEqual => compare(">="),
-            Operator::StartsWith => affix("starts_with", "startsWith"),
-            Operator::EndsWith => affix("ends_with", "endsWith"),
+            Operator::StartsWith => affix("starts_with", "startsWith", true),
+            Operator::EndsWith => affix("ends_with", "endsWith", false),
             Operator::Contains => {
                 joined(condition.values.iter().map(|value| self.contains(value)), "or", "false")
             }

@@ -2,6 +2,7 @@
 
 mod answer;
 mod dialect;
+mod loads;
 
 use featureops_evaluation::events::VALUE;
 use featureops_proto::v1::metric::Kind;
@@ -17,6 +18,7 @@ use crate::audience::Rule;
 use crate::grouping::{Cohorts, STAMP_SLACK_MS};
 use crate::plan::{EARLY_MINUTES, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Shape, TICK_MS};
 use crate::population::traits::TRAITS_SLACK_MS;
+use crate::replaced::Replaced;
 use crate::selection::{ALL, NONE};
 
 /// Where the files are, and whether there are any of each table. Both engines fail on a pattern that matches nothing.
@@ -25,6 +27,8 @@ use crate::selection::{ALL, NONE};
 pub struct Location {
     pub root: String,
     pub has_links: bool,
+    #[doc(hidden)]
+    pub loads: Replaced,
 }
 
 /// Whether a step is the same as the one before.
@@ -58,6 +62,8 @@ pub fn obstacle(plan: &Plan) -> Option<&'static str> {
     holdout
         .or(has_cap_quantile.then_some("a cap at a quantile is computed only on the node"))
         .or(has_rivals.then_some("a funnel with different steps on one event runs only on the node"))
+        .or((!plan.audience.activation_event.is_empty())
+            .then_some("a query with an activation event runs only on the node"))
         .or(plan.per_user.then_some("a query per user runs only on the node"))
         .or(compares_text.then_some("a query that compares versions or dates runs only on the node"))
 }
@@ -104,8 +110,8 @@ impl Writer<'_> {
             (subject.halvings > 0).then(|| format!(" and unit_hash between 0 and {}", subject.last_hash()));
         let sample = sample.unwrap_or_default();
         format!(
-            "from {files}\n  where environment = {environment} and experiment = {experiment} and phase = {}{sample}",
-            subject.phase
+            "from {files}\n  where environment = {environment} and experiment = {experiment} and {}{sample}",
+            self.counted_exposures(table)
         )
     }
 
@@ -202,8 +208,9 @@ impl Writer<'_> {
             "select coalesce(a.unit, {target}e.user_hash) as caller, {time} as call_ms,\n  \
              substring(e.properties, 2, length(e.properties) - 2) as told\n  from {} as e\n  \
              left join enrolled as a on a.unit = e.anonymous_hash{link}\n  \
-             where e.environment = {} and e.event = '{TRAITS_EVENT}' and length(e.properties) > 2 and {time} >= {}",
-            dialect.files(&self.location.root, "events"), dialect.literal(&subject.environment), subject.period().0
+             where e.environment = {} and e.event = '{TRAITS_EVENT}' and length(e.properties) > 2 and {time} >= {} and {}",
+            dialect.files(&self.location.root, "events"), dialect.literal(&subject.environment), subject.period().0,
+            self.counted_events(TRAITS_EVENT)
         ));
         let all = dialect.pick(
             "string_agg(told, ',' order by call_ms desc, told desc)",
@@ -246,7 +253,9 @@ impl Writer<'_> {
             }
             Kind::Proportion | Kind::Count => "1".to_owned(),
             _ if measure.has_definition => value,
-            _ => "coalesce(e.value, case when e.source in ('api', 'load') then 1 end)".to_owned(),
+            _ => {
+                "coalesce(e.value, case when e.source = 'api' or e.source like 'load%' then 1 end)".to_owned()
+            }
         };
         format!("round({}, {})", dialect.double(&value), measure.scale)
     }
@@ -283,13 +292,14 @@ impl Writer<'_> {
                 "select coalesce({named}, {user}) as owner, coalesce({named}, e.user_hash) as own_id,\n  \
              {} as amount, e.has_time as timed,\n  \
              {} as event_ms, {} as arrival_ms, e.log_position as arrived\n  from {} as e{joins}\n  \
-             where e.environment = {} and e.event = {} and {filter}",
+             where e.environment = {} and e.event = {} and {} and {filter}",
                 self.value(measure),
                 dialect.milliseconds("e.event_time"),
                 dialect.milliseconds("e.time"),
                 dialect.files(&self.location.root, "events"),
                 dialect.literal(&subject.environment),
-                dialect.literal(&measure.event)
+                dialect.literal(&measure.event),
+                self.counted_events(&measure.event)
             ),
         );
         let (span, minute) = (&subject.span, |number| dialect.divide(number, MINUTE_MS));

@@ -101,7 +101,8 @@ class InProcess:
                         break
         except Unavailable as error:
             self._nodes.leave(url)
-            if not was_current:
+            # A search for another server would only delay the report, if there is none.
+            if not was_current or (error.busy and self._nodes.current == url):
                 self._report(stop, error)
         return was_current
 

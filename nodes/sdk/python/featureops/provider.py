@@ -372,7 +372,7 @@ class FeatureOpsProvider(AbstractProvider):
         if details := self._resolve_here(read, context):
             return details
         deadline = (queued_at or time.monotonic()) + self._timeout
-        return self._remote.resolve(read, deadline, self._sync.snapshot if self._sync else None)
+        return self._remote.resolve(read, deadline, lambda: self._sync.snapshot if self._sync else None)
 
     def _resolve_here(self, read: Read, context: EvaluationContext | None) -> FlagResolutionDetails[Any] | None:
         """None if it takes a node."""

@@ -143,7 +143,9 @@ class Remote:
             return None
         return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
 
-    def resolve(self, read: Read, deadline: float, held: "Snapshot | None") -> Details:
+    def resolve(self, read: Read, deadline: float, rules: "Callable[[], Snapshot | None]") -> Details:
+        """`rules` is asked again after the request, because a trip may have arrived while that waited."""
+        held = rules()
         if read.flag in UNROUTABLE_KEYS or len(read.flag) > MAX_KEY_LENGTH:
             raise FlagNotFoundError(f"flag {read.flag[:100]!r} does not exist")
         if (outage := self._outage) and outage.busy and time.monotonic() < self._next_attempt:
@@ -157,10 +159,14 @@ class Remote:
         try:
             (answer, content), stamp = self._ask(path, read.fields, _read, remaining, headers)
         except Unavailable as error:
-            return self._recall(read, held, error)
+            return self._recall(read, rules(), error)
         self._evaluated(stamp, is_found="reason" in answer)
-        if details := self._remembered(read, held, lambda own: not stamp.may_replace(own)):
+        if details := self._remembered(read, rules(), lambda own: not stamp.may_replace(own)):
             return details
+        latest = rules()
+        has_newer_rules = latest is not None and latest is not held and latest.since > stamp.position
+        if latest and has_newer_rules and (newer := latest.answer(read.flag, read.fields)):
+            return self._usage.from_rules(read, newer, latest.rules)
         # That error is about this call, and says nothing about the flag's value.
         if answer.get("errorCode") != "TYPE_MISMATCH":
             self._last_known.put(read, answer, Known(content, stamp, held.digest if held else ""))

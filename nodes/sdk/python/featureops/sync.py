@@ -69,7 +69,7 @@ class Sync:
 
     def follow(self, url: str) -> Generator[Stamp, None, None]:
         """Yields after each status, once its rules are applied. Ends if they are older than those that are held."""
-        held = self.snapshot
+        held, heard = self.snapshot, time.monotonic()
         headers = HEADERS | ({"featureops-rules": held.digest} if held and held.digest else {})
         try:
             with self.nodes.send(url + PATH, REQUEST, SILENCE_SECONDS, headers) as response:
@@ -79,7 +79,7 @@ class Sync:
                     if status is None:
                         raise Unavailable("this server is older than the provider; upgrade it")
                     stamp = Stamp(url, int(status["position"]), bool(status["current"]), time.monotonic())
-                    held = self._next(held, stamp, status, messages)
+                    held, heard = self._next(held, stamp, status, messages), stamp.seen
                     if held:
                         self._keep(held)
                     yield stamp
@@ -88,7 +88,8 @@ class Sync:
         except Unavailable as error:
             raise Unavailable(f"{url}: {error}", refusal=error.refusal) from error
         except FAILURES as error:
-            raise Unavailable(f"{url}: {type(error).__name__}") from error
+            is_silent = time.monotonic() - heard >= SILENCE_SECONDS
+            raise Unavailable(f"{url}: {type(error).__name__}", busy=is_silent) from error
 
     def refresh(self, url: str) -> None:
         """Fetches changed rules in the background, unless that was tried recently."""

@@ -54,6 +54,9 @@ impl Experiments {
             let hint = "is not a valid policy; send THOMPSON, FIXED or RAMP";
             return Err(refusal::invalid("experiment.policy", experiment.policy, hint));
         }
+        if experiment.external.is_some() {
+            return Ok(experiment);
+        }
         featureops_automation::bandits::prepare(&self.0, &environment, &mut experiment).await?;
         // Older members cannot read the algorithm, and `--autopilot` must keep working while a cluster is upgraded.
         if self.0.replica.read(State::feature_level) < featureops_state::AUTOPILOT_LEVEL {

@@ -1,17 +1,22 @@
-//! What a load of past events needs besides the event service.
+//! What a load of past events or exposures needs besides the event service.
+
+mod replacement;
 
 use std::sync::Arc;
 
 use featureops_api::rpc::load_service_server::LoadService;
 use featureops_automation::history::unavailable;
-use featureops_core::ingest::ids::keyed_id;
+use featureops_automation::internal::load_warnings;
+use featureops_core::ingest::ids::{keyed_content, keyed_id};
+use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::KEY_BYTES_MAX;
 use featureops_core::{offload, store};
 use featureops_history::loads::Overlap;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{
-    FindEventsRequest, FindEventsResponse, GetOverlapRequest, GetOverlapResponse, LoadedEvent, Metric,
-    PrepareLoadRequest, PrepareLoadResponse, ReportLoadRequest, ReportLoadResponse,
+    BeginReplacementRequest, BeginReplacementResponse, CommitReplacementRequest, CommitReplacementResponse,
+    Experiment, FindEventsRequest, FindEventsResponse, GetOverlapRequest, GetOverlapResponse, LoadedEvent,
+    Metric, PrepareLoadRequest, PrepareLoadResponse, ReplacedRows, ReportLoadRequest, ReportLoadResponse,
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_serving::history;
@@ -82,6 +87,19 @@ fn readers(state: &State, environment: &str, metric: Metric) -> Vec<Metric> {
     }))
 }
 
+fn merged(mut rows: ReplacedRows) -> ReplacedRows {
+    rows.periods.dedup_by(|next, kept| {
+        let is_adjacent = next.start_ms == kept.end_ms;
+        kept.end_ms = if is_adjacent { next.end_ms } else { kept.end_ms };
+        is_adjacent
+    });
+    rows
+}
+
+fn external(experiment: Experiment) -> Option<Experiment> {
+    experiment.external.is_some().then(|| Experiment { hypothesis: String::new(), ..experiment })
+}
+
 #[tonic::async_trait]
 impl LoadService for Loads {
     async fn prepare_load(
@@ -98,6 +116,20 @@ impl LoadService for Loads {
                 time: Some(timestamp(now_ms)),
                 oldest_time: Some(timestamp(now_ms - retention_ms)),
                 metrics: metrics.flat_map(|metric| readers(state, environment, metric)).collect(),
+                replaced: state
+                    .stored_in::<ReplacedRows>(environment, "")
+                    .map(|own| merged(own.value))
+                    .collect(),
+                experiments: state
+                    .experiments(environment, "", usize::MAX)
+                    .into_iter()
+                    .filter_map(external)
+                    .collect(),
+                kept_attributes: DEFAULT_KEEP
+                    .iter()
+                    .map(|&name| name.to_owned())
+                    .chain(state.history_settings().keep)
+                    .collect(),
             }))
         })
     }
@@ -106,23 +138,36 @@ impl LoadService for Loads {
         &self,
         request: Request<FindEventsRequest>,
     ) -> Result<Response<FindEventsResponse>, Status> {
-        let FindEventsRequest { parent, ids, start_time } = request.into_inner();
+        let FindEventsRequest { parent, ids, start_time, contents } = request.into_inner();
         let environment = environment(&parent, "parent")?.to_owned();
         if ids.len() > MAX_IDS {
             return Err(refusal::invalid("ids", ids.len(), "ask for at most 200,000 at a time"));
         }
+        if !(contents.is_empty() || contents.len() == ids.len()) {
+            return Err(refusal::invalid("contents", contents.len(), "give one for each id, or none"));
+        }
         self.0.replica.read(check_history)?;
-        if self.0.replica.read(|state| state.outbox(HISTORY).is_some_and(|own| own.bytes() > BUSY_BYTES)) {
-            return Ok(Response::new(FindEventsResponse { ids: Vec::new(), busy: true }));
+        let busy =
+            self.0.replica.read(|state| state.outbox(HISTORY).is_some_and(|own| own.bytes() > BUSY_BYTES));
+        if busy || ids.is_empty() {
+            return Ok(Response::new(FindEventsResponse { busy, ..FindEventsResponse::default() }));
         }
         let since_ms = start_time.as_ref().map_or(i64::MIN, |time| unix_ms(time).saturating_sub(MOVED_MS));
         let turn = Arc::clone(&self.0.history.searches).acquire_owned().await;
         offload(&self.0, move |host| {
             let (_turn, key) = (turn, host.unit_key()?);
             let keyed: Vec<u64> = ids.iter().map(|id| keyed_id(key, *id)).collect();
-            let known = host.history.known_ids(&host.replica.copy(), &environment, &keyed, since_ms)?;
-            let ids = ids.into_iter().zip(known).filter_map(|(id, is_known)| is_known.then_some(id));
-            Ok(FindEventsResponse { ids: ids.collect(), busy: false })
+            let known = host.history.known_contents(&host.replica.copy(), &environment, &keyed, since_ms)?;
+            let mut found = FindEventsResponse::default();
+            for (at, ((id, keyed), stored)) in ids.into_iter().zip(keyed).zip(known).enumerate() {
+                let Some(stored) = stored else { continue };
+                let content =
+                    contents.get(at).filter(|_| stored != 0).map(|own| keyed_content(key, keyed, *own));
+                found.ids.push(id);
+                found.changed_ids.extend(content.is_some_and(|own| own != stored).then_some(id));
+                found.uncompared += u64::from(content.is_none());
+            }
+            Ok(found)
         })
         .await
         .map(Response::new)
@@ -167,7 +212,7 @@ impl LoadService for Loads {
                 "must be in the past, and after 1970",
             ));
         }
-        for event in request.events {
+        for event in request.events.iter().cloned() {
             let before = host.replica.read(|state| complete_ms(state, environment, &event));
             let after = asked_ms.max(asked_ms.and(before));
             if after != before {
@@ -176,6 +221,22 @@ impl LoadService for Loads {
                 Box::pin(store::propose(&host.replica, "load", command)).await?;
             }
         }
-        Ok(Response::new(ReportLoadResponse {}))
+        let warnings = Box::pin(load_warnings(&host.automation, environment, &request.events)).await;
+        Ok(Response::new(ReportLoadResponse { warnings }))
+    }
+
+    async fn begin_replacement(
+        &self,
+        request: Request<BeginReplacementRequest>,
+    ) -> Result<Response<BeginReplacementResponse>, Status> {
+        Box::pin(replacement::begin(&self.0, request.into_inner())).await.map(Response::new)
+    }
+
+    async fn commit_replacement(
+        &self,
+        request: Request<CommitReplacementRequest>,
+    ) -> Result<Response<CommitReplacementResponse>, Status> {
+        Box::pin(replacement::commit(&self.0, request)).await?;
+        Ok(Response::new(CommitReplacementResponse {}))
     }
 }

@@ -11,7 +11,7 @@ mod writer;
 #[doc(hidden)]
 pub mod internal {
     pub use super::check::request as check;
-    pub use super::probe::prove;
+    pub use super::probe::{nonce, prove};
 
     /// The task that tells whether this node can use the history's store.
     #[must_use]

@@ -29,7 +29,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCH_POLLS: u32 = 40;
 
 /// A number that no other request has.
-pub(super) fn nonce(host: &Host) -> u64 {
+#[must_use]
+pub fn nonce(host: &Host) -> u64 {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let parts =
         [host.clock.unix_ms().cast_unsigned(), host.replica.health().node, COUNT.fetch_add(1, Relaxed)];

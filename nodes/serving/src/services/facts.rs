@@ -78,9 +78,10 @@ impl Facts {
         }
         host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
         let events = batch.exposures.len() + batch.outcomes.len();
-        let guarded = host
-            .guards
-            .select_from(host, batch, envelope.source)
+        let is_replacing = admitted.events.as_ref().is_some_and(|log| log.replacing_load != 0);
+        let guarded = (!is_replacing)
+            .then(|| host.guards.select_from(host, batch, envelope.source))
+            .flatten()
             .map(|guarded| guarded.sent_by(grant.map(Arc::as_ref)));
         note_sender(&mut admitted, grant.map(Arc::as_ref));
         let is_stored = admitted.events.as_ref().is_some_and(|log| !log.users.is_empty());
@@ -123,8 +124,10 @@ impl Facts {
             host.observation.judged(Verdict::Duplicate.into(), events as u64);
         } else {
             host.observation.judged(Verdict::Counted.into(), u64::from(answered.counted));
-            for verdict in &answered.verdicts {
-                host.observation.judged(verdict.verdict, 1);
+            for same in answered.verdicts.chunk_by(|a, b| a.verdict == b.verdict) {
+                same.first()
+                    .into_iter()
+                    .for_each(|own| host.observation.judged(own.verdict, same.len() as u64));
             }
         }
         Ok(answered)

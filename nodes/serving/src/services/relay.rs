@@ -15,10 +15,10 @@ use featureops_core::{refusal, request, store, usage};
 use featureops_evaluation::evaluate_flag;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::{
-    EvaluateAllResponse, LocalEvaluation, RelayStatus, RelayedBatch, ReportActivityRequest,
-    ReportRelayRequest, ReportRelayResponse, ResolveFlagsRequest, RulesUpdate, Verdict, WatchRulesRequest,
+    EvaluateAllResponse, RelayStatus, RelayedBatch, ReportRelayRequest, ReportRelayResponse,
+    ResolveFlagsRequest, RulesUpdate, Verdict, WatchRulesRequest,
 };
-use featureops_proto::{ErrorCode, timestamp, unix_ms};
+use featureops_proto::{ErrorCode, timestamp};
 use featureops_state::relays::LEVEL;
 use featureops_state::store::{delete_record, put_record};
 use futures_util::future::join_all;
@@ -38,8 +38,6 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const PACE: Duration = Duration::from_millis(250);
 /// After an outage, a large report can wait at a busy node for as long as the relay waits for the answer.
 const MAX_TRANSIT_MS: i64 = 20_000;
-/// An exposure that is younger was only under way when its experiment ended, as some always are.
-const QUEUED_MS: i64 = 2_000;
 /// Batches in one report.
 pub(crate) const MAX_BATCHES: usize = 256;
 /// The verdicts that a provider would log as a mistake of its application.
@@ -76,19 +74,6 @@ impl Relays {
         Ok(environment.to_owned())
     }
 
-    /// The flag of each exposure that waited in a relay's queue while its experiment ended.
-    fn too_late(&self, activity: &ReportActivityRequest, now_ms: i64) -> Vec<String> {
-        let snapshot = &self.0.publisher.load().snapshot;
-        let is_late = |own: &&LocalEvaluation| {
-            !own.no_exposure
-                && own.event_time.as_ref().is_some_and(|time| now_ms - unix_ms(time) > QUEUED_MS)
-                && snapshot
-                    .get(&activity.environment, &own.flag)
-                    .is_none_or(|flag| flag.experiment().is_none())
-        };
-        activity.evaluations.iter().filter(is_late).map(|own| refusal::clip(&own.flag)).collect()
-    }
-
     /// An error is one that a later attempt may not meet.
     async fn record(
         &self,
@@ -105,7 +90,6 @@ impl Relays {
             Grant::of(&TokenRecord { definition: batch.caller, ..TokenRecord::default() }).map(Arc::new);
         let names: Vec<String> = activity.outcomes.iter().map(|own| refusal::clip(&own.metric)).collect();
         let events = (names.len() + activity.evaluations.len()) as u64;
-        let late = if batch.counted { self.too_late(&activity, now_ms) } else { Vec::new() };
         match Tracking(Arc::clone(&self.0))
             .record(activity, &HeaderMap::new(), grant.as_ref(), batch.counted)
             .await
@@ -119,14 +103,9 @@ impl Relays {
                 let problem = lost
                     .first()
                     .and_then(|own| Some(format!("'{}': {}", names.get(own.index as usize)?, own.detail)));
-                let ended = |flag| {
-                    format!(
-                        "the experiment on '{flag}' ended before these exposures arrived, so its result lacks their users"
-                    )
-                };
                 Ok(ReportRelayResponse {
-                    rejected_events: (lost.len() + late.len()) as u64,
-                    problem: problem.or_else(|| late.first().map(ended)).unwrap_or_default(),
+                    rejected_events: lost.len() as u64,
+                    problem: problem.unwrap_or_default(),
                 })
             }
             Err(status)

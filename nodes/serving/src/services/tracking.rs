@@ -15,11 +15,12 @@ use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, evaluate_flag};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, ReportActivityRequest,
+    EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
     ReportActivityResponse,
 };
 use featureops_proto::{ErrorCode, timestamp, unix_ms};
 use featureops_state::BATCH_ID_LEVEL;
+use featureops_state::loads::StoppedExperiment;
 use prost::Message as _;
 use prost_types::Struct;
 use tonic::{Request, Response, Status};
@@ -35,25 +36,30 @@ pub struct Tracking(pub Arc<Host>);
 /// The exposure to the variant that the client served, if an experiment chose it.
 ///
 /// A value that a node evaluated comes with its receipt, which holds the arm and propensity of that moment. An in-process
-/// evaluation is repeated here on what the client saw, which excludes headers and Redis.
+/// evaluation is repeated here on what the client saw, which excludes headers and Redis. `ended` is the flag's experiment at
+/// the time of the read, if that has stopped since.
 async fn exposure(
     host: &Host,
     view: &View<'_>,
     published: &Published,
     overlay: &Struct,
     local: &mut LocalEvaluation,
+    ended: Option<&StoppedExperiment>,
 ) -> Option<Exposure> {
     let (flag, attributes) = (view.flag(&local.flag)?, local.context.as_mut()?);
     let is_remote = attributes.fields.contains_key(RECEIPT_ATTRIBUTE);
     let overlay = if is_remote { overlay } else { host.fronts.overlay.values() };
     attributes.fields.extend(overlay.fields.clone());
-    let number = flag.experiment().filter(|_| !local.no_exposure)?;
+    let number = ended.map(|own| own.number).or(flag.experiment()).filter(|_| !local.no_exposure)?;
     let is_assigned = {
         let context = view.context(attributes);
         if is_remote {
             context.receipt()?.fields().experiment == number
         } else {
-            evaluate_flag(&published.snapshot, flag, &context, view.now_ms()).assignment.is_some()
+            let now = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
+            // An experiment takes the users whom no rule has taken.
+            let has_no_rule = matches!(now.reason, Reason::Default | Reason::Static);
+            now.assignment.is_some() || ended.is_some_and(|own| has_no_rule || own.is_flag_changed)
         }
     };
     let experiment = published.registry.experiment_by_number(number).filter(|_| is_assigned)?;
@@ -210,10 +216,25 @@ impl Tracking {
         let (mut exposures, mut envelope) = (Vec::new(), Envelope::default());
         let in_process: Vec<bool> = evaluations.iter().map(is_in_process).collect();
         envelope.batch_id = Some(xxh3_64(batch_id.as_bytes()));
-        for local in &mut evaluations {
+        let stopped = match evaluations.iter().any(|local| !local.no_exposure) {
+            true => self.0.replica.read(|state| state.lately_stopped(environment)),
+            false => Vec::new(),
+        };
+        for (local, is_in_process) in evaluations.iter_mut().zip(&in_process) {
             local.context.take_if(|context| context.encoded_len() > MAX_CONTEXT_BYTES);
             tokio::task::coop::consume_budget().await;
-            exposures.extend(exposure(&self.0, &view, &published, &overlay, local).await);
+            let read_ms = local.event_time.as_ref().map_or(i64::MAX, unix_ms);
+            let ended = stopped.iter().find(|own| own.flag == local.flag && own.span_ms.contains(&read_ms));
+            let found = exposure(&self.0, &view, &published, &overlay, local, ended).await;
+            // A relay reports only what an experiment chose, and a receipt proves it.
+            if found.is_some()
+                && *is_in_process
+                && !is_counted
+                && ended.is_some_and(|own| own.is_flag_changed || own.has_outsiders)
+            {
+                envelope.uncertain_exposures.insert(exposures.len() as u32);
+            }
+            exposures.extend(found);
             if let Some(context) = &mut local.context {
                 context.fields.remove(RECEIPT_ATTRIBUTE);
             }

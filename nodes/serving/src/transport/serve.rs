@@ -39,6 +39,8 @@ const EVICTION_IDLE: Duration = Duration::from_secs(10);
 const HEAD_CHECKS: u8 = 4;
 /// Pause after the operating system could not hand over a connection (out of file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Up to this size, copying a response's pieces together costs less than the kernel's vectored write.
+const JOINED_WRITE_BYTES: usize = 1_024;
 
 /// Why connections are to end.
 #[derive(Clone)]
@@ -336,7 +338,12 @@ impl AsyncWrite for Opening {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() > JOINED_WRITE_BYTES {
+            return Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        }
+        let mut joined = io::Cursor::new([0; JOINED_WRITE_BYTES]);
+        let length = io::Write::write_vectored(&mut joined, slices)?;
+        Pin::new(&mut self.stream).poll_write(cx, joined.get_ref().split_at(length).0)
     }
 
     fn is_write_vectored(&self) -> bool {

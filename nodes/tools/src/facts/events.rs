@@ -1,5 +1,6 @@
-//! Reads a team's own table of events, for `event load` and `query --events`.
+//! Reads a team's own table of events, exposures or users, for loads and queries.
 
+use featureops_datafile::values::Zone;
 use featureops_datafile::{Options, Row, Table, same_name};
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::v1;
@@ -11,6 +12,8 @@ use crate::render::value_of_json;
 const USER: &[&str] = &["user_id", "userId", "unit", "user", "targetingKey"];
 const NAME: &[&str] = &["event", "event_name", "eventName", "metric"];
 const TIME: &[&str] = &["time", "event_time", "eventTime", "timestamp", "created_at", "date"];
+/// As in a Segment event, these stand in for a missing value.
+const AMOUNT: &[&str] = &["value", "revenue", "total"];
 const ID: &[&str] = &["id", "event_id", "eventId", "message_id", "messageId"];
 
 /// The columns that the user chose. Others are found by their usual names.
@@ -32,12 +35,29 @@ enum Type {
     Number,
     /// Text, in which `NULL` is none.
     Id,
+    /// JSON, because a metric reads a property inside it.
+    Nested,
+}
+
+/// What a table's rows are for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Purpose {
+    #[default]
+    Query,
+    /// They are stored, and each needs a time.
+    Load,
+    /// Each holds a user's attributes.
+    Users,
 }
 
 /// Converts rows to events. Columns without another meaning are properties.
 #[derive(Debug, Default)]
 pub struct EventColumns {
     chosen: Chosen,
+    purpose: Purpose,
+    zone: Option<Zone>,
+    /// Some metric adds up the events' own values.
+    needs_value: bool,
     count: usize,
     user: usize,
     name: Option<usize>,
@@ -51,7 +71,36 @@ pub struct EventColumns {
 
 impl EventColumns {
     pub fn new(chosen: Chosen) -> Self {
-        Self { chosen, ..Self::default() }
+        let purpose = if chosen.ids.is_some() { Purpose::Load } else { Purpose::Query };
+        Self { chosen, purpose, ..Self::default() }
+    }
+
+    pub(super) fn for_load(chosen: Chosen) -> Self {
+        Self { purpose: Purpose::Load, ..Self::new(chosen) }
+    }
+
+    /// For a table in which all columns but the user's are attributes.
+    #[doc(hidden)]
+    pub fn for_users() -> Self {
+        Self { purpose: Purpose::Users, ..Self::default() }
+    }
+
+    /// Reads times without a zone in this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_zone(self, zone: Option<Zone>) -> Self {
+        Self { zone, ..self }
+    }
+
+    /// Reads a column under this spelling, whatever its own letter case.
+    #[doc(hidden)]
+    pub fn spell(&mut self, name: &str) {
+        self.types.push((name.to_owned(), Type::Unknown));
+    }
+
+    /// The columns that are properties, with their places.
+    pub(super) fn properties(&self) -> impl Iterator<Item = (&String, usize)> {
+        self.properties.iter().map(|(name, at, _)| (name, *at))
     }
 
     /// Adds what identifies the header row.
@@ -77,21 +126,30 @@ impl EventColumns {
             name.map(|name| table.column(name)).transpose()
         };
         let missing = |name: &str, option: &str| {
-            let fix = chosen.ids.as_ref().map(|_| format!("; name yours with {option}")).unwrap_or_default();
+            let fix = if self.purpose == Purpose::Load {
+                format!("; name yours with {option}")
+            } else {
+                String::new()
+            };
             format!("has no column {name}; it has: {:.500}{fix}", all.join(", "))
         };
         self.user = find(chosen.user.as_ref(), USER)?.ok_or_else(|| missing("user_id", "--user-column"))?;
-        (self.name, self.time) = (find(None, NAME)?, find(chosen.time.as_ref(), TIME)?);
-        self.value = find(chosen.value.as_ref(), &["value"])?;
-        if let Some(names) = &chosen.ids {
+        if self.purpose != Purpose::Users {
+            (self.name, self.time) = (find(None, NAME)?, find(chosen.time.as_ref(), TIME)?);
+            self.value = find(chosen.value.as_ref(), if self.needs_value { AMOUNT } else { &["value"] })?;
+        }
+        if self.purpose == Purpose::Load {
             self.time.ok_or_else(|| missing("time", "--time-column"))?;
+        }
+        if let Some(names) = &chosen.ids {
             self.ids = names.iter().map(|name| table.column(name)).collect::<Result<_, _>>()?;
             if names.is_empty() {
                 self.ids.push(find(None, ID)?.ok_or_else(|| missing("id", "--id-column"))?);
             }
         }
-        // A metric may read the chosen value column by its name too.
-        let taken = [Some(self.user), self.name, self.time, self.value.filter(|_| chosen.value.is_none())];
+        // A metric may read another value column by its name too.
+        let own_value = self.value.filter(|at| chosen.value.is_none() && table.find("value") == Some(*at));
+        let taken = [Some(self.user), self.name, self.time, own_value];
         let others =
             all.iter().zip(0..).filter(|(name, at)| !(name.is_empty() || taken.contains(&Some(*at))));
         let property = |(name, at): (&String, usize)| {
@@ -99,7 +157,12 @@ impl EventColumns {
             let name = bare.unwrap_or(name);
             let is_meant =
                 |own: &str| own == name || same_name(own, name) && !all.iter().any(|other| other == own);
-            match self.types.iter().filter(|(own, _)| is_meant(own)).max_by_key(|(_, kind)| *kind) {
+            match self
+                .types
+                .iter()
+                .filter(|(own, _)| is_meant(own))
+                .max_by_key(|(own, kind)| (*kind, own == name))
+            {
                 Some((own, kind)) => (own.clone(), at, *kind),
                 None if name == ANONYMOUS_ID_ATTRIBUTE => (name.to_owned(), at, Type::Id),
                 None => (name.to_owned(), at, Type::Unknown),
@@ -119,7 +182,13 @@ impl EventColumns {
             };
             (condition.attribute.clone(), kind)
         });
-        self.types.extend(compared.chain([(metric.value_property.clone(), Type::Number)]));
+        let read: Vec<(String, Type)> =
+            compared.chain([(metric.value_property.clone(), Type::Number)]).collect();
+        let outer =
+            read.iter().filter_map(|(name, _)| Some((name.split_once('.')?.0.to_owned(), Type::Nested)));
+        self.types.extend(outer.chain(read.iter().cloned()));
+        self.needs_value |= metric.kind() == v1::metric::Kind::Mean
+            && ["", "value"].contains(&metric.value_property.as_str());
     }
 
     fn property(&self, row: Row<'_>, &(_, column, kind): &(String, usize, Type)) -> Result<Json, String> {
@@ -128,12 +197,13 @@ impl EventColumns {
             // A number in the file's own notation, such as 1.234,5. An id with leading zeros stays text, and so does the
             // country NO if it is stored.
             let is_padded = raw.starts_with('0') && raw.bytes().all(|byte| byte.is_ascii_digit());
-            let is_word = self.chosen.ids.is_some() && !raw.bytes().any(|byte| byte.is_ascii_digit());
+            let is_word = self.purpose != Purpose::Query && !raw.bytes().any(|byte| byte.is_ascii_digit());
             let number = (!is_padded && !is_word).then(|| row.number(column).ok().flatten()).flatten();
             number.map_or_else(|| row.json(column), Into::into)
         };
         Ok(match kind {
             Type::Number => row.number(column)?.into(),
+            Type::Nested => serde_json::from_str(raw).unwrap_or_else(|_| row.json(column)),
             _ if !row.is_untyped(column) => row.json(column),
             Type::Text => raw.into(),
             Type::Id => row.text(column).into(),
@@ -144,7 +214,11 @@ impl EventColumns {
 
     /// The event's name is empty if the row has none.
     pub fn event(&self, row: Row<'_>) -> Result<v1::Outcome, String> {
-        let event_time = self.time.map(|column| row.event_time(column)?.ok_or("has no time".to_owned()));
+        let event_time = self.time.map(|column| {
+            let time = row.event_time(column)?.ok_or("has no time")?;
+            let zoned = self.zone.as_ref().zip(row.text(column)).map(|(zone, text)| zone.apply(text, time));
+            zoned.unwrap_or(Ok(time)).map_err(|reason| format!("its time {reason}"))
+        });
         let present = self.properties.iter().filter(|(_, column, _)| row.has(*column));
         let properties = present.map(|own| Ok((own.0.clone(), value_of_json(&self.property(row, own)?))));
         let ids = self

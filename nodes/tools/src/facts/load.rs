@@ -2,35 +2,36 @@
 //!
 //! The whole input is checked first. It is then sent in parts: the node says which of a part's ids its history has, and the
 //! others go the way of all events. A part has fewer ids than the state machine remembers, which catches repeats within it
-//! and those of a load that runs at the same time.
+//! and those of a load that runs at the same time. A replacing load asks for no ids.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use featureops_api::internal::unary;
 use featureops_datafile::Table;
-use featureops_evaluation::events::{EventReader, Reading, nested};
+use featureops_evaluation::events::{EventReader, Reading, nested, with_list_fields};
 use featureops_proto::log::event_log::Source;
+use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Outcome, Verdict};
 use featureops_proto::{Collection, id_of, timestamp, unix_ms};
-use featureops_server::ingest::ids::event_id;
+use featureops_server::ingest::ids::{content, event_id};
 use featureops_text::format::plural;
 use featureops_text::nearest::nearest;
 use featureops_text::span::moment_text;
 use prost::Message as _;
-use prost_types::Timestamp;
-use tokio::time::Instant;
 
-use super::batch::{BATCH_EVENTS, Batch, Facts};
+use super::batch::{BATCH_EVENTS, Facts};
 use super::events::{Chosen, EventColumns};
+use super::period::{EARLY_MS, PeriodArgs, Times};
+use super::repeats::{Ids, Repeats};
+use super::replace::{self, Batches, PART_BYTES, Sent, count, find, is_loaded};
 use super::sender::{self, Summary};
 use super::spool::Spool;
 use super::{MAX_SHOWN, spool_failure};
-use crate::client::{Intent, new_request_id};
+use crate::client::Intent;
 use crate::failure::{Exit, Failure};
-use crate::page::{Page, Tone};
+use crate::page::Tone;
 use crate::render::count_text;
 use crate::session::{Session, progress};
 use crate::table_args::{RowReport, TableArgs, in_file};
@@ -38,28 +39,23 @@ use crate::table_args::{RowReport, TableArgs, in_file};
 /// A search of a large history takes longer than other requests.
 pub const DEFAULT_TIMEOUT: &str = "5m";
 const PART_EVENTS: usize = 200_000;
-const PART_BYTES: usize = 16 << 20;
-const BATCH_BYTES: usize = 512 << 10;
 const MAX_NAMES: usize = 1_000;
 /// As the node limits an event.
 const MAX_KEY_BYTES: usize = featureops_server::ingest::validation::KEY_BYTES_MAX;
-const EARLY_MS: i64 = 5 * 60_000;
-const DAY_MS: i64 = 86_400_000;
 /// How far apart two systems may date one event.
 const TWIN_MS: i64 = 60_000;
-const BUSY_PAUSE: Duration = Duration::from_millis(200);
-const BUSY_PAUSES: u32 = 1_500;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Columns: id, user_id and time; event, unless --event is given; optionally value. Others are properties.
-A time without a zone is UTC.
+    after_help = "Columns: id, user_id and time; event, unless --event is given; optionally value, revenue or total. Others are
+properties.
 
-A row with the name and id of an earlier event is skipped, so loads may overlap and a failed one can be repeated. The
-first version of a row stays. A row whose time has moved forward by more than 7 days may count again.
+With --replace, the file is the truth for its period: corrected rows change, and rows that it lacks are removed. It needs no ids.
+Without it, a row with the name and id of an earlier event is skipped, and reported if it differs. A row whose time has moved
+forward by more than 7 days may count again. Either way, loads may overlap and a failed one can be repeated.
 
 Examples:
-  featureops event load orders.parquet --event 'Order Completed' --id-column order_id
+  featureops event load orders.parquet --event 'Order Completed' --replace --from 2026-03-01 --until now
   psql -c '\\copy (select id, user_id, created_at, total from orders) to stdout csv header' | featureops event load - --event order"
 )]
 pub struct LoadArgs {
@@ -77,12 +73,12 @@ pub struct LoadArgs {
     /// Column with the event's time [default: time or created_at].
     #[arg(long, value_name = "COLUMN")]
     time_column: Option<String>,
-    /// Column with the number for metrics that name no property [default: value].
+    /// Column with the number for metrics that name no property [default: value, revenue or total].
     #[arg(long, value_name = "COLUMN")]
     value_column: Option<String>,
-    /// The source has every event up to this time. Results follow users only until then [default: the start of the load].
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    complete_until: Option<Timestamp>,
+    /// The source has every event up to this time. Results follow users only until then [default: --until, or the start of the load].
+    #[arg(long, value_name = "TIME")]
+    complete_until: Option<String>,
     /// These events also arrive as they happen, so results do not wait for the next load.
     #[arg(long, conflicts_with = "complete_until")]
     backfill: bool,
@@ -99,11 +95,9 @@ pub struct LoadArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    period: PeriodArgs,
+    #[command(flatten)]
     table: TableArgs,
-}
-
-fn parse_time(text: &str) -> Result<Timestamp, String> {
-    featureops_datafile::values::event_time(text).map_err(|reason| format!("'{text}' {reason}"))
 }
 
 /// A metric, and how many rows had or lacked its number.
@@ -126,20 +120,25 @@ struct Named {
 struct Report {
     rows: u64,
     malformed: usize,
-    too_old: u64,
     names: BTreeMap<String, Named>,
-    /// Of the rows to load.
-    span: Option<(i64, i64)>,
+    /// Of the rows to load. They are distinct.
     ids: Vec<u64>,
+    in_file: Repeats,
     value: f64,
-    has_time_of_day: bool,
-    loaded: u64,
+    sent: Sent,
+    refused: u64,
+    /// Rows with the id of an earlier one, in this file too.
     repeated: u64,
+    /// Those that differ from the row that was loaded before, with the line of the first, and those that cannot be compared.
+    changed: u64,
+    changed_line: u64,
+    uncompared: u64,
 }
 
 impl Named {
     fn add(&mut self, event: &Outcome) -> Result<(), String> {
-        let properties = |name: &str| nested(&event.attributes, name);
+        let flattened = with_list_fields(&event.attributes);
+        let properties = |name: &str| nested(flattened.as_ref().unwrap_or(&event.attributes), name);
         for own in &mut self.readers {
             // As from Kafka, an absent value is not 1.
             match own.reader.read(Source::Kafka, event.value, &properties) {
@@ -166,7 +165,7 @@ impl Report {
     }
 
     /// What became of rows that count for less than the user may think.
-    fn warnings(&self, args: &LoadArgs, terms: &v1::PrepareLoadResponse) -> Vec<String> {
+    fn warnings(&self, args: &LoadArgs, terms: &v1::PrepareLoadResponse, times: &Times) -> Vec<String> {
         let describe = |(name, rows): (&String, u64)| {
             let meant = terms.metrics.iter().find(|own| id_of(&own.name, Collection::Metrics) == name);
             let known = || terms.metrics.iter().map(v1::Metric::event_name);
@@ -187,18 +186,22 @@ impl Report {
         warnings.extend(
             (more > 0).then(|| format!("skipped {} of other events without a metric", plural(more, "row"))),
         );
-        if self.too_old > 0 {
-            warnings.push(format!(
-                "skipped {} from before {}, where the history's retention begins; see 'featureops history set --help'",
-                plural(self.too_old, "row"),
-                moment_text(terms.oldest_time.as_ref())
-            ));
-        }
-        if self.span.is_some() && !self.has_time_of_day {
-            let text = "every time is midnight, so an event on the day of its user's first exposure does not count; \
-                        export the time of day too";
-            warnings.push(text.to_owned());
-        }
+        warnings.extend(times.warnings());
+        warnings.extend((self.changed > 0).then(|| {
+            format!(
+                "{} changed after being loaded, the first in line {}. Results keep the earlier version and may be wrong; \
+                 load the table with --replace",
+                plural(self.changed, "row"),
+                self.changed_line
+            )
+        }));
+        let Repeats { equal, different, .. } = self.in_file;
+        warnings.extend((equal + different > 0).then(|| {
+            format!(
+                "skipped {} with the id of an earlier row of this file; if each is an event, see --id-column",
+                plural(equal + different, "row")
+            )
+        }));
         let lacking = self.names.values().flat_map(|own| &own.readers).filter(|own| own.missing > 0);
         warnings.extend(lacking.map(|own| {
             format!("the metric {} finds no number in {}", own.metric, plural(own.missing, "row"))
@@ -210,11 +213,11 @@ impl Report {
     }
 }
 
-/// Reads everything before anything is sent, because a row that was loaded cannot be corrected.
+/// Reads everything before anything is sent, so that an error in the last row leaves the history as it was.
 fn read(
     args: &LoadArgs,
     terms: &v1::PrepareLoadResponse,
-    began: Instant,
+    times: &mut Times,
 ) -> Result<(Spool, Report), Failure> {
     let (invalid, mut report, mut spool) = (in_file(&args.file), Report::default(), Spool::new(""));
     for metric in &terms.metrics {
@@ -223,18 +226,19 @@ fn read(
         let named = report.names.entry(metric.event_name().to_owned()).or_default();
         named.readers.push(Reader { metric: key, reader, read: 0, missing: 0, filtered: 0 });
     }
-    let mut columns = EventColumns::new(Chosen {
+    let chosen = Chosen {
         user: args.user_column.clone(),
         time: args.time_column.clone(),
         value: args.value_column.clone(),
-        ids: Some(args.id_column.clone()),
-    });
+        ids: (!args.period.replace).then(|| args.id_column.clone()),
+    };
+    let (mut columns, mut ids) =
+        (EventColumns::for_load(chosen).in_zone(args.period.time_zone.clone()), Ids::default());
     // With --event, the metrics of other events must not decide what its columns are.
     let is_other = |metric: &&v1::Metric| args.event.as_ref().is_some_and(|own| own != metric.event_name());
     let mut table = Table::open(&args.file, &columns.options(args.table.options())).map_err(invalid)?;
     let has_names = EventColumns::has_names(&table);
     terms.metrics.iter().filter(|own| has_names || !is_other(own)).for_each(|own| columns.follow(own));
-    let [now_ms, oldest_ms] = [&terms.time, &terms.oldest_time].map(|time| time.as_ref().map_or(0, unix_ms));
     let most_names = report.names.len() + MAX_NAMES;
     let rows = RowReport::read(&mut table, &args.file, |row| {
         columns.update(row.table()).map_err(invalid)?;
@@ -249,19 +253,17 @@ fn read(
                 event.metric =
                     args.event.clone().ok_or("has no event name; add the column event, or --event")?;
             }
+            if args.period.replace && args.event.as_ref() != Some(&event.metric) {
+                return Err(
+                    "is of another event than --event; --replace takes one event at a time".to_owned()
+                );
+            }
             if [&event.id, &event.unit, &event.metric].iter().any(|key| key.len() > MAX_KEY_BYTES) {
                 return Err("has an id, user id or event name of more than 1,024 bytes".to_owned());
             }
             let time_ms = event.event_time.as_ref().map_or(0, unix_ms);
-            // A slow export may hold rows from after the start of the load.
-            if time_ms > now_ms + EARLY_MS + began.elapsed().as_millis() as i64 {
-                let time = moment_text(event.event_time.as_ref());
-                return Err(format!(
-                    "its time {time} is in the future; a time without a zone is read as UTC"
-                ));
-            }
-            if time_ms < oldest_ms {
-                report.too_old += 1;
+            let replaced = terms.replaced.iter().find(|own| own.event == event.metric);
+            if !times.admits(time_ms, replaced.map_or(&[], |own| &own.periods))? {
                 return Ok(None);
             }
             let named = report.names.entry(event.metric.clone()).or_default();
@@ -270,10 +272,10 @@ fn read(
         };
         match check() {
             Ok(Some((event, ms))) => {
-                report.span =
-                    Some(report.span.map_or((ms, ms), |(first, last)| (first.min(ms), last.max(ms))));
-                report.ids.push(event_id(&event));
-                report.has_time_of_day |= ms % DAY_MS != 0;
+                times.add(ms);
+                if !args.period.replace {
+                    ids.add(&event, row.line());
+                }
                 report.value += event.value.unwrap_or(0.0);
                 spool.push(row.line(), &event).map(Ok).map_err(spool_failure)
             }
@@ -284,6 +286,13 @@ fn read(
     columns.update(&table).map_err(invalid)?;
     rows.check(&args.file, args.skip_malformed)?;
     (report.rows, report.malformed) = (rows.rows, rows.malformed);
+    (report.ids, report.in_file) = ids.finish();
+    if let Some([first, second]) = report.in_file.example.filter(|_| !args.skip_malformed) {
+        let rows = plural(report.in_file.different, "row");
+        return Err(invalid(format!("has {rows} with the id of a different row, as lines {first} and {second} have"))
+            .note("nothing was loaded; name the columns that together identify a row, as in --id-column id --id-column line")
+            .note("a load with --replace needs no ids"));
+    }
     let mut readers = report.names.values().flat_map(|own| &own.readers);
     let is_absent = |own: &&Reader| {
         let is_column = |name: &str| table.find(name.split('.').next().unwrap_or(name)).is_some();
@@ -294,36 +303,23 @@ fn read(
             .note(format!("its columns are {:.500}", table.columns().join(", ")))
             .note("nothing was loaded; name the column as the metric's --value, or use --value-column"));
     }
-    if spool.events == 0 && (report.rows > 0 || args.event.is_none()) {
+    let is_emptied = args.period.allow_removal && report.unmatched().next().is_none();
+    if spool.events == 0 && (report.rows > 0 || args.event.is_none()) && !is_emptied {
         let mut failure = invalid("has no rows to load".to_owned());
-        failure.notes = report.warnings(args, terms);
+        failure.notes = report.warnings(args, terms, times);
         return Err(failure);
     }
     Ok((spool, report))
 }
 
-/// Those of the ids that the history has, once its buffer has room for a part.
-async fn find(session: &Session, request: v1::FindEventsRequest) -> Result<HashSet<u64>, Failure> {
-    for _ in 0..BUSY_PAUSES {
-        let found = session.client.read(request.clone(), unary).await?;
-        if !found.busy {
-            return Ok(found.ids.into_iter().collect());
-        }
-        tokio::time::sleep(BUSY_PAUSE).await;
-    }
-    Err(Failure::new(Exit::Refused, "the history's buffer has been too full for 5 minutes")
-        .note("see 'featureops history status', then repeat the same command: no event is counted twice"))
-}
-
-/// Refuses rows that may have arrived live under other ids, because they would count twice and cannot be taken back.
+/// Refuses rows that may have arrived live under other ids, because they would count twice.
 async fn check_overlap(
     session: &Session,
     args: &LoadArgs,
     events: &[String],
-    report: &mut Report,
+    (ids, times): (Vec<u64>, &Times),
 ) -> Result<(), Failure> {
-    let mut ids = std::mem::take(&mut report.ids);
-    let Some((first_ms, last_ms)) = report.span.filter(|_| !args.allow_overlap) else { return Ok(()) };
+    let Some((first_ms, last_ms)) = times.span.filter(|_| !args.allow_overlap) else { return Ok(()) };
     let overlap = async |margin_ms: i64, with_loads: bool| {
         let (mut count, mut earliest_ms) = (0, i64::MAX);
         for events in events.chunks(MAX_NAMES) {
@@ -344,13 +340,16 @@ async fn check_overlap(
     if others == 0 {
         return Ok(());
     }
-    ids.sort_unstable();
-    ids.dedup();
     let mut known = 0;
     for part in ids.chunks(PART_EVENTS) {
         let start_time = Some(timestamp(first_ms));
-        let request = v1::FindEventsRequest { parent: session.parent(), ids: part.to_vec(), start_time };
-        known += find(session, request).await?.len();
+        let request = v1::FindEventsRequest {
+            parent: session.parent(),
+            ids: part.to_vec(),
+            start_time,
+            contents: Vec::new(),
+        };
+        known += find(session, request).await?.ids.len();
     }
     if known > 0 {
         // Ids match, so events beside the period are other ones.
@@ -370,68 +369,63 @@ async fn check_overlap(
         .note("if they are other events, add --allow-overlap"))
 }
 
-/// Sends the events that the history lacks.
-async fn send(
+/// Sends the events that the history lacks. Returns the first refusals.
+async fn add_new(
     session: &Session,
     spool: Spool,
     dry_run: bool,
     report: &mut Report,
-) -> Result<Summary, Failure> {
-    // Each run has a name of its own, so that only a retry is answered from memory.
-    let random = new_request_id()?;
-    let (producer, parent, total) =
-        (format!("{}{random}", featureops_proto::LOAD_PRODUCER_PREFIX), session.parent(), spool.events);
-    let (mut summary, mut next_batch, mut done) = (Summary::default(), 0, 0);
+) -> Result<Vec<String>, Failure> {
+    let (mut batches, total) = (Batches::new(session, None)?, spool.events);
+    let (mut summary, mut done, mut new) = (Summary::default(), 0, 0);
     let mut chunks = spool.into_chunks::<Outcome>().map_err(spool_failure)?;
     while done < total {
         // Encoded, a part takes a fraction of the memory.
-        let (mut part, mut ids, mut bytes, mut start_ms) = (Vec::new(), Vec::new(), 0, i64::MAX);
-        while ids.len() + BATCH_EVENTS <= PART_EVENTS
+        let (mut part, mut bytes, mut start_ms) = (Vec::new(), 0, i64::MAX);
+        let (mut request, mut seen) =
+            (v1::FindEventsRequest { parent: session.parent(), ..Default::default() }, HashSet::new());
+        while part.len() + BATCH_EVENTS <= PART_EVENTS
             && bytes < PART_BYTES
             && let Some((lines, events)) = chunks.next().transpose().map_err(spool_failure)?
         {
-            for (line, event) in lines.into_iter().zip(events) {
+            done += lines.len();
+            for (line, event) in
+                lines.into_iter().zip(events).filter(|(_, event)| seen.insert(event_id(event)))
+            {
+                let id = event_id(&event);
                 start_ms = start_ms.min(event.event_time.as_ref().map_or(0, unix_ms));
                 bytes += event.encoded_len();
-                ids.push(event_id(&event));
-                part.push((line, event.encode_to_vec()));
+                request.ids.push(id);
+                request.contents.push(content(&event));
+                part.push((id, line, event.encode_to_vec()));
             }
         }
-        let start_time = Some(timestamp(start_ms));
-        let request = v1::FindEventsRequest { parent: parent.clone(), ids: ids.clone(), start_time };
-        let mut known = find(session, request).await?;
-        let mut ids = ids.into_iter();
-        let rows = part.len();
-        part.retain(|_| ids.next().is_some_and(|id| known.insert(id)));
-        let new = part.len() as u64;
-        (report.loaded, report.repeated) = (report.loaded + new, report.repeated + rows as u64 - new);
-        let mut part = part.into_iter().filter(|_| !dry_run);
-        let batches = std::iter::from_fn(|| {
-            let (mut lines, mut events, mut bytes) = (Vec::new(), Vec::new(), 0);
-            while events.len() < BATCH_EVENTS
-                && bytes < BATCH_BYTES
-                && let Some((line, encoded)) = part.next()
-            {
-                bytes += encoded.len();
-                lines.push(line);
-                events.push(Outcome::decode(encoded.as_slice()).unwrap_or_default());
-            }
-            let index = (!events.is_empty()).then_some(next_batch)?;
-            next_batch += 1;
-            Some(Ok(Batch::new(&parent, &producer, index, Facts::Outcomes(events), lines)))
-        });
-        sender::send_judged(session, batches, new, &mut summary, is_loaded).await?;
-        done += rows;
+        let found =
+            find(session, v1::FindEventsRequest { start_time: Some(timestamp(start_ms)), ..request }).await?;
+        let changed = found.changed_ids.first().and_then(|id| part.iter().find(|own| own.0 == *id));
+        if let Some((_, line, _)) = changed.filter(|_| report.changed == 0) {
+            report.changed_line = *line;
+        }
+        report.changed += found.changed_ids.len() as u64;
+        report.uncompared += found.uncompared;
+        let known: HashSet<u64> = found.ids.into_iter().collect();
+        part.retain(|(id, ..)| !known.contains(id));
+        let (rows, part) = (part.len() as u64, part.into_iter().filter(|_| !dry_run));
+        let mut part =
+            part.map(|(_, line, encoded)| (line, Outcome::decode(encoded.as_slice()).unwrap_or_default()));
+        let part = std::iter::from_fn(|| batches.take(&mut part, Facts::Outcomes).map(Ok));
+        sender::send_judged(session, part, rows, &mut summary, is_loaded).await?;
+        new += rows;
         if done < total {
             progress(&format!("{} of {} rows", count_text(done as u64), count_text(total as u64)));
         }
     }
-    Ok(summary)
-}
-
-/// The other verdicts are the ledger's, and the history has the event all the same.
-fn is_loaded(verdict: Verdict) -> bool {
-    !matches!(verdict, Verdict::Oversized | Verdict::MissingUnit | Verdict::NonFinite | Verdict::OutOfScale)
+    let repeats = count(&summary, |own| own == Verdict::Duplicate);
+    (report.refused, report.sent.erased) =
+        (count(&summary, |own| !is_loaded(own)), count(&summary, |own| own == Verdict::Erased));
+    report.sent.loaded = new.saturating_sub(repeats + report.refused + report.sent.erased);
+    report.repeated = total as u64 - new + repeats;
+    Ok(summary.shown)
 }
 
 #[inline(never)]
@@ -439,71 +433,109 @@ pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
     Box::pin(load(session, args))
 }
 
-async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
-    let (began, parent) = (Instant::now(), session.parent());
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, unary).await?;
-    if args.complete_until.zip(terms.time).is_some_and(|(own, now)| unix_ms(&own) > unix_ms(&now) + EARLY_MS)
-    {
+/// Up to when the source has every event. `None` if the events also arrive live.
+fn complete_ms(args: &LoadArgs, times: &Times) -> Result<Option<i64>, Failure> {
+    let stated =
+        args.complete_until.as_ref().map(|text| args.period.time_ms("--complete-until", text)).transpose()?;
+    if stated.is_some_and(|ms| ms > times.now_ms + EARLY_MS) {
         return Err(Failure::usage(
             "--complete-until is in the future; a time without a zone is read as UTC",
         ));
     }
-    let (spool, mut report) = read(&args, &terms, began)?;
+    let usual = times.period.as_ref().map_or(times.now_ms, |own| own.end.min(times.now_ms));
+    Ok((!args.backfill).then(|| stated.unwrap_or(usual)))
+}
+
+async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
+    let (parent, replaced) = (session.parent(), args.event.clone().filter(|_| args.period.replace));
+    if args.period.replace && replaced.is_none() {
+        return Err(Failure::usage("--replace needs --event, the name of the event whose rows it replaces"));
+    }
+    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, unary).await?;
+    let mut times = args.period.times(&args.file, &terms)?;
+    let complete_time = complete_ms(&args, &times)?.map(timestamp);
+    let (spool, mut report) = read(&args, &terms, &mut times)?;
     let is_sent = |(name, own): &(&String, &Named)| {
         (own.rows > 0 || args.event.as_ref() == Some(name))
             && (args.keep_unmatched || !own.readers.is_empty())
     };
     let events: Vec<String> = report.names.iter().filter(is_sent).map(|(name, _)| name.clone()).collect();
-    check_overlap(session, &args, &events, &mut report).await?;
-    let summary = send(session, spool, args.dry_run, &mut report).await?;
-    let count = |wanted: &dyn Fn(Verdict) -> bool| -> u64 {
-        let own =
-            summary.verdicts.iter().filter(|(name, _)| Verdict::from_str_name(name).is_some_and(wanted));
-        own.map(|(_, events)| events).sum()
-    };
-    let (repeats, refused) = (count(&|own| own == Verdict::Duplicate), count(&|own| !is_loaded(own)));
-    (report.loaded, report.repeated) =
-        (report.loaded.saturating_sub(repeats + refused), report.repeated + repeats);
-    let complete_time = args.complete_until.or(terms.time).filter(|_| !args.backfill);
-    for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && refused == 0) {
+    let mut of_node = Vec::new();
+    if let Some(event) = replaced {
+        let LoadArgs { allow_overlap, dry_run, period: PeriodArgs { allow_removal, .. }, .. } = args;
+        let options = replace::Options { rows: Rows::Event(event), allow_removal, allow_overlap, dry_run };
+        report.sent = replace::send(session, spool, Facts::Outcomes, &times, options).await?;
+    } else {
+        check_overlap(session, &args, &events, (std::mem::take(&mut report.ids), &times)).await?;
+        of_node = add_new(session, spool, args.dry_run, &mut report).await?;
+    }
+    for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && report.refused == 0) {
         let request =
             v1::ReportLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
-        session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?;
+        of_node
+            .extend(session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?.warnings);
     }
-    let mut warnings = report.warnings(&args, &terms);
-    warnings.extend(summary.shown);
-    let time = |ms| timestamp(ms).to_string();
-    let json = serde_json::json!({
-        "rows": report.rows,
-        "loaded": report.loaded,
-        "repeated": report.repeated,
-        "refused": refused,
-        "malformed": report.malformed,
-        "tooOld": report.too_old,
-        "unmatched": report.unmatched().collect::<BTreeMap<_, _>>(),
-        "firstTime": report.span.map(|span| time(span.0)),
-        "lastTime": report.span.map(|span| time(span.1)),
-        "totalValue": report.value,
-        "warnings": warnings,
-        "dryRun": args.dry_run,
-    });
-    session.show_value(&json, |page| describe(page, &report, args.dry_run, &warnings))?;
-    if refused > 0 {
-        return Err(Failure::new(Exit::Refused, format!("{} could not be loaded", plural(refused, "row"))));
+    show(
+        session,
+        &report,
+        &times,
+        args.dry_run,
+        &[report.warnings(&args, &terms, &times), of_node].concat(),
+    )?;
+    if report.refused > 0 {
+        return Err(Failure::new(
+            Exit::Refused,
+            format!("{} could not be loaded", plural(report.refused, "row")),
+        ));
     }
     Ok(())
 }
 
-fn describe(page: &mut Page, report: &Report, dry_run: bool, warnings: &[String]) {
-    let (verb, events) = (if dry_run { "would load" } else { "loaded" }, plural(report.loaded, "event"));
-    let repeated = count_text(report.repeated);
-    page.line(
-        Tone::Good,
-        format!("{verb} {events} from {}; {repeated} loaded before", plural(report.rows, "row")),
-    );
-    if let Some(span) = report.span {
-        let [first, last] = [span.0, span.1].map(|ms| moment_text(Some(&timestamp(ms))));
-        page.line(Tone::Plain, format!("their times range from {first} to {last}"));
-    }
-    warnings.iter().for_each(|text| page.line(Tone::Warn, format!("warning: {text}")));
+fn show(
+    session: &Session,
+    report: &Report,
+    times: &Times,
+    dry_run: bool,
+    warnings: &[String],
+) -> Result<(), Failure> {
+    let (time, sent) = (|ms| timestamp(ms).to_string(), &report.sent);
+    let json = serde_json::json!({
+        "rows": report.rows,
+        "loaded": sent.loaded,
+        "repeated": report.repeated,
+        "changed": report.changed,
+        "uncompared": report.uncompared,
+        "replaced": sent.replaced.map(|own| own.earlier_rows),
+        "erased": sent.erased,
+        "refused": report.refused,
+        "malformed": report.malformed,
+        "tooOld": times.too_old,
+        "outsidePeriod": times.outside,
+        "unmatched": report.unmatched().collect::<BTreeMap<_, _>>(),
+        "firstTime": times.span.map(|span| time(span.0)),
+        "lastTime": times.span.map(|span| time(span.1)),
+        "totalValue": report.value,
+        "warnings": warnings,
+        "dryRun": dry_run,
+    });
+    let added = || {
+        let (verb, events) = (if dry_run { "would load" } else { "loaded" }, plural(sent.loaded, "event"));
+        let before =
+            count_text(report.repeated.saturating_sub(report.in_file.equal + report.in_file.different));
+        format!("{verb} {events} from {}; {before} loaded before", plural(report.rows, "row"))
+    };
+    let uncompared = (report.uncompared > 0).then(|| {
+        format!(
+            "{} of those arrived live or before an upgrade, and were not checked for changes",
+            count_text(report.uncompared)
+        )
+    });
+    session.show_value(&json, |page| {
+        page.line(Tone::Good, sent.replaced_text(times, dry_run).unwrap_or_else(added));
+        [uncompared, times.span_text(), sent.erased_text()]
+            .into_iter()
+            .flatten()
+            .for_each(|text| page.line(Tone::Plain, text));
+        warnings.iter().for_each(|text| page.line(Tone::Warn, format!("warning: {text}")));
+    })
 }

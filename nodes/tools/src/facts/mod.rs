@@ -11,7 +11,12 @@
 
 pub mod batch;
 pub mod events;
+#[doc(hidden)]
+pub mod exposure_load;
 pub mod load;
+mod period;
+mod repeats;
+mod replace;
 mod rows;
 pub mod sender;
 mod spool;

@@ -44,6 +44,7 @@ const fn is_fine(verdict: v1::Verdict) -> bool {
             | v1::Verdict::Forced
             | v1::Verdict::Filtered
             | v1::Verdict::BeforeWindow
+            | v1::Verdict::Stored
     )
 }
 
@@ -79,6 +80,9 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
         v1::Verdict::MissingValue => "a metric needs a number that the event does not have",
         v1::Verdict::Filtered => "it meets the filter of none of its metrics",
         v1::Verdict::EnrollmentClosed => "the experiment's enrollment had closed",
+        v1::Verdict::Stored => "the history has it, and results count it from there",
+        v1::Verdict::Erased => "its user was erased after the row's time",
+        v1::Verdict::AfterStop => "it arrived after the experiment's stop, and the result cannot count it",
         v1::Verdict::BeforeWindow => "event time is before the retention metric's window",
         v1::Verdict::WaitingFull => "too many newer events wait for exposures",
     }

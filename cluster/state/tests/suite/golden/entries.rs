@@ -137,6 +137,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                     sequence: 42,
                     content_hash: 0xfeed,
                     exposures: vec![log::ExposureFact {
+                        is_uncertain: false,
                         index: 0,
                         experiment: 3,
                         arm: 1,

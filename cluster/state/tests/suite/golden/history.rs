@@ -9,6 +9,8 @@ use crate::golden::{Golden, text};
 fn the_history_reads_and_writes_its_golden_bytes() {
     let mut golden = Golden::open("store/history");
     let events = log::EventLog {
+        replacing_load: 0,
+        contents: Vec::new(),
         source: log::event_log::Source::Segment.into(),
         names: vec![log::event_log::Name {
             name: text("order"),

@@ -446,6 +446,7 @@ impl Plan<'_> {
             let wait = span_text(self.experiment.min_duration_seconds.unwrap_or(7 * 86_400));
             page.line(Tone::Plain, format!("Traffic moves to the leaders, and hopeless variants are dropped. A winner ships by itself, after {wait} at the earliest; a mixed result never does."));
         }
+        page.line(Tone::Plain, "Breakdowns can use common attributes such as country and plan. Others are not kept, unless you run: featureops history set --keep NAME");
         page.line(
             Tone::Plain,
             format!("Read the result at any time with: featureops experiment status {key}"),

@@ -61,10 +61,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
     let summary = html! {
         @if !experiment.hypothesis.is_empty() { (experiment.hypothesis) " · " }
-        "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (experiment.flag) }
+        @if experiment.external.is_some() { "Assigned by another system" } @else { "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (experiment.flag) } }
         @if has_started { " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time)) }
     };
-    let requests = super::changes::pending(cx, &experiment.flag).await?;
+    let requests = match experiment.external {
+        Some(_) => Default::default(),
+        None => super::changes::pending(cx, &experiment.flag).await?,
+    };
     let content = html! {
         @for change in &requests { p.banner.info { "Awaiting approval: " (super::changes::link(cx, change)) } }
         (content)
@@ -185,6 +188,10 @@ fn actions(
         && experiment.new_arm_cap_basis_points == Some(10_000);
     let level = if optimizes { v1::AutonomyLevel::A5Autopilot } else { v1::AutonomyLevel::Unspecified };
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
+    if experiment.external.is_some() {
+        let text = "The result stops changing once late loads are in, and is kept for later designs. No traffic changes.";
+        return cx.confirm("stop", "Stop", "danger", html! { p { (text) } });
+    }
     html! {
         @if experiment.state() == State::Draft {
             a.button href=(cx.url(&format!("experiments/{}/edit", cx.key()))) { "Edit" }

@@ -1,0 +1,132 @@
+//! The history's sums in the form of the ledger's, for what the ledger never saw: the rows of replacing loads, and the users of
+//! an experiment that another system assigned. Guardrails, bandits and checks then read them as they read the ledger.
+
+use std::borrow::Cow;
+
+use featureops_proto::v1::metric::Kind;
+use featureops_proto::v1::{self, ArmMoments, Int128, MetricSums, SlotMoments, Stratum, SumsCell, SumsGroup};
+
+use crate::inputs::{is_from_history, now_ms, result_inputs};
+
+/// Whether replacing loads bring a metric's events.
+pub(crate) fn is_replaced(inputs: &v1::DecisionInputs, metric: &str) -> bool {
+    result_inputs(inputs)
+        .is_some_and(|own| own.metrics.iter().any(|own| own.replaced && own.metric == metric))
+}
+
+/// The inputs that have a metric's events.
+pub(crate) fn source_of<'a>(
+    inputs: &'a v1::DecisionInputs,
+    metric: &v1::MetricInput,
+) -> Cow<'a, v1::DecisionInputs> {
+    if is_replaced(inputs, &metric.metric) {
+        Cow::Owned(as_ledger(inputs, &metric.metric))
+    } else {
+        Cow::Borrowed(inputs)
+    }
+}
+
+fn sums_of<'a>(inputs: &'a v1::DecisionInputs, metric: &str) -> Option<&'a MetricSums> {
+    let history = result_inputs(inputs)?
+        .history
+        .as_ref()
+        .filter(|own| is_from_history(inputs) && own.unreadable.is_empty())?;
+    history.metrics.iter().find(|own| own.metric.as_ref().is_some_and(|own| own.metric == metric))
+}
+
+fn whole(number: f64) -> i128 {
+    libm::round(number) as i128
+}
+
+/// Puts one metric's sums into an arm's moments.
+fn add(moments: &mut ArmMoments, input: &v1::MetricInput, cell: &SumsCell) {
+    let users = cell.users.max(1);
+    let sum = |column: usize| cell.sums.get(column).copied().unwrap_or(0.0);
+    let raw_product = |row: usize, column: usize| {
+        cell.products.get(row * (row + 1) / 2 + column).copied().unwrap_or(0.0)
+            + sum(row) * sum(column) / users as f64
+    };
+    let [one, other] =
+        [input.decimal_scale, input.denominator_decimal_scale].map(|scale| libm::pow(10.0, scale.into()));
+    let is_ratio = input.kind() == Kind::Ratio;
+    for (column, (slot, one)) in [(input.slot, one), (input.denominator_slot, other)]
+        .into_iter()
+        .enumerate()
+        .take(1 + usize::from(is_ratio))
+    {
+        let total = whole(sum(column) * one);
+        let fewest_squares =
+            total.saturating_mul(total).saturating_add(i128::from(users) - 1) / i128::from(users);
+        let squares = whole(raw_product(column, column) * one * one).max(fewest_squares);
+        let own = SlotMoments {
+            sum: Some(Int128::new(total)),
+            squares: Some(Int128::new(squares)),
+            with_units: None,
+        };
+        moments.slots.get_mut(slot as usize).into_iter().for_each(|slot| *slot = own);
+    }
+    if let Some(cross) = moments.cross.get_mut(input.pair as usize).filter(|_| is_ratio) {
+        *cross = Int128::new(whole(raw_product(1, 0) * one * other));
+    }
+    if input.role() == v1::Role::Primary {
+        moments.primary_events = cell.events;
+        moments.primary_by_age = cell.by_age.iter().map(|size| libm::round(size * one) as u64).collect();
+    }
+}
+
+/// The inputs with the history's groups as their cohorts, oldest first. They have none while the history cannot tell.
+///
+/// Users count as followed for as long as they are for `metric`.
+#[must_use]
+pub fn as_ledger(inputs: &v1::DecisionInputs, metric: &str) -> v1::DecisionInputs {
+    let groups = sums_of(inputs, metric).map_or(&[][..], |own| &own.groups);
+    let slots = inputs.metrics.iter().map(|own| own.slot.max(own.denominator_slot) + 1).max().unwrap_or(0);
+    let pairs = inputs.metrics.iter().map(|own| own.pair + 1).max().unwrap_or(0);
+    let zero = SlotMoments { sum: Some(Int128::new(0)), squares: Some(Int128::new(0)), with_units: None };
+    let stratum = |(at, group): (usize, &SumsGroup)| {
+        let arm = |(arm, cell): (usize, &SumsCell)| {
+            let (slots, cross) = (vec![zero; slots as usize], vec![Int128::new(0); pairs as usize]);
+            let mut moments = ArmMoments { units: cell.users, slots, cross, ..ArmMoments::default() };
+            // All metrics of a scan have the same groups, in the same order.
+            for input in &inputs.metrics {
+                let own = sums_of(inputs, &input.metric).and_then(|own| own.groups.get(at)?.cells.get(arm));
+                own.into_iter()
+                    .filter(|own| own.users == cell.users)
+                    .for_each(|own| add(&mut moments, input, own));
+            }
+            moments
+        };
+        let end_minute = now_ms(inputs) / 60_000 - i64::from(group.followed_minutes);
+        Stratum {
+            generation: inputs.generation,
+            start_minute: u32::try_from(end_minute - 1).unwrap_or(0),
+            minutes: 1,
+            arms: group.cells.iter().enumerate().map(arm).collect(),
+            part: 1,
+            confirming: group.confirming,
+        }
+    };
+    let mut strata: Vec<(u32, Stratum)> =
+        groups.iter().enumerate().rev().map(|own| (own.1.cohort, stratum(own))).collect();
+    strata.sort_by_key(|(cohort, own)| (*cohort, own.start_minute));
+    let mut found = v1::DecisionInputs {
+        strata: strata.into_iter().map(|(_, own)| own).collect(),
+        covariates: Vec::new(),
+        ..inputs.clone()
+    };
+    for optimizer in found.optimizer.iter_mut() {
+        optimizer.recent_harm.clear();
+        let has_negative =
+            |input: &&v1::MetricInput| sums_of(inputs, &input.metric).is_some_and(|own| own.has_negative);
+        let negative = inputs
+            .metrics
+            .iter()
+            .filter(has_negative)
+            .fold(0, |bits, own| bits | 1_u64.checked_shl(own.slot).unwrap_or(0));
+        for follow_up in optimizer.follow_up.iter_mut() {
+            follow_up.counts =
+                Some(v1::EventCounts { negative_slots: negative, ..v1::EventCounts::default() });
+        }
+    }
+    found
+}

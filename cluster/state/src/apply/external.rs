@@ -1,0 +1,88 @@
+//! Experiments that another system assigned. They have no flag and no owner, and their users are only in the history.
+
+use featureops_proto::log::Refusal;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::{Arm, Experiment};
+use featureops_proto::{ErrorCode, unix_ms};
+
+use super::{Context, refuse};
+use crate::{BUCKETS, State};
+
+/// The stated split, or an even one.
+fn weights(definition: &Experiment) -> Vec<u32> {
+    let arms = definition.arms.len().max(1) as u32;
+    let even = || (0..arms).map(|arm| BUCKETS / arms + u32::from(arm < BUCKETS % arms)).collect();
+    let stated = definition.external.as_ref().map(|own| own.weights_basis_points.clone());
+    stated.filter(|own| !own.is_empty()).unwrap_or_else(even)
+}
+
+impl State {
+    /// Checks what is special about such a definition, and returns it as a fixed split without a cap.
+    pub(super) fn external_definition(
+        &self,
+        ctx: &Context,
+        given: &Experiment,
+    ) -> Result<Experiment, Refusal> {
+        let Some(external) = &given.external else { return Ok(given.clone()) };
+        let bad = |field: &str, message: &str| refuse(ErrorCode::InvalidArgument, field, "", message);
+        if !self.records_history() {
+            let message =
+                "loaded exposures need the event history; turn it on with 'featureops history set --on'";
+            return refuse(ErrorCode::WrongState, "experiment.external", "", message);
+        }
+        let assigns = [&given.flag, &given.layer, &given.audience, &given.unit_attribute]
+            .iter()
+            .any(|own| !own.is_empty())
+            || !(given.holdouts.is_empty() && given.ramp_steps.is_empty() && given.covariates.is_empty())
+            || !matches!(given.policy(), Policy::Unspecified | Policy::Fixed)
+            || given.bandit.is_some()
+            || given.duration_seconds != 0;
+        if assigns {
+            return bad(
+                "experiment.external",
+                "another system assigned the users, so give only arms, metrics, a hypothesis, planned units and dimensions",
+            );
+        }
+        let [start_ms, end_ms] =
+            [&external.start_time, &external.end_time].map(|time| time.as_ref().map(unix_ms));
+        if !start_ms.is_some_and(|ms| (1..=ctx.now_ms + 60_000).contains(&ms)) {
+            return bad("experiment.external.start_time", "must be in the past");
+        }
+        if end_ms.is_some_and(|ms| Some(ms) <= start_ms || ms > ctx.now_ms + 60_000) {
+            return bad("experiment.external.end_time", "must be after the start, and in the past");
+        }
+        let weights = weights(given);
+        let sum: u64 = weights.iter().copied().map(u64::from).sum();
+        if weights.len() != given.arms.len() || weights.contains(&0) || sum != u64::from(BUCKETS) {
+            return bad(
+                "experiment.external.weights_basis_points",
+                "give each arm a share above 0, and 10,000 in all",
+            );
+        }
+        Ok(Experiment {
+            arms: given.arms.iter().map(|arm| Arm { established: true, ..arm.clone() }).collect(),
+            policy: Policy::Fixed.into(),
+            control_floor_basis_points: 0,
+            ..given.clone()
+        })
+    }
+
+    /// Starts a new experiment if another system assigned it, as of that system's start.
+    pub(super) fn start_external(&mut self, ctx: &Context, number: u32) {
+        let Some(draft) = self.experiments.get(&number).cloned() else { return };
+        let Some(definition) = &draft.definition else { return };
+        let Some(start_ms) =
+            definition.external.as_ref().and_then(|own| own.start_time.as_ref()).map(unix_ms)
+        else {
+            return;
+        };
+        self.begin_running(ctx, self.under_current_rules(&draft), &weights(definition));
+        if let Some(record) = self.experiment_mut(number) {
+            (record.start_ms, record.owner) = (start_ms, None);
+            record
+                .generations
+                .iter_mut()
+                .for_each(|own| (own.opened_ms, own.opened_position) = (start_ms, 0));
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! What goes into the history without the ledger, and what loads must not bring back.
+
+use featureops_proto::log::{
+    Batch, DoorVerdict, ErasedUser, ExperimentRecord, ExposureFact, HistoryIdentity, PutRecord, Refusal,
+};
+use featureops_proto::v1::{HistorySums, Verdict};
+
+use super::Context;
+use super::enrollment::is_after_close;
+use super::linking::Units;
+use crate::State;
+use crate::loads::{REPLACING_LEVEL, erased_id};
+use crate::optimizer::{follow_up_end_ms, phase_start_ms};
+use crate::store::{CLUSTER, record_name};
+
+/// Takes the events with these rising indexes out of a batch.
+pub(super) fn drop_events(batch: &mut Batch, dropped: &[u32], verdict: Verdict) {
+    if dropped.is_empty() {
+        return;
+    }
+    let sent = super::replies::sent_events(batch);
+    let further = (sent..).zip(&batch.origins).filter(|(_, origin)| dropped.binary_search(origin).is_ok());
+    let all: Vec<u32> = dropped.iter().copied().chain(further.map(|(index, _)| index)).collect();
+    let is_kept = |index: u32| all.binary_search(&index).is_err();
+    batch.exposures.retain(|event| is_kept(event.index));
+    batch.outcomes.retain(|event| is_kept(event.index));
+    batch.door.retain(|verdict| is_kept(verdict.index));
+    batch.door.extend(all.iter().map(|&index| DoorVerdict { index, verdict: verdict.into() }));
+    for &index in dropped {
+        let user = batch.events.as_mut().and_then(|log| log.users.get_mut(index as usize));
+        user.into_iter().for_each(|user| *user = 0);
+    }
+}
+
+fn own_ms(event: &ExposureFact) -> i64 {
+    i64::from(event.minute) * 60_000 + i64::from(event.second.saturating_sub(1).min(59)) * 1_000
+}
+
+fn identity(event: &ExposureFact, phase: u32, allocation_version: u32) -> HistoryIdentity {
+    HistoryIdentity {
+        experiment: event.experiment,
+        phase,
+        arm: event.arm,
+        allocation_version,
+        user_hash: event.unit_hash,
+        unit_hash: event.unit_hash,
+        time_ms: own_ms(event),
+        attributes: event.attributes.clone(),
+        ..HistoryIdentity::default()
+    }
+}
+
+impl State {
+    /// Remembers an erasure, so that the next load of a table does not bring the user back.
+    pub(super) fn keep_out_of_loads(
+        &mut self,
+        ctx: &Context,
+        environment: Option<&str>,
+        user_hash: u64,
+    ) -> Result<(), Refusal> {
+        if self.feature_level() < REPLACING_LEVEL {
+            return Ok(());
+        }
+        let name = record_name::<ErasedUser>(environment.unwrap_or(CLUSTER), &erased_id(user_hash));
+        self.put_record(ctx, &PutRecord { name, ..PutRecord::default() }).map(drop)
+    }
+
+    /// Drops a load's rows from before their user's erasure.
+    pub(super) fn drop_erased_rows(&self, batch: &mut Batch) {
+        let Some(log) =
+            batch.events.as_ref().filter(|log| log.is_load && self.stored_count::<ErasedUser>() > 0)
+        else {
+            return;
+        };
+        let is_erased = |user: u64, time_ms: i64| {
+            self.erased_ms(&batch.environment, user).is_some_and(|ms| time_ms <= ms)
+        };
+        let exposures = batch.exposures.iter().filter(|own| is_erased(own.unit_hash, own_ms(own)));
+        let time_of = |index: u32| log.times_ms.get(index as usize).copied().unwrap_or(0);
+        let events =
+            (0..).zip(&log.users).filter(|(index, user)| **user != 0 && is_erased(**user, time_of(*index)));
+        let mut erased: Vec<(u32, u64)> = exposures.map(|own| (own.index, own.unit_hash)).collect();
+        erased.extend(events.map(|(index, user)| (index, *user)));
+        erased.sort_unstable();
+        batch.links.retain(|link| erased.iter().all(|(_, user)| *user != link.user_hash));
+        for (index, _) in &erased {
+            batch.message_ids.get_mut(*index as usize).into_iter().for_each(|id| *id = 0);
+        }
+        drop_events(batch, &Vec::from_iter(erased.into_iter().map(|(index, _)| index)), Verdict::Erased);
+    }
+
+    /// An exposure of an experiment that another system assigned. A replacing load's id stands in the place of the phase
+    /// until its commit, and only an exposure that was not loaded has an allocation's version.
+    pub(super) fn external_exposure(&mut self, batch: &Batch, event: &ExposureFact) -> Verdict {
+        let (is_load, load) =
+            batch.events.as_ref().map_or((false, 0), |log| (log.is_load, log.replacing_load));
+        match self.timed(event.minute, self.clock.now_ms()) {
+            _ if !self.records_history() => Verdict::NotRunning,
+            Ok(minute) => {
+                let timed = ExposureFact { minute, ..event.clone() };
+                self.journal.push(identity(&timed, load.max(1), u32::from(!is_load)));
+                Verdict::Stored
+            }
+            Err(verdict) => verdict,
+        }
+    }
+
+    /// An exposure that arrives after its experiment's stop, as from a relay that was cut off. The result takes one from
+    /// before the stop for as long as it takes late events.
+    pub(super) fn exposure_after_stop(&mut self, record: &ExperimentRecord, event: &ExposureFact) -> Verdict {
+        let is_in_phase = event.minute != 0
+            && follow_up_end_ms(record).is_some_and(|end_ms| own_ms(event) <= end_ms)
+            && own_ms(event) >= phase_start_ms(record) / 1_000 * 1_000
+            && !is_after_close(record, event);
+        let is_enrolled = self.ledgers.get(&record.number).is_some_and(|own| {
+            own.row(event.unit_hash).is_some()
+                || own
+                    .unit_of(event.unit_hash, event.anonymous_hash)
+                    .is_some_and(|unit| own.row(unit).is_some())
+        });
+        if self.feature_level() < REPLACING_LEVEL || !is_in_phase || is_enrolled {
+            return Verdict::NotRunning;
+        }
+        let phase = self.history_phase(record.number);
+        let is_open = self.judged_phases(&record.environment, &record.experiment).last().is_some_and(|own| {
+            let has_gap = || {
+                self.stored::<HistorySums>(&record.environment, &own.id())
+                    .is_some_and(|sums| !sums.value.gap.is_empty())
+            };
+            own.is_last && own.open_until_ms.is_some_and(|ms| self.clock.now_ms() <= ms) && !has_gap()
+        });
+        // An account's users would need links, which only the ledger makes.
+        if event.is_uncertain
+            || !is_open
+            || !self.records_history()
+            || matches!(Units::of(record), Units::Attribute(_))
+        {
+            return Verdict::AfterStop;
+        }
+        self.journal.push(identity(event, phase, record.allocation_version));
+        Verdict::Stored
+    }
+}

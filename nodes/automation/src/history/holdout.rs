@@ -1,0 +1,144 @@
+//! What a holdout's query compares: whom, and over which period.
+
+use featureops_core::refusal;
+use featureops_decision::confidence::planned_for_pair;
+use featureops_decision::sample_ratio::{self, Shares};
+use featureops_history::plan::Subject;
+use featureops_history::query::note;
+use featureops_proto::v1::query_experiment_request::Since;
+use featureops_proto::v1::{Experiment, QueryExperimentRequest, QueryResult};
+use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
+use featureops_state::State;
+use featureops_text::span::moment_text;
+use tonic::Status;
+
+use super::{Question, unavailable};
+
+/// After a ship, a holdout measures all that was shipped. `is_whole` also counts the time before.
+fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, Status> {
+    let holdout = state.holdout(name.environment, name.id);
+    let holdout = holdout.ok_or_else(|| {
+        refusal::not_found("name", &Name::format(name.environment, Collection::Holdouts, name.id))
+    })?;
+    let mut experiments = state.experiments(name.environment, "", usize::MAX);
+    // Nobody was held out of what ended before the holdout applied, and an experiment that ran then has earlier users.
+    let since_ms = holdout.everywhere_time.as_ref().map_or(0, unix_ms);
+    let held_from_start = |own: &Experiment| {
+        let is_later = own.start_time.is_some_and(|time| unix_ms(&time) >= since_ms);
+        own.holdouts.iter().any(|id| id == name.id) || (holdout.everywhere && is_later)
+    };
+    let held_at_end =
+        |own: &Experiment| holdout.everywhere && own.end_time.is_none_or(|time| unix_ms(&time) > since_ms);
+    experiments.retain(|own| own.start_time.is_some() && (held_from_start(own) || held_at_end(own)));
+    let mut subject = Subject::default();
+    let ships = experiments.iter().filter(|own| !own.shipped_variant.is_empty() && !is_whole);
+    let ship = |own: &Experiment| {
+        Some((id_of(&own.name, Collection::Experiments).to_owned(), unix_ms(own.end_time.as_ref()?)))
+    };
+    subject.ships_ms = ships.filter_map(ship).collect();
+    let cause = match subject.ships_ms.values().copied().min() {
+        _ if experiments.is_empty() => format!("no experiment has run with the holdout '{}' yet", name.id),
+        Some(shipped_ms) => {
+            experiments.retain(|own| !own.shipped_variant.is_empty());
+            // Being held out has already changed the users' past.
+            (subject.shipped_ms, subject.has_earlier_phase) = (shipped_ms, true);
+            String::new()
+        }
+        None => {
+            // Until a ship, an experiment that divides accounts has no rows for single users.
+            experiments.retain(|own| own.unit_attribute.is_empty() && held_from_start(own));
+            format!(
+                "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
+                name.id
+            )
+        }
+    };
+    let start_ms = experiments.iter().filter_map(|own| own.start_time.as_ref().map(unix_ms)).min();
+    let start_ms = start_ms.ok_or_else(|| unavailable(cause))?;
+    subject.experiments =
+        experiments.iter().map(|own| id_of(&own.name, Collection::Experiments).to_owned()).collect();
+    (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());
+    subject.holdout = name.id.to_owned();
+    subject.variants = vec!["held-out".to_owned(), "others".to_owned()];
+    subject.span.opened_ms = start_ms;
+    subject.planned_users = planned_for_pair(0, 2);
+    Ok(subject)
+}
+
+pub(super) fn subject(
+    state: &State,
+    name: Name<'_>,
+    request: &QueryExperimentRequest,
+) -> Result<Subject, Status> {
+    let mut subject = of_holdout(state, name, request.phase == 1)?;
+    subject.since_ms = match &request.since {
+        None => 0,
+        Some(Since::SinceTime(time)) => unix_ms(time),
+        Some(Since::LastSeconds(seconds)) => {
+            subject.now_ms.saturating_sub(seconds.saturating_mul(1_000)).max(1)
+        }
+        Some(Since::SinceShip(key)) => {
+            let shipped =
+                state.experiment(name.environment, key).filter(|own| !own.shipped_variant.is_empty());
+            let end_time = shipped.and_then(|own| own.end_time);
+            unix_ms(&end_time.ok_or_else(|| {
+                refusal::invalid("since", key, "is neither a time nor an experiment that shipped")
+            })?)
+        }
+    };
+    if subject.since_ms > subject.now_ms {
+        return Err(refusal::invalid("since", timestamp(subject.since_ms), "is in the future"));
+    }
+    Ok(subject)
+}
+
+impl Question {
+    /// Says which period a holdout's figures are of.
+    pub(super) fn note_holdout_period(&self, result: &mut QueryResult) {
+        let subject = &self.plan.subject;
+        if subject.holdout.is_empty() {
+            return;
+        }
+        let moment = |ms: i64| moment_text(Some(&timestamp(ms)));
+        if subject.shipped_ms != 0 {
+            let text = format!(
+                "this measures what was shipped: users count from when they met a shipped flag, the first of which shipped at {}. \
+                 --phase 1 also counts the time of the experiments",
+                moment(subject.shipped_ms)
+            );
+            result.notes.push(note("since_ship", text));
+        }
+        let text = match subject.since_ms {
+            _ if self.request.complete_windows => {
+                "events count within each metric's window after a user's first meeting".to_owned()
+            }
+            0 => "events count until now, beyond each metric's window; --last 14d shows whether a gain lasts"
+                .to_owned(),
+            since_ms => format!("only events from {} until now count", moment(since_ms)),
+        };
+        result.notes.push(note("period", text));
+    }
+
+    pub(super) fn check_holdout_share(&self, result: &mut QueryResult) {
+        let subject = &self.plan.subject;
+        let Some(holdout) = self.state.holdout(&subject.environment, &subject.holdout) else { return };
+        let first = self.plan.metrics.first().map(|metric| &metric.key);
+        let users = |variant: &String| {
+            result
+                .rows
+                .iter()
+                .filter(|row| row.variant == *variant && Some(&row.metric) == first)
+                .map(|row| u64::from(row.users))
+                .sum()
+        };
+        let units: Vec<u64> = subject.variants.iter().map(users).collect();
+        let share = f64::from(holdout.basis_points) / 1e4;
+        if sample_ratio::p_value(&[Shares { units: &units, expected: &[share, 1.0 - share] }])
+            .is_some_and(|p| p < sample_ratio::ALPHA)
+        {
+            let text = "the held-out users are not the holdout's share of all, so the comparison may be biased. They are recorded only when a \
+                        node or a featureops SDK evaluates the flag, and only since the holdout applies";
+            result.notes.push(note("sample_ratio", text));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The searches that a load makes in the history. They all block.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use featureops_history::format::Table;
+use featureops_history::loads::{self, Overlap};
+use featureops_history::replaced::{Earlier, Replaced, Rows};
+use featureops_history::source::Source;
+use featureops_proto::log::HistoryPart;
+use featureops_proto::v1::ReplacedRows;
+use featureops_state::State;
+use tonic::Status;
+
+use super::{History, add_buffer, parts, unavailable};
+
+pub(super) fn replaced(state: &State) -> Replaced {
+    let mut all = Replaced::default();
+    state.all_stored::<ReplacedRows>().for_each(|stored| all.add(stored.environment, stored.value));
+    all
+}
+
+impl History {
+    /// One table of the wanted parts, and the buffer.
+    fn search(
+        &self,
+        state: &State,
+        table: Table,
+        is_wanted: impl Fn(&HistoryPart) -> bool,
+    ) -> Result<Source, Status> {
+        let mut source = Source::new(Arc::clone(self.files(state)?), Arc::default());
+        source.progress.leaves_core_free.store(true, Relaxed);
+        source.follow_loads(replaced(state));
+        parts(state).filter(is_wanted).for_each(|part| source.add_stored(&part, table));
+        add_buffer(&mut source, state)?;
+        Ok(source)
+    }
+
+    /// For each keyed event id, whether the history has it among the events from `since_ms` on.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn known_ids(
+        &self,
+        state: &State,
+        environment: &str,
+        ids: &[u64],
+        since_ms: i64,
+    ) -> Result<Vec<bool>, Status> {
+        Ok(self.known_contents(state, environment, ids, since_ms)?.iter().map(Option::is_some).collect())
+    }
+
+    /// The same with the fingerprint of each row that it has.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn known_contents(
+        &self,
+        state: &State,
+        environment: &str,
+        ids: &[u64],
+        since_ms: i64,
+    ) -> Result<Vec<Option<u32>>, Status> {
+        let source =
+            self.search(state, Table::Links, |part| part.events > 0 && part.max_event_ms >= since_ms)?;
+        loads::contents(&source, environment, ids).map_err(unavailable)
+    }
+
+    /// The events that the history has of a load's names and period.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn overlap(&self, state: &State, asked: &Overlap<'_>) -> Result<(u64, Option<i64>), Status> {
+        let (from_ms, until_ms) = (*asked.period.start(), *asked.period.end());
+        let is_wanted = |part: &HistoryPart| part.max_event_ms >= from_ms && part.min_event_ms <= until_ms;
+        asked.count(&self.search(state, Table::Events, is_wanted)?).map_err(unavailable)
+    }
+
+    /// What a period holds before it is replaced. `span` has the times of the new table's first and last row.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn earlier_rows(
+        &self,
+        state: &State,
+        rows: &Rows<'_>,
+        period: &Range<i64>,
+        span: (i64, i64),
+    ) -> Result<Earlier, Status> {
+        let is_wanted = |part: &HistoryPart| match rows.table {
+            Table::Events => part.max_event_ms >= period.start && part.min_event_ms < period.end,
+            _ => part.last_ms >= period.start,
+        };
+        rows.earlier(&self.search(state, rows.table, is_wanted)?, period, span).map_err(unavailable)
+    }
+
+    /// The rows that the history has of a replacing load that began at `since_ms`.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn rows_sent(&self, state: &State, rows: &Rows<'_>, load: u32, since_ms: i64) -> Result<u64, Status> {
+        rows.sent_by(&self.search(state, rows.table, |part| part.last_ms >= since_ms)?, load)
+            .map_err(unavailable)
+    }
+}

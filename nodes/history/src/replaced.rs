@@ -1,0 +1,162 @@
+//! Which loaded rows count: in a period that a replacing load has committed, its rows and no other load's.
+//!
+//! An event's row names its load in the tag. An exposure's row holds the load's id in the place of its phase, and a plain
+//! load's has no allocation version. So the rows of a load that never committed are invisible without any record of it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use featureops_proto::REPLACING_LOAD_IDS;
+use featureops_proto::v1::{ReplacedPeriod, ReplacedRows};
+use parking_lot::Mutex;
+
+use crate::entries::LOAD;
+use crate::format::{Columns, Key, Read, Row, Table};
+use crate::loads::require_all_files;
+use crate::source::Source;
+use crate::{DAY_MS, Result};
+
+/// The one phase of an experiment that another system assigned.
+const PHASE: i64 = 1;
+
+/// The tag of a replacing load's events.
+pub(crate) fn tag(load: u32) -> String {
+    format!("{LOAD}:{load}")
+}
+
+/// The load that sent an event: 0 for a plain one, and `None` if it arrived live.
+pub(crate) fn load_of_tag(tag: &str) -> Option<u32> {
+    match tag.strip_prefix(LOAD)? {
+        "" => Some(0),
+        rest => rest.strip_prefix(':')?.parse().ok(),
+    }
+}
+
+/// The same for an exposure of an experiment that another system assigned.
+fn load_of_exposure(row: &Row) -> Option<u32> {
+    let replacing = u32::try_from(row.kind).ok().filter(|id| REPLACING_LOAD_IDS.contains(id));
+    replacing.or((row.detail == 0).then_some(0))
+}
+
+/// The committed periods of all events and experiments.
+#[derive(Debug, Clone, Default)]
+pub struct Replaced(BTreeMap<(Table, String, String), Vec<ReplacedPeriod>>);
+
+impl Replaced {
+    pub fn add(&mut self, environment: String, rows: ReplacedRows) {
+        let (table, name) = if rows.event.is_empty() {
+            (Table::Exposures, rows.experiment)
+        } else {
+            (Table::Events, rows.event)
+        };
+        self.0.insert((table, environment, name), rows.periods);
+    }
+
+    pub(crate) fn periods(&self, table: Table, environment: &str, name: &str) -> &[ReplacedPeriod] {
+        if self.0.is_empty() {
+            return &[];
+        }
+        self.0.get(&(table, environment.to_owned(), name.to_owned())).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a group is of a replacing load that owns no period.
+    pub(crate) fn hides(&self, table: Table, key: &Key) -> bool {
+        let load = load_of_tag(&key.tag).filter(|load| *load != 0 && table == Table::Events);
+        load.is_some_and(|load| {
+            self.periods(table, &key.environment, &key.name).iter().all(|own| own.load != load)
+        })
+    }
+
+    /// The rows that count. `None` if all do, as they are.
+    pub(crate) fn filter(&self, table: Table, key: &Key, columns: &Columns) -> Option<Columns> {
+        let of_group = match table {
+            Table::Events => Some(load_of_tag(&key.tag)?),
+            Table::Exposures | Table::Links => None,
+        };
+        let periods = Some(self.periods(table, &key.environment, &key.name)).filter(|own| !own.is_empty())?;
+        let counts = |row: &Row| {
+            let period = periods.get(periods.partition_point(|own| own.end_ms <= row.event_time));
+            let owner = period.filter(|own| own.start_ms <= row.event_time).map_or(0, |own| own.load);
+            of_group.or_else(|| load_of_exposure(row)).is_none_or(|load| load == owner)
+        };
+        if table == Table::Events && columns.rows().all(|row| counts(&row)) {
+            return None;
+        }
+        let phased = |row: Row| if table == Table::Events { row } else { Row { kind: PHASE, ..row } };
+        Some(columns.select(|row| counts(&row).then(|| phased(row))))
+    }
+}
+
+/// The loaded rows of one event, or the exposures of one experiment.
+pub struct Rows<'a> {
+    pub table: Table,
+    pub environment: &'a str,
+    pub name: &'a str,
+}
+
+/// What a period holds before it is replaced.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Earlier {
+    /// Loaded rows by UTC day.
+    pub by_day: BTreeMap<i64, u64>,
+    /// Those before the new table's first row, and after its last.
+    pub outside: [u64; 2],
+    /// Events that arrived live.
+    pub live: u64,
+}
+
+impl Rows<'_> {
+    fn has(&self, key: &Key) -> bool {
+        key.environment == self.environment && key.name == self.name
+    }
+
+    /// `span` has the times of the new table's first and last row.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn earlier(&self, source: &Source, period: &Range<i64>, span: (i64, i64)) -> Result<Earlier> {
+        let found = Mutex::new(Earlier::default());
+        source.each(self.table, &|key| self.has(key).then_some(Read::Numbers), &|key, columns| {
+            let (found, is_loaded) = (&mut *found.lock(), load_of_tag(&key.tag).is_some());
+            for row in columns.rows().filter(|row| period.contains(&row.event_time)) {
+                match self.table {
+                    Table::Events if !is_loaded => found.live += 1,
+                    Table::Exposures if row.kind != PHASE || row.detail != 0 => {}
+                    _ => {
+                        let [before, after] = &mut found.outside;
+                        *found.by_day.entry(row.event_time.div_euclid(DAY_MS)).or_default() += 1;
+                        // An exposure's time is cut to the second.
+                        *before += u64::from(row.event_time < span.0 - span.0.rem_euclid(1_000));
+                        *after += u64::from(row.event_time > span.1);
+                    }
+                }
+            }
+        })?;
+        require_all_files(source)?;
+        Ok(found.into_inner())
+    }
+
+    /// The rows that the history has of a load, committed or not.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn sent_by(&self, source: &Source, load: u32) -> Result<u64> {
+        let found = Mutex::new(0);
+        source.each_file(self.table, &|file| {
+            if self.table == Table::Events {
+                let own = file
+                    .groups
+                    .iter()
+                    .filter(|own| self.has(&own.key) && load_of_tag(&own.key.tag) == Some(load));
+                *found.lock() += own.map(|own| own.rows).sum::<usize>();
+                return Ok(());
+            }
+            file.each(&|key| self.has(key).then_some(Read::Numbers), &mut |_, columns| {
+                *found.lock() += columns.rows().filter(|row| row.kind == i64::from(load)).count();
+            })
+        })?;
+        require_all_files(source)?;
+        Ok(found.into_inner() as u64)
+    }
+}

@@ -1,0 +1,62 @@
+//! The conditions under which a loaded row counts, as `replaced` decides on the node.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::v1::ReplacedPeriod;
+
+use super::Writer;
+use super::dialect::joined;
+use crate::format::Table;
+use crate::replaced::tag;
+
+/// Whether `time` lies in one of these periods, which are in order.
+fn within<'a>(time: &str, periods: impl IntoIterator<Item = &'a ReplacedPeriod>) -> String {
+    let mut spans: Vec<(i64, i64)> = Vec::new();
+    for period in periods {
+        match spans.last_mut().filter(|last| last.1 == period.start_ms) {
+            Some(last) => last.1 = period.end_ms,
+            None => spans.push((period.start_ms, period.end_ms)),
+        }
+    }
+    joined(
+        spans.into_iter().map(|(start, end)| format!("{time} between {start} and {}", end - 1)),
+        "or",
+        "false",
+    )
+}
+
+impl Writer<'_> {
+    /// One condition for the rows of plain loads, and one for each replacing load. `is_of` says that a row is of a load.
+    fn counted(&self, table: Table, name: &str, time: &str, is_of: impl Fn(u32) -> String) -> Vec<String> {
+        let (subject, time) = (&self.plan.subject, self.dialect.milliseconds(time));
+        let all = self.location.loads.periods(table, &subject.environment, name).iter();
+        let periods: Vec<&ReplacedPeriod> = all.filter(|own| own.end_ms > subject.period().0).collect();
+        let mut by_load = BTreeMap::<u32, Vec<&ReplacedPeriod>>::new();
+        periods.iter().for_each(|own| by_load.entry(own.load).or_default().push(own));
+        let replacing =
+            by_load.into_iter().map(|(load, own)| format!("({} and {})", is_of(load), within(&time, own)));
+        [format!("({} and not {})", is_of(0), within(&time, periods))].into_iter().chain(replacing).collect()
+    }
+
+    pub(super) fn counted_events(&self, event: &str) -> String {
+        let is_of = |load| {
+            format!("e.source = '{}'", if load == 0 { crate::entries::LOAD.to_owned() } else { tag(load) })
+        };
+        let loaded = self.counted(Table::Events, event, "e.event_time", is_of);
+        joined(["e.source not like 'load%'".to_owned()].into_iter().chain(loaded), "or", "")
+    }
+
+    /// For the table of exposures or of links.
+    pub(super) fn counted_exposures(&self, table: &str) -> String {
+        let subject = &self.plan.subject;
+        let of_phase = format!("phase = {}", subject.phase);
+        let Some(name) =
+            subject.experiments.first().filter(|_| subject.is_external && table == Table::Exposures.name())
+        else {
+            return of_phase;
+        };
+        let is_of = |load| if load == 0 { of_phase.clone() } else { format!("phase = {load}") };
+        let loaded = self.counted(Table::Exposures, name, "event_time", is_of);
+        joined([format!("({of_phase} and allocation_version > 0)")].into_iter().chain(loaded), "or", "")
+    }
+}

@@ -1,0 +1,248 @@
+//! The two ends of a replacing load: a check of what it would remove, and the one record that makes its rows count.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use featureops_automation::history::unavailable;
+use featureops_core::access::grant::granted;
+use featureops_core::offload;
+use featureops_core::replication::freshness;
+use featureops_core::sent::Sent;
+use featureops_history::format::Table;
+use featureops_history::plan::PRE_PERIOD_MS;
+use featureops_history::replaced::{Earlier, Rows};
+use featureops_proto::v1::replacement::Rows as Named;
+use featureops_proto::v1::{
+    BeginReplacementRequest, BeginReplacementResponse, CommitReplacementRequest, ReplacedPeriod,
+    ReplacedRows, Replacement, ReplacingLoad,
+};
+use featureops_proto::{REPLACING_LOAD_IDS, unix_ms};
+use featureops_serving::history;
+use featureops_state::State;
+use featureops_state::learning::DAY_MS;
+use featureops_state::loads::{REPLACING_LEVEL, exposures_id, record_id, with_period};
+use featureops_state::store::{ABSENT, put_record};
+use featureops_text::format::{count_text, plural};
+use tonic::{Code, Request, Status};
+
+use super::{EARLY_MS, check_history};
+use crate::host::{Host, Write};
+use crate::refusal;
+use crate::services::{environment, required};
+
+/// A table may lack this many of the earlier rows, or one in this many, without being asked about it.
+const USUAL_REMOVAL: (u64, u64) = (5, 10);
+/// So many earlier rows before a table's first row or after its last show that it does not cover its period.
+const MISSING_AT_AN_END: u64 = 3;
+/// The history cuts longer names.
+const MAX_NAME_BYTES: usize = 200;
+const MAX_PERIODS: usize = 12_000;
+/// Other loads of the same event may commit at the same moment.
+const COMMIT_ATTEMPTS: u32 = 5;
+
+#[derive(Clone)]
+struct Target {
+    environment: String,
+    table: Table,
+    name: String,
+    period: Range<i64>,
+}
+
+impl Target {
+    fn new(
+        host: &Host,
+        state: &State,
+        parent: &str,
+        replacement: Option<Replacement>,
+    ) -> Result<Self, Status> {
+        let (environment, replacement) =
+            (environment(parent, "parent")?, required(replacement, "replacement")?);
+        check_history(state)?;
+        if state.feature_level() < REPLACING_LEVEL {
+            return Err(unavailable("replacing loads need feature level 7; see 'featureops upgrade plan'"));
+        }
+        let (table, name) = match required(replacement.rows, "replacement.event")? {
+            Named::Event(name) if (1..=MAX_NAME_BYTES).contains(&name.len()) => (Table::Events, name),
+            Named::Event(name) => {
+                return Err(refusal::invalid("replacement.event", name, "must have 1 to 200 bytes"));
+            }
+            Named::Experiment(key)
+                if state.experiment(environment, &key).is_some_and(|own| own.external.is_some()) =>
+            {
+                (Table::Exposures, key)
+            }
+            Named::Experiment(key) => {
+                return Err(refusal::invalid(
+                    "replacement.experiment",
+                    key,
+                    "is no experiment that another system assigned",
+                ));
+            }
+        };
+        let period = unix_ms(&required(replacement.start_time, "replacement.start_time")?)
+            ..unix_ms(&required(replacement.end_time, "replacement.end_time")?);
+        if period.is_empty() || period.end > host.plausible_time_ms(state.log_time_ms()) + 2 * EARLY_MS {
+            return Err(refusal::invalid(
+                "replacement.end_time",
+                "",
+                "must be after the start, and not in the future",
+            ));
+        }
+        Ok(Self { environment: environment.to_owned(), table, name, period })
+    }
+
+    fn rows(&self) -> Rows<'_> {
+        Rows { table: self.table, environment: &self.environment, name: &self.name }
+    }
+
+    /// The id of its record, and the record without periods.
+    fn record(&self) -> (String, ReplacedRows) {
+        let (name, empty) = (self.name.clone(), ReplacedRows::default());
+        match self.table {
+            Table::Events => (record_id(&name), ReplacedRows { event: name, ..empty }),
+            _ => (exposures_id(&name), ReplacedRows { experiment: name, ..empty }),
+        }
+    }
+}
+
+/// Why a table looks incomplete, if it does.
+fn incomplete(earlier: &Earlier, rows: u64, removed: u64) -> Option<String> {
+    let [before, after] = earlier.outside;
+    if removed > 0 && removed == rows || removed > USUAL_REMOVAL.0 && removed * USUAL_REMOVAL.1 > rows {
+        Some(format!(
+            "the table lacks {} of the {} that the period has now",
+            count_text(removed),
+            plural(rows, "row")
+        ))
+    } else if before >= MISSING_AT_AN_END {
+        Some(format!("the period has {} from before the table's first row", plural(before, "row")))
+    } else {
+        (after >= MISSING_AT_AN_END)
+            .then(|| format!("the period has {} from after the table's last row", plural(after, "row")))
+    }
+}
+
+pub(super) async fn begin(
+    host: &Arc<Host>,
+    request: BeginReplacementRequest,
+) -> Result<BeginReplacementResponse, Status> {
+    host.accepts_writes()?;
+    freshness::publish(host).await?;
+    let ids = u64::from(REPLACING_LOAD_IDS.end - REPLACING_LOAD_IDS.start);
+    let id = REPLACING_LOAD_IDS.start + (history::internal::nonce(host) % ids) as u32;
+    let target =
+        host.replica.read(|state| Target::new(host, state, &request.parent, request.replacement.clone()))?;
+    let turn = Arc::clone(&host.history.searches).acquire_owned().await;
+    offload(host, move |host| {
+        let (_turn, state) = (turn, host.replica.copy());
+        let span = (request.first_time.as_ref().map_or(i64::MIN / 2, unix_ms), request.last_time.as_ref().map_or(i64::MAX, unix_ms));
+        let earlier = host.history.earlier_rows(&state, &target.rows(), &target.period, span)?;
+        if earlier.live > 0 && !request.allow_overlap {
+            return Err(unavailable(format!(
+                "the history has {} of this name and period that arrived live. A load does not replace those, so rows could \
+                 count twice. Load the table under an event name of its own, or add --allow-overlap if they are other events",
+                plural(earlier.live, "event")
+            )));
+        }
+        let lacking = |(day, rows): (&i64, &u64)| rows.saturating_sub(request.rows_by_day.get(day).copied().unwrap_or(0));
+        let (earlier_rows, removed_rows) = (earlier.by_day.values().sum(), earlier.by_day.iter().map(lacking).sum());
+        if let Some(cause) = incomplete(&earlier, earlier_rows, removed_rows).filter(|_| !request.allow_removal) {
+            return Err(unavailable(format!(
+                "{cause}, which this load would remove. Nothing was replaced. Check that the export is complete and covers \
+                 --from to --until; if those rows are really gone or have moved, add --allow-removal"
+            )));
+        }
+        let load = ReplacingLoad { id, position: state.position(), time_ms: state.log_time_ms() };
+        Ok(BeginReplacementResponse { load: Some(load), earlier_rows, removed_rows })
+    })
+    .await
+}
+
+/// Fails unless the history has the rows that were sent. An erasure since the beginning may have taken some.
+fn check_rows(
+    host: &featureops_serving::host::Host,
+    target: &Target,
+    load: ReplacingLoad,
+    sent: u64,
+) -> Result<(), Status> {
+    let state = host.replica.copy();
+    let found = host.history.rows_sent(&state, &target.rows(), load.id, load.time_ms)?;
+    let gaps = featureops_automation::history::gaps(&state, load.time_ms + 1, i64::MAX);
+    if found == sent || found < sent && gaps.is_empty() && state.erasures().position > load.position {
+        return Ok(());
+    }
+    Err(unavailable(format!(
+        "the history has {} of this load's {}, so nothing was replaced; see 'featureops history status', and load again",
+        count_text(found),
+        plural(sent, "row")
+    )))
+}
+
+/// The record with the load's period, and the present one's etag. `None` if it has that already.
+fn committed(
+    state: &State,
+    target: &Target,
+    load: ReplacingLoad,
+) -> Result<Option<(ReplacedRows, String)>, Status> {
+    let (id, empty) = target.record();
+    let stored = state.stored::<ReplacedRows>(&target.environment, &id);
+    let (mut record, etag) = stored.map_or((empty, ABSENT.to_owned()), |own| (own.value, own.etag));
+    let Range { start: start_ms, end: end_ms } = target.period;
+    if record.periods.iter().any(|own| own.load == load.id) {
+        return Ok(None);
+    }
+    if record
+        .periods
+        .iter()
+        .any(|own| own.position > load.position && own.start_ms < end_ms && start_ms < own.end_ms)
+    {
+        return Err(unavailable(
+            "a load that began later has replaced rows of this period, and this one changed nothing",
+        ));
+    }
+    let oldest_ms =
+        state.log_time_ms() - i64::from(history::settings(state).retention_days) * DAY_MS - 2 * PRE_PERIOD_MS;
+    record.periods = with_period(
+        &record.periods,
+        ReplacedPeriod { start_ms, end_ms, load: load.id, position: load.position },
+    );
+    record.periods.retain(|own| own.end_ms > oldest_ms || own.load == load.id);
+    if record.periods.len() > MAX_PERIODS {
+        return Err(unavailable(
+            "its rows come from more than 12,000 loads; replace a longer period at once",
+        ));
+    }
+    Ok(Some((record, etag)))
+}
+
+pub(super) async fn commit(
+    host: &Arc<Host>,
+    request: Request<CommitReplacementRequest>,
+) -> Result<(), Status> {
+    let (metadata, extensions, request) = request.into_parts();
+    let from = Sent { metadata, hash: None, grant: granted(&extensions).cloned() };
+    let load = required(request.load.filter(|own| REPLACING_LOAD_IDS.contains(&own.id)), "load")?;
+    freshness::publish(host).await?;
+    let target = host.replica.read(|state| Target::new(host, state, &request.parent, request.replacement))?;
+    let (turn, counted) = (Arc::clone(&host.history.searches).acquire_owned().await, target.clone());
+    offload(host, move |host| {
+        let _turn = turn;
+        check_rows(host, &counted, load, request.rows)
+    })
+    .await?;
+    let mut attempts = 0;
+    loop {
+        let Some((record, etag)) = host.replica.read(|state| committed(state, &target, load))? else {
+            return Ok(());
+        };
+        let command = put_record(&target.environment, &target.record().0, &record, &etag);
+        attempts += 1;
+        match host
+            .write(Write { from: &from, request_id: "", validate_only: false, command }, |_, _| Some(()))
+            .await
+        {
+            Err(status) if status.code() == Code::Aborted && attempts < COMMIT_ATTEMPTS => {}
+            done => return done,
+        }
+    }
+}
