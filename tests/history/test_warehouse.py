@@ -88,6 +88,7 @@ class Corrections(TableTest):
         )
         self.assertEqual(self.replace(rows[::2], "--allow-removal --dry-run")["replaced"], 60)
         self.assertEqual(self.result_totals(), [300, 300])
+        self.assertIn("lacks 2 rows", self.replace(rows[:20] + rows[22:], "--dry-run")["warnings"][0])
         self.replace(rows[::2], "--allow-removal")
         self.assertEqual(self.result_totals(), [300, 0])
 
@@ -251,7 +252,9 @@ class Exposures(TableTest):
         exposures, orders = self.past()
         self.replace(orders)
         self.load_exposures(exposures, "--metric revenue --secondary orders --hypothesis 'A shorter form sells more'")
-        self.load_exposures(exposures[:100])
+        again = f"exposure load {self.file(exposures[:100])} --experiment past"
+        self.assertRegex(self.node.error(again), r"(?s)already has .* exposures.*--replace")
+        self.load_exposures([exposures[0] | {"time": stamp(self.now - HOUR)}], "")
         result = assert_all_agree(self.node, "past")
         means = [sum(row["total"] for row in orders if row["user_id"] % 2 == arm) / 1_000 for arm in (0, 1)]
         self.assertEqual([cell(result, "revenue", own)["mean"] for own in ("control", "new")], means)

@@ -43,8 +43,8 @@ const COUNTED_USERS: usize = 100_000;
     after_help = "Columns: user_id, time and variant. With a column experiment, only this experiment's rows are loaded. Other
 columns are the users' attributes. A user counts once, for the variant and time of their first exposure.
 
-The first load creates the experiment, which has no flag and moves no traffic. Later loads add exposures, or replace those of
-a period.
+The first load creates the experiment, which has no flag and moves no traffic. Later loads add later exposures, or replace
+those of a period.
 
 Examples:
   featureops exposure load exposures.csv --experiment checkout-2026 --metric revenue --control old
@@ -346,6 +346,19 @@ fn check_unchanged(args: &LoadArgs, known: &Experiment, end_ms: Option<i64>) -> 
     .note("leave the option out, or load the file under a new --experiment"))
 }
 
+/// Exposures have no ids, so added rows could repeat or contradict earlier ones unnoticed.
+async fn check_new_period(session: &Session, key: &str, span: (i64, i64)) -> Result<(), Failure> {
+    let earlier = replace::rows_between(session, Rows::Experiment(key.to_owned()), span).await?;
+    if earlier == 0 {
+        return Ok(());
+    }
+    let [first, last] = [span.0, span.1].map(|ms| moment_text(Some(&timestamp(ms))));
+    let message = format!("'{key}' already has {} from {first} to {last}", plural(earlier, "exposure"));
+    Err(Failure::new(Exit::Refused, message).note(
+        "load all exposures of a period with --replace --from TIME --until TIME, or only later ones without",
+    ))
+}
+
 #[inline(never)]
 pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
     Box::pin(load(session, args))
@@ -372,6 +385,9 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         .map(|time| unix_ms(&time))
         .or(stated_end_ms);
     let (spool, report) = read(&args, &terms, (known, end_ms.unwrap_or(i64::MAX)), &mut times)?;
+    if let Some(span) = times.span.filter(|_| known.is_some() && times.period.is_none()) {
+        check_new_period(session, key, span).await?;
+    }
     if known.is_none() {
         let (experiment, request_id) =
             (Some(definition(&args, name, (&report, &times), end_ms)?), new_request_id()?);
@@ -391,8 +407,8 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         allow_overlap: false,
         dry_run: args.dry_run,
     };
-    let (sent, warnings) =
-        (replace::send(session, spool, Facts::Exposures, &times, options).await?, warnings(&report, &times));
+    let sent = replace::send(session, spool, Facts::Exposures, &times, options).await?;
+    let warnings = Vec::from_iter(warnings(&report, &times).into_iter().chain(sent.removal_warning()));
     let time = |ms| timestamp(ms).to_string();
     let json = serde_json::json!({
         "rows": report.rows,

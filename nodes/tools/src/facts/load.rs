@@ -186,7 +186,7 @@ impl Report {
         warnings.extend(
             (more > 0).then(|| format!("skipped {} of other events without a metric", plural(more, "row"))),
         );
-        warnings.extend(times.warnings());
+        warnings.extend(times.warnings().into_iter().chain(self.sent.removal_warning()));
         warnings.extend((self.changed > 0).then(|| {
             format!(
                 "{} changed after being loaded, the first in line {}. Results keep the earlier version and may be wrong; \

@@ -105,6 +105,8 @@ pub(super) struct Sent {
     pub erased: u64,
     /// For a replacing load.
     pub replaced: Option<v1::BeginReplacementResponse>,
+    /// Earlier rows that the table lacks, unless the user allowed that.
+    removed: u64,
 }
 
 pub(super) struct Options {
@@ -142,6 +144,24 @@ async fn send_all<T: Message + Default>(
     failure.map_or(Ok(summary), |error| Err(spool_failure(error)))
 }
 
+/// How many rows were loaded before with times from `first_ms` to `last_ms`.
+pub(super) async fn rows_between(
+    session: &Session,
+    rows: Rows,
+    (first_ms, last_ms): (i64, i64),
+) -> Result<u64, Failure> {
+    let (start_time, end_time) = (Some(timestamp(first_ms)), Some(timestamp(last_ms + 1)));
+    // A replacement that is never committed changes nothing.
+    let request = v1::BeginReplacementRequest {
+        parent: session.parent(),
+        replacement: Some(v1::Replacement { rows: Some(rows), start_time, end_time }),
+        allow_removal: true,
+        allow_overlap: true,
+        ..Default::default()
+    };
+    Ok(session.client.read(request, unary).await?.earlier_rows)
+}
+
 /// Sends rows that only the history takes. If `times` has a period, they replace its loaded rows.
 pub(super) async fn send<T: Message + Default>(
     session: &Session,
@@ -167,6 +187,7 @@ pub(super) async fn send<T: Message + Default>(
             allow_overlap: options.allow_overlap,
         };
         sent.replaced = Some(session.client.read(request, unary).await?);
+        sent.removed = sent.replaced.filter(|_| !options.allow_removal).map_or(0, |own| own.removed_rows);
     }
     if options.dry_run {
         return Ok(sent);
@@ -204,6 +225,16 @@ impl Sent {
             plural(earlier.earlier_rows, "earlier row"),
             plural(self.loaded, "row")
         ))
+    }
+
+    /// A few missing rows may be deletions or a truncated export, and only the user can tell.
+    pub fn removal_warning(&self) -> Option<String> {
+        (self.removed > 0).then(|| {
+            format!(
+                "the file lacks {} that these days had before; unless rows were deleted or moved to another day, the export is incomplete, so repeat it",
+                plural(self.removed, "row")
+            )
+        })
     }
 
     pub fn erased_text(&self) -> Option<String> {
