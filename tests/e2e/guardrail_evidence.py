@@ -206,7 +206,8 @@ def releases(cluster: LocalCluster, _: ExitStack) -> None:
             assert all(cluster.read(f"decision replay {one['name']}")["same"] for one in flag.listed("Decision")), name
         else:
             wait_for("the time to pass", lambda: time.monotonic() > end, step)
-            assert not [one for one in flag.listed("Decision") if "has no events" not in one["reason"]], name
+            reasons = [one["reason"] for one in flag.listed("Decision") if "has no events" not in one["reason"]]
+            assert not reasons, (name, reasons)
     wait_for("an incident without a flag", lambda: flags["shared-limit"].listed("Incident"), step)
     assert "also crossed without flag f" in flags["shared-limit"].listed("Incident")[0]["summary"]
     assert "randomized split" in flags["slow-plan"].run("guardrail get f")

@@ -149,7 +149,8 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
     const { visitor } = await serve(flag, ["visitor"]);
     await own.expectCounts(flag, { visitor }, 0);
     await eventually(() => client.getStringValue(flag, "fallback", { targetingKey: "member", anonymousId: "visitor" }), visitor);
-    await eventually(() => relay.received.includes("needsNode"), true);
+    const earlier = relay.requests(EVALUATE);
+    await eventually(() => serve(flag, ["stranger"]).then(() => relay.requests(EVALUATE) > earlier), true);
     const [before, served] = [relay.requests(EVALUATE), await serve(flag, users(flag, 10))];
     assert.deepEqual([await serve(flag, users(flag, 10)), relay.requests(EVALUATE) - before], [served, 10]);
     await own.cli(`flag set ${flag} --update --rule targetingKey="linked-0"->${served["linked-0"] === "a" ? "b" : "a"}`);

@@ -65,6 +65,21 @@ fn divide(cell: &mut Cell, groups: &[f64], period: i64) {
     }
 }
 
+/// The first period from `first` on whose sums have arrived before most of their users. The two are stored one after the
+/// other, and in between all of the period's new events would pass for those of one very large user.
+fn awaiting_users([sums, by_user]: [&[Point<'_>]; 2], first: i64, period_ms: i64) -> Option<i64> {
+    let mut lacking: BTreeMap<i64, f64> = BTreeMap::new();
+    let is_recent = |point: &&Point<'_>| point.start_ms / period_ms >= first;
+    for point in sums.iter().filter(is_recent) {
+        *lacking.entry(point.start_ms / period_ms).or_default() += KNOWN_USERS * of_sums(point.values).events;
+    }
+    for point in by_user.iter().filter(is_recent) {
+        let known: f64 = point.values.iter().skip(1).step_by(2).sum();
+        *lacking.entry(point.start_ms / period_ms).or_default() -= known;
+    }
+    lacking.into_iter().find(|(_, events)| *events > 1e-6).map(|(period, _)| period)
+}
+
 fn total(points: &[Point<'_>], column: usize) -> f64 {
     points.iter().filter_map(|point| point.values.get(column)).sum()
 }
@@ -195,9 +210,15 @@ impl<'a> Reader<'a> {
         let knows_users =
             rule.per.is_empty() && !by_user.is_empty() && total(&by_user, 0) >= KNOWN_USERS * spans;
         let first_ms = sums.first().into_iter().chain(attempts.first()).map(|point| point.start_ms).min();
+        let complete = self.last;
         // Each span tells by itself whether it failed, so the current period is no distorted picture.
         if (knows_users && rule.metric.ends_with(".error")) || !rule.query.is_empty() {
             self.last = i64::MAX;
+        }
+        if knows_users {
+            let awaited =
+                awaiting_users([&sums, &by_user], complete.saturating_sub(1), self.window.period_ms);
+            self.last = awaited.map_or(self.last, |period| self.last.min(period - 1));
         }
         self.cells(&sums, None, false, of_sums);
         self.cells(&attempts, None, true, of_sums);
