@@ -154,7 +154,8 @@ fn typed_files_from_other_writers() {
     );
     let parquet = include_bytes!("../fixtures/types.parquet");
     assert_eq!(read(parquet, &["id", "amount", "note"]).unwrap(), ["18446744073709551615 -12.50 ?"]);
-    assert_eq!(read(parquet, &["day", "time"]).unwrap(), ["2026-03-01 2026-03-01T12:00:00.500Z"]);
+    // The column has no time zone, so a load's `--time-zone` decides.
+    assert_eq!(read(parquet, &["day", "time"]).unwrap(), ["2026-03-01 2026-03-01T12:00:00.500"]);
     assert_eq!(read(parquet, &["key"]).unwrap(), ["01234567-89ab-cdef-0123-456789abcdef"]);
 }
 
