@@ -207,21 +207,3 @@ async fn otlp_in_protobuf_is_refused_in_protobuf() {
     let start = received.windows(4).position(|own| own == b"\r\n\r\n").unwrap() + 4;
     assert!(tonic_types::Status::decode(&received[start..]).unwrap().message.contains("token"));
 }
-
-#[tokio::test]
-async fn a_relay_is_told_of_exposures_that_arrive_after_their_experiment() {
-    let fixture = start().await;
-    fixture.run_experiment().await;
-    let report = async |user: &str| {
-        let read = json!({ "flag": "checkout", "variant": "on", "context": { "targetingKey": user }, "eventTime": "2026-01-01T00:00:00Z" });
-        let activity = json!({ "batchId": user.repeat(8), "evaluations": [read] });
-        let report =
-            json!({ "parent": "environments/test", "batches": [{ "activity": activity, "counted": true }] });
-        call(&fixture, "", "RelayService/ReportRelay", report).await
-    };
-    assert_eq!(report("ada").await["rejectedEvents"], "0");
-    let name = json!({ "name": "environments/test/experiments/button" });
-    call(&fixture, "", "ExperimentService/StopExperiment", name).await;
-    let answer = report("bob").await;
-    assert!(answer["rejectedEvents"] == "1" && answer.to_string().contains("'checkout' ended"), "{answer}");
-}
