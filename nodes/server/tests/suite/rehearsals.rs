@@ -18,6 +18,8 @@ const READS: &[&str] = &[
     "Verify", "Report", "Stream", "Test", "Watch", "Search", "Find", "Design", "Generate", "Query", "Hash",
     "Flush", "Prepare", "Resolve",
 ];
+/// A replacing load is identified by its own id. Its beginning changes nothing, and so serves as the dry run.
+const REPLACING: &[&str] = &["BeginReplacement", "CommitReplacement"];
 
 #[test]
 fn every_mutating_request_has_an_id_and_a_dry_run() {
@@ -29,7 +31,8 @@ fn every_mutating_request_has_an_id_and_a_dry_run() {
     // on the current members.
     let services =
         files.iter().flat_map(|file| &file.service).filter(|service| service.name() != "ClusterService");
-    let methods = services.flat_map(|service| &service.method);
+    let methods =
+        services.flat_map(|service| &service.method).filter(|method| !REPLACING.contains(&method.name()));
     let reads = |method: &&MethodDescriptorProto| READS.iter().any(|verb| method.name().starts_with(verb));
     let mut seen = 0;
     for method in methods.filter(|method| !reads(method)) {
