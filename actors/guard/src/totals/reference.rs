@@ -42,7 +42,7 @@ fn counts_failures(rule: &GuardRule, tally: &Tally) -> bool {
 
 /// By how many standard errors one share of events exceeds another, each with its number of events. It is the root of the
 /// likelihood ratio, with half an event taken off for continuity.
-fn excess_of_share((events, share): (f64, f64), (before, usual): (f64, f64)) -> f64 {
+pub fn excess_of_share((events, share): (f64, f64), (before, usual): (f64, f64)) -> f64 {
     let share = share - 0.5 / events;
     let pooled = (events * share + before * usual) / (events + before);
     let term = |own: f64, pooled: f64| if own > 0.0 { own * libm::log(own / pooled) } else { 0.0 };

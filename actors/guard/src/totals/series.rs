@@ -11,12 +11,13 @@ use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{GuardEvidence, GuardReading, GuardRule, TotalsCheck};
 
 use super::day;
-use super::reference::{Allowance, Reference};
+use super::reference::{Allowance, Reference, excess_of_share};
 use super::tally::{Periods, Tally};
 use crate::compare::{failure_rate, sign};
 use crate::exact;
 use crate::measure::quantile_of;
 use crate::periods::{BLIP_PERIODS, HORIZON};
+use crate::traffic::share_beyond;
 
 /// The periods of a baseline, and of the longest span that is tested.
 pub const HOUR: i64 = 60;
@@ -39,6 +40,8 @@ const GROSS: [Allowance; 2] =
 const SILENCE: (f64, f64) = (6.0, 3.5);
 /// Bursts are sought in blocks of this many periods. The worst quarter of them must stand out by these standard errors.
 const BURSTS: (i64, f64) = (5, 3.2);
+/// A tail has grown if this part of it lies beyond this multiple of its usual place, by these standard errors.
+const GROWN_TAIL: (f64, f64, f64) = (0.3, 2.0, 2.0);
 /// A route without a baseline is harmed from this many points above the usual failure rate, with this many failures.
 const NEW_ROUTE: (f64, f64) = (0.05, 3.5);
 const BETWEEN_BURSTS: Allowance = Allowance { factors: (1.0, 1.5), slack: 0.0 };
@@ -298,6 +301,26 @@ impl Series {
         presence * span - present >= SILENCE.0.max(SILENCE.1 * (span * presence * (1.0 - presence)).sqrt())
     }
 
+    /// How clearly the stage has more very slow events than the baseline, though too few to move its quantile. They are
+    /// measured against the median, which a daily peak moves as much as the tail.
+    fn tail_growth(&self, stored: &Stored, frame: &Frame) -> Option<f64> {
+        let q = quantile_of(&self.rule).filter(|q| *q > 0.5 && !self.rule.higher_is_better())?;
+        let usual = Tally::load(stored.usual.as_ref());
+        let far = Reference::new(
+            &self.rule,
+            usual.clone(),
+            1.0,
+            Allowance { factors: (1.0, GROWN_TAIL.1), slack: 0.0 },
+        )?
+        .limit;
+        let now = self.of_stage(stored, frame);
+        let scale = (now.histogram.quantile(0.5) / usual.histogram.quantile(0.5)).max(1.0);
+        let [share, before] = [(&now, scale), (&usual, 1.0)]
+            .map(|(own, scale)| share_beyond(own.histogram.bins(), far * scale, false));
+        (share >= (GROWN_TAIL.0 * (1.0 - q)).max(2.0 * before))
+            .then(|| excess_of_share((now.events, share), (usual.events, before)) / GROWN_TAIL.2)
+    }
+
     /// Harm that comes and goes during a watch. It is diluted in long spans, and may be absent from the short ones.
     fn bursts(&self, stored: &Stored, frame: &Frame) -> Option<Finding> {
         let (rule, first) = (&self.rule, frame.first.max(frame.stage + 1).max(frame.last - HOUR + 1));
@@ -314,7 +337,8 @@ impl Series {
             Tally::pooled(worst),
             usual.or_else(|| Reference::new(rule, Tally::pooled(rest), 1.0, BETWEEN_BURSTS))?,
         );
-        let clarity = reference.clarity(rule, &now, BURSTS.1, 1.0);
+        let clarity =
+            reference.clarity(rule, &now, BURSTS.1, 1.0).max(self.tail_growth(stored, frame).unwrap_or(0.0));
         (worst.len() > 1 && clarity > 1.0).then_some(Finding {
             from: first,
             now,

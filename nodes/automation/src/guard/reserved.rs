@@ -389,3 +389,20 @@ impl Window<'_> {
             })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_period_waits_until_most_of_its_users_have_arrived() {
+        let point =
+            |period: i64, values: &'static [f64]| Point { labels: &[], start_ms: period * 1_000, values };
+        let sums = [7, 8, 9].map(|period| point(period, &[100.0, 5.0, 5.0]));
+        let (whole, half): (&[f64], &[f64]) = (&[100.0, 60.0, 3.0, 40.0, 2.0], &[50.0, 30.0, 3.0, 20.0, 2.0]);
+        let awaited = |by_user: &[Point<'_>]| awaiting_users([&sums, by_user], 8, 1_000);
+        assert_eq!(awaited(&[point(8, whole), point(9, whole)]), None, "period 7 is too old to wait for");
+        assert_eq!(awaited(&[point(8, whole), point(9, half)]), Some(9));
+        assert_eq!(awaited(&[point(9, whole)]), Some(8));
+    }
+}

@@ -24,7 +24,7 @@ fn seeds(quick: u64, full: u64) -> Range<u64> {
         let (first, end) = text.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let first = featureops_testkit::count(10_008, 70_002);
+    let first = featureops_testkit::count(10_008, 100_008);
     chosen.unwrap_or(first..first + featureops_testkit::count(quick, full))
 }
 
@@ -187,6 +187,15 @@ fn chance_in_the_users_or_the_baseline_does_not_stop_a_harmless_rollout() {
     for seed in [40_472, 40_895, 40_178, 40_766] {
         let outcome = roll_out(Case::harmless(seed), 600);
         assert_eq!(outcome.end, End::Completed, "{seed}: {outcome:?}");
+    }
+}
+
+/// Over the whole watch, these have too few slow requests to move the p99.
+#[test]
+fn a_slow_tail_in_bursts_does_not_complete() {
+    for seed in [70_078, 72_469] {
+        let outcome = roll_out(Case::harmful(seed), 400);
+        assert_eq!((outcome.share, outcome.end == End::Completed), (10_000, false), "{seed}: {outcome:?}");
     }
 }
 
