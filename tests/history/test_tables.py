@@ -1,15 +1,17 @@
 """The table is the truth: after any sequence of replacing loads, a result equals a plain sum over the latest table.
 
-Rows are added, corrected and deleted between loads. Loads are also truncated or meet a leader kill, users are erased,
-and the cluster is restored. TABLE_SEEDS=FIRST..END selects the sequences. The class `S3` needs seaweedfs.
+Rows are added, corrected, moved and deleted between loads. Loads are also truncated or meet a leader kill, users
+are erased, and the cluster is restored. TABLE_SEEDS=FIRST..END selects the sequences. The class `S3` needs seaweedfs.
 """
 
 import copy
 import os
+import re
 import subprocess
 import time
 import unittest
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 
 import duckdb
@@ -86,10 +88,34 @@ class Tables(test_sequences.World):
     def replace_exposures(self):
         self.replace("exposure")
 
+    def shift(self):
+        """Rows move into the period from either side. The load is refused, and names the period that it needs."""
+        start, end = self.start + 5 * DAY, self.now - 5 * DAY
+        loaded = {row["id"] for row in self.loaded["event"] if not start <= row["time"] < end}
+        outside = [row for row in self.tables["event"] if row["id"] in loaded and row["user_id"] not in self.erased]
+        moved = {row["id"] for row in self.rng.sample(outside, self.rng.randrange(1, 4))}
+        self.tables["event"] = [
+            row | {"time": self.rng.randrange(start, end, 60)} if row["id"] in moved else row
+            for row in self.tables["event"]
+        ]
+        refusal = " ".join(self.error(self.line("event", start, end) + " --allow-removal").split())
+        self.check_result()
+        named = re.search(r"period from (\S+) until (\S+),", refusal).groups()
+        period = [int(datetime.fromisoformat(text).timestamp()) for text in named]
+        self.run(self.line("event", *period) + " --allow-removal", attempts=5)
+        self.take("event", *period)
+
+    def repeat_exposures(self):
+        """An added load of exposures that the cluster has already is refused."""
+        self.error(f"exposure load {self.export('exposure')} --experiment past")
+
     def truncate(self):
         line, path = self.line("event", self.start, self.now), Path(self.folder, "event.csv")
-        text = path.read_text()
-        cut = self.rng.randrange(len(text) // 10, len(text) * 9 // 10)
+        header, *rows = path.read_text().splitlines(keepends=True)
+        if self.rng.random() < 0.5:
+            self.rng.shuffle(rows)
+        text = "".join([header, *rows])
+        cut = self.rng.randrange(len(text) // 10, len(text) * 8 // 10)
         path.write_text(text[: text.rindex("\n", 0, cut) + 1] if self.rng.random() < 0.5 else text[:cut])
         self.error(line)
 
@@ -133,7 +159,7 @@ class Tables(test_sequences.World):
             self.backup()
             self.replace()
         super().restore()
-        self.loaded = self.kept
+        self.loaded, self.tables = copy.deepcopy(self.kept), copy.deepcopy(self.kept)
 
     def expected(self):
         first = {}
@@ -166,7 +192,7 @@ class Sequences:
                 world = Tables(stack, self.store(stack), seed)
                 world.move()
                 steps = ["replace"] * 3 + ["replace_exposures", "erase"] * 2 + ["truncate", "kill_in_load"]
-                steps += ["backup", "restore", "flush", "grow", "grow"]
+                steps += ["backup", "restore", "flush", "grow", "grow", "shift", "repeat_exposures"]
                 world.rng.shuffle(steps)
                 for at, step in enumerate([*steps, "replace"]):
                     try:

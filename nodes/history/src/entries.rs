@@ -151,12 +151,16 @@ impl Tables<'_> {
                 continue;
             };
             let own_ms = log.times_ms.get(at).copied().filter(|ms| *ms != 0);
+            let (id, receipt) =
+                (log.ids.get(at).filter(|id| **id != 0), log.receipts.get(at).copied().unwrap_or(0));
+            // Both kinds of load have these from feature level 7 on.
+            let row_id = id.filter(|_| receipt == 0 && (log.replacing_load != 0 || !log.contents.is_empty()));
             let row = Row {
                 event_time: own_ms.unwrap_or(arrival.time),
                 user: user.cast_signed(),
                 other: log.anonymous.get(at).map_or(0, |hash| hash.cast_signed()),
                 kind: own_ms.is_some().into(),
-                detail: log.receipts.get(at).map_or(0, |number| (*number).into()),
+                detail: row_id.map_or(receipt.into(), |id| id.cast_signed() | i64::MIN),
                 ..arrival
             };
             let columns = slot.get_or_insert_with(|| groups.remove(&key(&name.name)).unwrap_or_default());
@@ -165,7 +169,7 @@ impl Tables<'_> {
                 log.values.get(at).copied().unwrap_or(f64::NAN),
                 json_cell(properties.slice(start..end)),
             );
-            if let Some(id) = log.ids.get(at).filter(|id| **id != 0) {
+            if let Some(id) = id.filter(|_| log.replacing_load == 0) {
                 ids.push(Row {
                     event_time: arrival.time,
                     user: row.user,

@@ -83,6 +83,7 @@ pub(crate) struct Row {
     /// Whether an event has its own time, or the phase.
     pub kind: i64,
     /// The experiment in an event's receipt, the allocation's version, or the fingerprint of the row that an id stands for.
+    /// In a loaded event, a negative number is the row's keyed id.
     pub detail: i64,
 }
 
@@ -165,6 +166,7 @@ pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
         let rises = groups.values().all(|own| own.integers.get(at).is_some_and(|column| column.is_sorted()));
         if rises { Spread::Close } else { Spread::Repeated }
     };
+    let has_ids = groups.values().any(|own| own.rows().next().is_some_and(|row| row.detail < 0));
     let schema = [
         ("environment", Kind::Text),
         (name, Kind::Text),
@@ -175,7 +177,7 @@ pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
         ("user_hash", Kind::Integer(Spread::Distinct)),
         (other, Kind::Integer(if table == Table::Events { spread(4) } else { Spread::Distinct })),
         (kind, Kind::Integer(spread(5))),
-        (detail, Kind::Integer(spread(6))),
+        (detail, Kind::Integer(if has_ids { Spread::Distinct } else { spread(6) })),
         ("value", Kind::OptionalNumber),
         (json, Kind::Text),
     ];

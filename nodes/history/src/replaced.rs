@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_proto::REPLACING_LOAD_IDS;
 use featureops_proto::v1::{ReplacedPeriod, ReplacedRows};
@@ -12,12 +14,15 @@ use parking_lot::Mutex;
 
 use crate::entries::LOAD;
 use crate::format::{Columns, Key, Read, Row, Table};
+use crate::ids::IdSet;
 use crate::loads::require_all_files;
 use crate::source::Source;
 use crate::{DAY_MS, Result};
 
 /// The one phase of an experiment that another system assigned.
 const PHASE: i64 = 1;
+/// Bounds the memory of a search for moved rows.
+const IDS_PER_PASS: u64 = 1_500_000;
 
 /// The tag of a replacing load's events.
 pub(crate) fn tag(load: u32) -> String {
@@ -134,6 +139,54 @@ impl Rows<'_> {
             }
         })?;
         require_all_files(source)?;
+        Ok(found.into_inner())
+    }
+
+    /// The rows outside a load's period that count and have the id of one of its own rows: their number, and the times
+    /// of the first and the last. `own` has the `sent` rows of the load, and `others` the rest.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn moved(
+        &self,
+        [own, others]: [&Source; 2],
+        (load, sent): (u32, u64),
+        period: &Range<i64>,
+    ) -> Result<Option<(u64, i64, i64)>> {
+        let (passes, found) = (sent.div_ceil(IDS_PER_PASS), Mutex::new(None));
+        for pass in 0..passes {
+            let ids = Mutex::new(IdSet::default());
+            own.each_file(Table::Events, &|file| {
+                let wanted = |key: &Key| {
+                    (self.has(key) && load_of_tag(&key.tag) == Some(load)).then_some(Read::Numbers)
+                };
+                file.each(&wanted, &mut |_, columns| {
+                    let is_taken = |id: &i64| *id < 0 && (id.cast_unsigned() >> 32) % passes == pass;
+                    ids.lock().extend(columns.rows().map(|row| row.detail).filter(is_taken));
+                })
+            })?;
+            let (ids, has_others) = (ids.into_inner(), AtomicBool::new(false));
+            if ids.is_empty() {
+                continue;
+            }
+            let wanted =
+                |key: &Key| (self.has(key) && load_of_tag(&key.tag).is_some()).then_some(Read::Numbers);
+            others.each(Table::Events, &wanted, &|_, columns| {
+                let outside =
+                    || columns.rows().filter(|row| row.detail < 0 && !period.contains(&row.event_time));
+                has_others.fetch_or(outside().next().is_some(), Relaxed);
+                for row in outside().filter(|row| ids.contains(&row.detail)) {
+                    let (found, time) = (&mut *found.lock(), row.event_time);
+                    let (count, first, last) = found.unwrap_or((0, time, time));
+                    *found = Some((count + 1, first.min(time), last.max(time)));
+                }
+            })?;
+            if !has_others.into_inner() {
+                break;
+            }
+        }
+        require_all_files(own)?;
+        require_all_files(others)?;
         Ok(found.into_inner())
     }
 

@@ -403,8 +403,7 @@ impl Scan<'_> {
                 row.time + WAIT_MS <= unit.arrival_ms.max(found.arrival_ms)
                     || row.position < plan.subject.span.opened_position as i64,
             );
-            tally.other_receipts +=
-                u64::from(row.detail != 0 && row.detail != i64::from(plan.subject.number));
+            tally.other_receipts += u64::from(row.detail > 0 && row.detail != i64::from(plan.subject.number));
         }
         tally.types = values.properties.names.iter().cloned().zip(types).collect();
         (hits, tally)

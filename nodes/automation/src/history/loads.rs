@@ -9,7 +9,7 @@ use featureops_history::loads::{self, Overlap};
 use featureops_history::replaced::{Earlier, Replaced, Rows};
 use featureops_history::source::Source;
 use featureops_proto::log::HistoryPart;
-use featureops_proto::v1::ReplacedRows;
+use featureops_proto::v1::{ReplacedRows, ReplacingLoad};
 use featureops_state::State;
 use tonic::Status;
 
@@ -107,5 +107,24 @@ impl History {
     pub fn rows_sent(&self, state: &State, rows: &Rows<'_>, load: u32, since_ms: i64) -> Result<u64, Status> {
         rows.sent_by(&self.search(state, rows.table, |part| part.last_ms >= since_ms)?, load)
             .map_err(unavailable)
+    }
+
+    /// See [`Rows::moved`].
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn moved_rows(
+        &self,
+        state: &State,
+        rows: &Rows<'_>,
+        (load, sent): (ReplacingLoad, u64),
+        period: &Range<i64>,
+    ) -> Result<Option<(u64, i64, i64)>, Status> {
+        let own = self.search(state, Table::Events, |part| part.last_ms >= load.time_ms)?;
+        let is_outside =
+            |part: &HistoryPart| part.min_event_ms < period.start || part.max_event_ms >= period.end;
+        let others = self.search(state, Table::Events, is_outside)?;
+        rows.moved([&own, &others], (load.id, sent), period).map_err(unavailable)
     }
 }

@@ -216,6 +216,10 @@ impl<'a> Builder<'a> {
         let properties = flattened.as_ref().unwrap_or(&event.attributes);
         self.keep(event, properties, &record, &groups);
         if self.log.replacing_load != 0 {
+            // The state machine drops no repeats of these. Their ids only show rows that have moved between periods.
+            let id = (!event.id.is_empty()).then(|| named_id(&event.metric, xxh3_64(event.id.as_bytes())));
+            let id = id.map(|id| keyed_id(validator.unit_key, id));
+            set(&mut self.log.ids, (index as usize, self.events), id, 0);
             let is_kept = self.log.users.get(index as usize).is_some_and(|user| *user != 0);
             return self.reject(index, if is_kept { Verdict::Stored } else { Verdict::UnknownMetric });
         }

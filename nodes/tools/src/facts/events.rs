@@ -58,6 +58,8 @@ pub struct EventColumns {
     zone: Option<Zone>,
     /// Some metric adds up the events' own values.
     needs_value: bool,
+    /// A table or a row may lack an id.
+    has_optional_ids: bool,
     count: usize,
     user: usize,
     name: Option<usize>,
@@ -77,6 +79,10 @@ impl EventColumns {
 
     pub(super) fn for_load(chosen: Chosen) -> Self {
         Self { purpose: Purpose::Load, ..Self::new(chosen) }
+    }
+
+    pub(super) fn needing_ids(self, are_needed: bool) -> Self {
+        Self { has_optional_ids: !are_needed, ..self }
     }
 
     /// For a table in which all columns but the user's are attributes.
@@ -144,7 +150,10 @@ impl EventColumns {
         if let Some(names) = &chosen.ids {
             self.ids = names.iter().map(|name| table.column(name)).collect::<Result<_, _>>()?;
             if names.is_empty() {
-                self.ids.push(find(None, ID)?.ok_or_else(|| missing("id", "--id-column"))?);
+                self.ids.extend(find(None, ID)?);
+            }
+            if self.ids.is_empty() && !self.has_optional_ids {
+                return Err(missing("id", "--id-column"));
             }
         }
         // A metric may read another value column by its name too.
@@ -232,7 +241,10 @@ impl EventColumns {
             event_time: event_time.transpose()?,
             attributes: properties.collect::<Result<_, String>>()?,
             receipt: String::new(),
-            id: ids.collect::<Result<Vec<_>, _>>()?.join("\t"),
+            id: match ids.collect::<Result<Vec<_>, _>>() {
+                Err(_) if self.has_optional_ids => String::new(),
+                ids => ids?.join("\t"),
+            },
         })
     }
 }

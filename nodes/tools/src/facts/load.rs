@@ -2,7 +2,7 @@
 //!
 //! The whole input is checked first. It is then sent in parts: the node says which of a part's ids its history has, and the
 //! others go the way of all events. A part has fewer ids than the state machine remembers, which catches repeats within it
-//! and those of a load that runs at the same time. A replacing load asks for no ids.
+//! and those of a load that runs at the same time. A replacing load asks for no ids; the node checks them at its commit.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -50,7 +50,8 @@ const TWIN_MS: i64 = 60_000;
     after_help = "Columns: id, user_id and time; event, unless --event is given; optionally value, revenue or total. Others are
 properties.
 
-With --replace, the file is the truth for its period: corrected rows change, and rows that it lacks are removed. It needs no ids.
+With --replace, the file is the truth for its period: corrected rows change, and rows that it lacks are removed. It needs no ids,
+but with them it notices a row whose time has moved in from another period.
 Without it, a row with the name and id of an earlier event is skipped, and reported if it differs. A row whose time has moved
 forward by more than 7 days may count again. Either way, loads may overlap and a failed one can be repeated.
 
@@ -82,7 +83,7 @@ pub struct LoadArgs {
     /// These events also arrive as they happen, so results do not wait for the next load.
     #[arg(long, conflicts_with = "complete_until")]
     backfill: bool,
-    /// Load although the history has live events of this name and period under other ids, because they are other events.
+    /// Load although the history has live events of this name and period under other ids, or with --replace the same ids in another period, because they are other events.
     #[arg(long)]
     allow_overlap: bool,
     /// Also load events that no metric reads. Only the properties that the history keeps are stored.
@@ -230,10 +231,10 @@ fn read(
         user: args.user_column.clone(),
         time: args.time_column.clone(),
         value: args.value_column.clone(),
-        ids: (!args.period.replace).then(|| args.id_column.clone()),
+        ids: (!(args.period.replace && args.allow_overlap)).then(|| args.id_column.clone()),
     };
-    let (mut columns, mut ids) =
-        (EventColumns::for_load(chosen).in_zone(args.period.time_zone.clone()), Ids::default());
+    let columns = EventColumns::for_load(chosen).in_zone(args.period.time_zone.clone());
+    let (mut columns, mut ids) = (columns.needing_ids(!args.period.replace), Ids::default());
     // With --event, the metrics of other events must not decide what its columns are.
     let is_other = |metric: &&v1::Metric| args.event.as_ref().is_some_and(|own| own != metric.event_name());
     let mut table = Table::open(&args.file, &columns.options(args.table.options())).map_err(invalid)?;

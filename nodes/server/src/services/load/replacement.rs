@@ -16,7 +16,7 @@ use featureops_proto::v1::{
     BeginReplacementRequest, BeginReplacementResponse, CommitReplacementRequest, ReplacedPeriod,
     ReplacedRows, Replacement, ReplacingLoad,
 };
-use featureops_proto::{REPLACING_LOAD_IDS, unix_ms};
+use featureops_proto::{REPLACING_LOAD_IDS, timestamp, unix_ms};
 use featureops_serving::history;
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
@@ -158,7 +158,8 @@ pub(super) async fn begin(
     .await
 }
 
-/// Fails unless the history has the rows that were sent. An erasure since the beginning may have taken some.
+/// Fails unless the history has the rows that were sent, and none of them at another time. An erasure since the beginning
+/// may have taken some.
 fn check_rows(
     host: &featureops_serving::host::Host,
     target: &Target,
@@ -168,13 +169,29 @@ fn check_rows(
     let state = host.replica.copy();
     let found = host.history.rows_sent(&state, &target.rows(), load.id, load.time_ms)?;
     let gaps = featureops_automation::history::gaps(&state, load.time_ms + 1, i64::MAX);
-    if found == sent || found < sent && gaps.is_empty() && state.erasures().position > load.position {
+    if !(found == sent || found < sent && gaps.is_empty() && state.erasures().position > load.position) {
+        return Err(unavailable(format!(
+            "the history has {} of this load's {}, so nothing was replaced; see 'featureops history status', and load again",
+            count_text(found),
+            plural(sent, "row")
+        )));
+    }
+    if target.table != Table::Events {
         return Ok(());
     }
+    let Some((moved, first_ms, last_ms)) =
+        host.history.moved_rows(&state, &target.rows(), (load, sent), &target.period)?
+    else {
+        return Ok(());
+    };
+    // The end of a period is not included.
+    let [from, until] = [first_ms.min(target.period.start), (last_ms + 1_000).max(target.period.end)]
+        .map(|ms| timestamp(ms - ms.rem_euclid(1_000)));
     Err(unavailable(format!(
-        "the history has {} of this load's {}, so nothing was replaced; see 'featureops history status', and load again",
-        count_text(found),
-        plural(sent, "row")
+        "the table has the ids of {} from outside this period, which would count twice. Nothing was \
+         replaced. Export and replace the period from {from} until {until}, and use a time column that never changes. If \
+         they are other events, name the columns of the whole key with --id-column, or add --allow-overlap",
+        plural(moved, "row")
     )))
 }
 
