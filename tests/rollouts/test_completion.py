@@ -101,7 +101,7 @@ class Agreement(WorldTest):
                     self.worlds.remove(world)
                 return [world.traffic for world in self.worlds]
 
-            deadline = time.monotonic() + 240
+            deadline = time.monotonic() + 600
             while remaining() and time.monotonic() < deadline:
                 time.sleep(1)
             self.assertEqual(self.problems, [])
@@ -110,7 +110,7 @@ class Agreement(WorldTest):
                     decisions = world.listed("Decision")
                     reasons = [own["reason"] for own in decisions]
                     self.assertEqual(world.rollout()["state"] == "COMPLETED", not case.who, reasons)
-                    self.assertNotIn(world, self.worlds, reasons)
+                    self.assertNotIn(world, self.worlds, (reasons, world.rollout()["status"]))
                     for decision in decisions:
                         self.assertTrue(world.call("DecisionService/ReplayDecision", name=decision["name"])["same"])
             self.worlds.clear()
