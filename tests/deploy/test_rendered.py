@@ -55,6 +55,42 @@ class Rendered(unittest.TestCase):
             folder = str(Path(variables[name]["value"]).parent)
             self.assertEqual(mounts[folder]["secret"]["secretName"], "featureops-oidc")
 
+    def test_the_usual_values_reach_every_pod(self):
+        values = {
+            "imagePullSecrets": [{"name": "registry"}],
+            "podAnnotations": {"team": "flags"},
+            "podLabels": {"tier": "core"},
+            "priorityClassName": "high",
+            "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}],
+            "settings": {"limits.request_bytes_in_flight": 67108864, "log_filter": "info"},
+            "relay": {"enabled": True},
+            "backup": {"enabled": True, "existingClaim": "backups"},
+        }
+        file = Path(self.enterContext(tempfile.TemporaryDirectory()), "values.yaml")
+        file.write_text(yaml.safe_dump(values))
+        resources = render("-f", file)
+        nodes, relays = (resources["StatefulSet", f"shop-featureops{end}"]["spec"] for end in ("", "-relay"))
+        job = resources["CronJob", "shop-featureops-backup"]["spec"]["jobTemplate"]["spec"]
+        for pod in (own["template"] for own in (nodes, relays, job)):
+            self.assertEqual(
+                (pod["metadata"]["annotations"], pod["metadata"]["labels"]["tier"]), ({"team": "flags"}, "core")
+            )
+            self.assertEqual(
+                (pod["spec"]["imagePullSecrets"], pod["spec"]["priorityClassName"]), ([{"name": "registry"}], "high")
+            )
+        pod = nodes["template"]["spec"]
+        self.assertEqual(pod["topologySpreadConstraints"][0]["labelSelector"], nodes["selector"])
+        self.assertIn(
+            {"name": "FEATUREOPS_LIMITS_REQUEST_BYTES_IN_FLIGHT", "value": "67108864"}, pod["containers"][0]["env"]
+        )
+
+    def test_an_unknown_value_is_refused(self):
+        for value in ("imagePullSecret=x", "storage.sise=1Gi", "relay.token.name=x"):
+            ended = subprocess.run(
+                ["helm", "template", CHART, "--set", value], capture_output=True, text=True, check=False
+            )
+            self.assertRegex(ended.stderr, "not allowed", value)
+
     def test_compose_shares_the_history_and_the_variables(self):
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         file = shutil.copy(DEPLOY / "compose/compose.yaml", folder)

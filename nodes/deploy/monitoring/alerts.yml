@@ -25,6 +25,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is behind the cluster, or its clock is wrong."
+      - alert: FeatureOpsCheckFailing
+        expr: featureops_check_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The check '{{ $labels.check }}' fails on {{ $labels.instance }}. Run featureops doctor for the fix."
+      - alert: FeatureOpsNoBackup
+        expr: max by (job) (featureops_backup_timestamp_seconds) == 0
+        for: 2d
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has no backup. Run featureops backup create."
       - alert: FeatureOpsExposuresLost
         expr: increase(featureops_exposures_lost_total[10m]) > 0
         labels: {severity: warning}

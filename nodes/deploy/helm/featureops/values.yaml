@@ -2,6 +2,8 @@ image:
   repository: featureops
   tag: ""
   pullPolicy: IfNotPresent
+# For a private registry, as [{name: registry}].
+imagePullSecrets: []
 
 # Voters and learners; promote them by hand (NOTES). An odd number of voters, 9 at most.
 replicas: 3
@@ -59,9 +61,24 @@ service:
 
 # Pods of one cluster on one machine fail together.
 spread: true
+# The nodes' pods, as in a pod's specification. A constraint without a labelSelector gets theirs.
+topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
+# These apply to all pods of the release.
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
 clusterDomain: cluster.local
+
+# A job that writes a complete backup to a claim.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  existingClaim: ""
+  # Secret with the keys `token`, of the role backup; `passphrase`, which encrypts the file; and `ca.crt`, the authority of the
+  # nodes' certificates.
+  secret: featureops-backup
 
 # Relays serve one environment's flags and queue its events, also while no node answers.
 relay:

@@ -48,7 +48,9 @@ spec:
   template:
     metadata:
       labels: {{- toYaml $labels | nindent 8 }}
+      {{- include "featureops.podMetadata" . | indent 6 }}
     spec:
+      {{- include "featureops.podSpec" . | indent 6 }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30

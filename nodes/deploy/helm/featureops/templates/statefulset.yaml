@@ -24,7 +24,16 @@ spec:
       labels:
         app.kubernetes.io/name: featureops
         app.kubernetes.io/instance: {{ .Release.Name }}
+      {{- include "featureops.podMetadata" . | indent 6 }}
     spec:
+      {{- include "featureops.podSpec" . | indent 6 }}
+      {{- with .Values.topologySpreadConstraints }}
+      {{- $own := dict "matchLabels" (dict "app.kubernetes.io/name" "featureops" "app.kubernetes.io/instance" $.Release.Name) }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ merge (deepCopy .) (hasKey . "labelSelector" | ternary dict (dict "labelSelector" $own)) | toJson }}
+        {{- end }}
+      {{- end }}
       {{- if or (.Values.serviceAccount).create (.Values.serviceAccount).name }}
       serviceAccountName: {{ (.Values.serviceAccount).name | default (printf "%s-featureops" .Release.Name) }}
       {{- end }}
@@ -93,7 +102,8 @@ spec:
             - {name: FEATUREOPS_LOG_FORMAT, value: json}
             {{- range $name, $value := .Values.settings }}
             - name: FEATUREOPS_{{ $name | upper | replace "." "_" }}
-              value: {{ $value | quote }}
+              {{- /* Helm reads every number as a float, and would write a large one with an exponent. */}}
+              value: {{ kindIs "float64" $value | ternary (toJson $value) $value | quote }}
             {{- end }}
             {{- if (.Values.oidc).secret }}
             - {name: FEATUREOPS_OIDC_CLIENT_SECRET_FILE, value: /oidc/client-secret}
