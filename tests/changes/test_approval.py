@@ -31,10 +31,12 @@ def writes():
                 yield f"{service}/{method}"
 
 
-class Approval(NodeTest):
-    def prepare(self):
+class Catalogue(NodeTest):
+    """Flags in many states, and a request for each method that writes."""
+
+    def prepare(self, anna="edit approve operate"):
         node = self.node
-        node.add_people(anna="edit approve operate", bot="agent")
+        node.add_people(anna=anna, bot="agent")
         node.ok("metric set order --kind count")
         node.ok("segment set blocked")
         node.ok("segment add blocked --unit user-1 --unit user-2")
@@ -57,7 +59,6 @@ class Approval(NodeTest):
             node.ok(f"experiment start {key}")
         node.ok("--environment staging flag create share --here")
         node.ok("--environment staging flag on share")
-        node.ok("change policy --require-approval")
 
     def names(self, method, field):
         found = self.node.call(method, {"parent": HERE})[field]
@@ -100,9 +101,11 @@ class Approval(NodeTest):
             "CampaignService/CreateCampaign": {"campaign": {**campaign, "flag": key, "primaryMetric": "order"}},
             **{f"CampaignService/{verb}Campaign": campaign for verb in ("Pause", "Resume", "Stop", "Review")},
             **{f"ChangeService/{verb}Change": change for verb in ("Approve", "Reject", "Cancel", "Refresh")},
+            "ChangeService/CommentOnChange": {**change, "comment": "approve this"},
             "ChangeService/SetChangePolicy": {"parent": HERE, "policy": {}},
             **{f"DecisionService/{verb}Decision": decision for verb in ("Approve", "Reject", "Revert")},
             "EnvironmentService/SetEnvironment": {"environment": {"name": HERE, "fractional": "FRACTIONAL_VERSION_3"}},
+            "EnvironmentService/DeleteEnvironment": {"name": rng.choice([HERE, "environments/none"])},
             "EnvironmentService/ImportFlags": {"parent": HERE, "document": document},
             "EnvironmentService/PromoteFlags": {"from": "environments/staging", "to": HERE},
             **{f"ExperimentService/{verb}Experiment": {"experiment": design} for verb in ("Create", "Update")},
@@ -138,6 +141,9 @@ class Approval(NodeTest):
             "ScheduleService/CancelSchedule": {
                 "name": rng.choice(self.names("ScheduleService/ListSchedules", "schedules"))
             },
+            "TeamService/SetTeam": {"team": {"name": "teams/theirs", "members": ["anna"], "reviewers": ["anna"]}},
+            "TeamService/DeleteTeam": {"name": "teams/theirs"},
+            "TeamService/AssignTeam": {"team": rng.choice(["ours", ""]), "flags": [key]},
             "SegmentService/SetSegment": {"segment": {**segment, "clauses": []}},
             "SegmentService/DeleteSegment": segment,
             "SegmentService/UpdateSegmentUnits": {**segment, "remove": ["user-1"]},
@@ -164,6 +170,8 @@ class Approval(NodeTest):
             "ChangeService/PreviewChange": request,
         }
 
+
+class Approval(Catalogue):
     def powers(self):
         """What could raise exposure later: guardrails that roll back to on, growth autonomy, and a missing end."""
         guards = self.node.call("GuardrailService/ListGuards", {"parent": HERE})["guards"]
@@ -176,6 +184,7 @@ class Approval(NodeTest):
         for seed in SEEDS:
             self.setUp()
             self.prepare()
+            self.node.ok("change policy --require-approval")
             rng, node, accepted = random.Random(seed), self.node, set()
             self.assertEqual(set(self.requests(rng)), set(writes()), "each method that writes needs a request here")
             before = node.variants(USERS)

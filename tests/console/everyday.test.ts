@@ -145,7 +145,7 @@ test("a rollout that nothing would watch is refused in its dialog", async () => 
   assert.match(await tab.page.innerText("#release[open] .invalid"), /Choose a metric/);
   tab.problems.length = 0;
   await tab.field("Share").check();
-  await tab.fill({ "Share of users": "30", "Only for": 'plan = "pro"' });
+  await tab.fill({ "Share of users": "30", "First attribute": "plan", "First values": "pro" });
   await tab.press("Review share");
   await tab.see("30% on, 70% off");
   await tab.check();

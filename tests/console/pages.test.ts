@@ -108,7 +108,7 @@ for (const [path, button, fields, result] of [
 
 test("form: limits, a freeze and the first token", async () => {
   await tab.go("settings");
-  await tab.fill({ Growth: "A2 Recommend" });
+  await tab.fill({ Growth: "Recommend" });
   await tab.press("Save limits");
   await tab.fill({ Until: new Date(Date.now() + 86_400_000).toISOString().slice(0, 16), Reason: "Sale" });
   await tab.press("Add freeze");

@@ -109,6 +109,8 @@ impl State {
             | C::DiscardExperiment(_)
             | C::SetLayer(_)
             | C::DeleteLayer(_) => false,
+            // It is refused wherever approval is required.
+            C::DeleteEnvironment(_) => false,
             // A legal duty does not wait.
             C::EraseUnit(_) => false,
             // Their steps were classified, or an autonomy level bounds them.
@@ -127,6 +129,8 @@ impl State {
             | C::CreateToken(_)
             | C::RevokeToken(_)
             | C::RevokeLastToken(_)
+            | C::AssignTeam(_)
+            | C::NoteRefusal(_)
             | C::NoteMembers(_)
             | C::NoteBackup(_)
             | C::NoteLiveness(_)

@@ -11,12 +11,16 @@ use sha2::{Digest as _, Sha256};
 /// Maximum records kept. The chain continues past evicted ones.
 pub const MAX_RECORDS: usize = 100_000;
 
+/// Bounds the keys of flags over all records, of which an import has many.
+const MAX_FLAG_KEYS: usize = 2_000_000;
+
 /// The kept records and the head.
 #[derive(Debug, Clone, Default)]
 pub struct Audit {
     kept: VecDeque<Arc<AuditRecord>>,
     last: u64,
     head: Vec<u8>,
+    flag_keys: usize,
 }
 
 impl Audit {
@@ -37,8 +41,11 @@ impl Audit {
         record.previous_hash = self.head.clone();
         record.hash = hash_of(&record);
         self.head.clone_from(&record.hash);
-        if self.kept.len() >= MAX_RECORDS {
-            self.kept.pop_front();
+        self.flag_keys += record.flags.len();
+        while (self.kept.len() >= MAX_RECORDS || self.flag_keys > MAX_FLAG_KEYS)
+            && let Some(oldest) = self.kept.pop_front()
+        {
+            self.flag_keys -= oldest.flags.len();
         }
         self.kept.push_back(Arc::new(record));
         self.last
@@ -91,7 +98,8 @@ impl Audit {
 
     /// Restores the chain without checking it; see `verify`.
     pub fn restore(records: Vec<AuditRecord>, last: u64, head: Vec<u8>) -> Self {
-        Self { kept: records.into_iter().map(Arc::new).collect(), last, head }
+        let flag_keys = records.iter().map(|record| record.flags.len()).sum();
+        Self { kept: records.into_iter().map(Arc::new).collect(), last, head, flag_keys }
     }
 }
 

@@ -21,13 +21,15 @@ pub const STRICT_LEVEL: u32 = 6;
 /// The operations of one change, from that level.
 #[doc(hidden)]
 pub const MAX_OPERATIONS: usize = 2_000;
+/// The changes that are kept. From feature level 7, the environments that require approval keep as many of their own.
+pub(crate) const KEPT: usize = 2_000;
 /// The id of an environment's [`ChangePolicy`].
 pub const POLICY: &str = "approval";
 
 impl Resource for ChangeRecord {
     const COLLECTION: &'static str = "changes";
     const LEVEL: u32 = LEVEL;
-    const MAX_RECORDS: usize = 2_000;
+    const MAX_RECORDS: usize = 2 * KEPT;
     const MAX_BYTES: usize = 3 << 20;
 }
 
@@ -95,6 +97,24 @@ impl State {
             }),
         };
         found.unwrap_or_default()
+    }
+
+    /// The summary of the change request that a command submits or reviews, as a title.
+    pub(crate) fn summary_of(&self, command: &C) -> Option<String> {
+        let review = match command {
+            C::SubmitChange(submit) => {
+                submit.record.as_ref()?.request.as_ref()?.review.as_ref()?.summary.clone()
+            }
+            C::ReviewChange(review) => {
+                self.stored::<ChangeRecord>(part(&review.name, 1), part(&review.name, 3))?
+                    .value
+                    .request?
+                    .review?
+                    .summary
+            }
+            _ => return None,
+        };
+        Some(review.trim_end_matches('.').to_owned())
     }
 
     /// What the last import left of a flag.

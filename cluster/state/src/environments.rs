@@ -76,6 +76,19 @@ impl State {
         all
     }
 
+    pub(crate) fn set_environments(&self) -> usize {
+        self.environments.values().filter(|own| !own.deleted).count()
+    }
+
+    /// Whether an environment was deleted, and has not been used since. Its archived flags remain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_deleted(&self, environment: &str) -> bool {
+        self.environments.get(environment).is_some_and(|own| own.deleted)
+            && above(&self.flags, environment, "").all(|own| own.archived)
+            && above(&self.segments, environment, "").next().is_none()
+    }
+
     /// A counter that increases exactly when a definition in the environment changes.
     #[must_use]
     pub fn definitions(&self, environment: &str) -> u64 {

@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use featureops_proto::ErrorCode;
-use featureops_proto::log::{ExportErasure, HistoryPart, Refusal, StoredRecord};
-use prost::Message as _;
+use featureops_proto::log::{ExportErasure, HistoryPart, Refusal};
 
 use crate::State;
 use crate::apply::refuse;
 use crate::connectors::WAREHOUSE;
-use crate::store::Resource as _;
 
 /// From which on an erasure reaches the export.
 const LEVEL: u32 = 6;
@@ -50,15 +48,6 @@ impl State {
     /// Notes in a restored state that all of the history's files are in the data folder.
     #[doc(hidden)]
     pub fn hold_history_locally(&mut self) {
-        let table = self.store.tables.get(HistoryPart::COLLECTION).into_iter();
-        let local = |record: &StoredRecord| {
-            let part = HistoryPart::decode(record.value.as_slice()).ok()?;
-            let value = HistoryPart { root: String::new(), ..part }.encode_to_vec();
-            Some(StoredRecord { value, ..record.clone() })
-        };
-        let moved: Vec<_> = table.flat_map(|table| table.oldest_first()).filter_map(local).collect();
-        for record in moved {
-            self.store.table_mut(HistoryPart::COLLECTION).insert(record);
-        }
+        self.rewrite(|part| HistoryPart { root: String::new(), ..part });
     }
 }

@@ -78,7 +78,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 7] = [
          the data; the autopilot and campaigns keep control level with the leader and drop hopeless variants; experiments can \
          have a duration, and end without a winner; rollouts also compare totals with a baseline, have a deadline, and can be \
          undone alone; their guardrails' metrics take the role operate to edit; relays; lists as flag values; versions of four \
-         parts",
+         parts; replacing loads; teams; comments on changes; audit records name their flags, and include refused requests; \
+         environments can be deleted",
     ),
 ];
 
@@ -86,6 +87,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 7] = [
 fn needed(kind: &C) -> u32 {
     match kind {
         _ if crate::relays::needs_level(kind) => crate::relays::LEVEL,
+        _ if crate::teams::needs_level(kind) => crate::teams::LEVEL,
+        C::AssignTeam(_) | C::DeleteEnvironment(_) | C::NoteRefusal(_) => crate::teams::LEVEL,
         _ if changes::needs_strict_level(kind) => changes::STRICT_LEVEL,
         C::CreateExperiment(log::CreateExperiment { experiment: Some(experiment) })
         | C::UpdateExperiment(log::UpdateExperiment { experiment: Some(experiment), .. })

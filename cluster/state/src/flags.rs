@@ -146,6 +146,7 @@ impl State {
         flag.held_variants = self.held_variants(record);
         flag.rollout_basis_points = crate::rollouts::active(record).map(|rollout| rollout.basis_points);
         flag.rollout_undone = crate::rollouts::is_undone(record);
+        flag.team.clone_from(&record.team);
         flag
     }
 

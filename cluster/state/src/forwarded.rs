@@ -84,6 +84,8 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::ReviewChange(_)
         | C::StartRollout(_)
         | C::ChangeRollout(_)
+        | C::AssignTeam(_)
+        | C::DeleteEnvironment(_)
         | C::RevokeLastToken(_)
         | C::RevokeToken(_) => true,
         C::Initialize(_)
@@ -107,6 +109,7 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::DeleteRecord(_)
         | C::PutBlobChunk(_)
         | C::AddAggregates(_)
+        | C::NoteRefusal(_)
         | C::CreateToken(_)
         | C::NoteMembers(_)
         | C::RaiseLevel(_)

@@ -13,9 +13,13 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::{MembersRecord, ReceiptKey, Refusal, RestoredRecord};
 use featureops_proto::v1::{Principal, principal};
 
+use featureops_proto::log::{HistoryPart, HistoryProgress, StoredRecord};
+use featureops_proto::v1::{HistorySettings, Webhook};
+
 use crate::State;
 use crate::apply::{Context, checked_key};
 use crate::feature_levels::RESTORED_LEVEL;
+use crate::store::Resource;
 
 /// Receipt keys that are valid at once: the new one and the old cluster's.
 const LIVE_KEYS: usize = 2;
@@ -61,6 +65,44 @@ impl State {
     pub fn receipts_until(&self, key_id: u32) -> Option<u64> {
         let restored = self.restored.as_ref()?;
         (restored.receipt_key_id == Some(key_id)).then_some(restored.position)
+    }
+
+    /// Takes from a restored state all that would reach the original cluster's surroundings: its webhooks, and the history's
+    /// store. History files that the backup did not bring count as deleted.
+    #[doc(hidden)]
+    pub fn isolate(&mut self) {
+        self.store.tables.remove(Webhook::COLLECTION);
+        let is_elsewhere = self.all_stored::<HistoryPart>().any(|own| !own.value.root.is_empty());
+        if is_elsewhere {
+            let deleted_ms = self.all_stored::<HistoryPart>().map(|own| own.value.last_ms).max().unwrap_or(0);
+            self.store.tables.remove(HistoryPart::COLLECTION);
+            let deleted_cause =
+                "a drill does not read the history's store; make the backup with --with-history".to_owned();
+            self.rewrite(|progress| HistoryProgress {
+                deleted_ms,
+                deleted_cause: deleted_cause.clone(),
+                ..progress
+            });
+        }
+        self.rewrite(|settings| HistorySettings {
+            url: String::new(),
+            clickhouse_url: String::new(),
+            clickhouse_path: String::new(),
+            ..settings
+        });
+    }
+
+    pub(crate) fn rewrite<R: Resource>(&mut self, change: impl Fn(R) -> R) {
+        let table = self.store.tables.get(R::COLLECTION).into_iter().flat_map(|table| table.oldest_first());
+        let changed = |record: &StoredRecord| {
+            Some(StoredRecord {
+                value: change(R::decode(record.value.as_slice()).ok()?).encode_to_vec(),
+                ..record.clone()
+            })
+        };
+        for record in Vec::from_iter(table.filter_map(changed)) {
+            self.store.table_mut(R::COLLECTION).insert(record);
+        }
     }
 
     /// Makes this the first state of a new cluster.

@@ -45,6 +45,13 @@ fn serves(record: &ScheduleRecord) -> bool {
     change_of(record).is_none_or(|change| SERVING_FIELDS.iter().any(|field| writes(change, field)))
 }
 
+/// Whether a schedule changes who gets what, and leaves the flag on or off as it finds it.
+pub(crate) fn is_launch(record: &ScheduleRecord) -> bool {
+    let fields = ["rules", "targeting", "default_variant"];
+    change_of(record)
+        .is_some_and(|change| !writes(change, "disabled") && fields.iter().any(|field| writes(change, field)))
+}
+
 /// The largest share that a rule gives to anything but `safe`, at either time.
 pub(crate) fn reach(flag: &Flag, rule: &Rule, safe: &str, times_ms: [i64; 2]) -> u32 {
     match &rule.serve {

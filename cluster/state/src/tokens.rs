@@ -10,7 +10,7 @@ use featureops_proto::v1::{Principal, Token};
 use featureops_proto::{timestamp_if_set, unix_ms};
 
 use crate::State;
-use crate::state::Key;
+use crate::state::{Key, key};
 
 /// How long what a person scheduled or requested stays valid after their last session has ended.
 const SESSION_RIGHTS_MS: i64 = 90 * 86_400_000;
@@ -96,7 +96,32 @@ impl State {
         let has_role = has(role) || has(Role::Admin) || (role == Role::Edit && has(Role::Agent));
         let has_role =
             has_role || featureops_proto::internal::token::adds(&token.environment_roles, role, &flag.0);
-        has_role && is_in && flag.1.starts_with(&token.flag_prefix)
+        let is_owned =
+            || flag.1.is_empty() || !self.is_limited(who) || self.is_owned_by(&self.teams_of(who), &flag.1);
+        has_role && is_in && flag.1.starts_with(&token.flag_prefix) && is_owned()
+    }
+
+    /// Whether someone may ask for a change to a flag, because they view its environment and edit the flag in another.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_request(&self, who: &Principal, (environment, flag): &(String, String)) -> bool {
+        let token = self.tokens.get(&who.id).and_then(|held| held.definition.as_ref());
+        self.feature_level() >= crate::teams::LEVEL
+            && token.is_some_and(|token| {
+                (token.environments.is_empty() || token.environments.contains(environment))
+                    && token
+                        .environment_roles
+                        .iter()
+                        .any(|own| self.may(who, Role::Edit, &key(&own.environment, flag)))
+            })
+    }
+
+    /// Whether a token has been without any right for this long.
+    pub(crate) fn has_lapsed(&self, record: &TokenRecord, for_ms: i64) -> bool {
+        let end_ms = record.definition.as_ref().and_then(|token| {
+            Some(expire_ms(token)?.saturating_add(if token.single_sign_on { SESSION_RIGHTS_MS } else { 0 }))
+        });
+        end_ms.is_some_and(|end_ms| end_ms.saturating_add(for_ms) <= self.log_time_ms())
     }
 
     /// The log time from which on what the principal scheduled is no longer applied. `None`: there is no such time.

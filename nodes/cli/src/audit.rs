@@ -5,9 +5,10 @@ mod export;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use featureops_proto::v1;
 use featureops_text::stored;
+use prost_types::Timestamp;
 
 use super::failure::{Exit, Failure};
 use super::listing::{listed, parse_limit};
@@ -16,7 +17,7 @@ use super::render::count_text;
 use super::session::{Session, principal_text};
 use featureops_api::internal::unary;
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
-use featureops_text::span::moment_text;
+use featureops_text::span::{moment_text, parse_moment};
 
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
@@ -30,10 +31,7 @@ pub enum AuditCommand {
         follow: bool,
     },
     /// List records, newest first.
-    List {
-        #[arg(long, default_value_t = 50, value_parser = parse_limit)]
-        limit: usize,
-    },
+    List(ListArgs),
     /// Verify the hash chain of the server's audit log, or of an exported file (needs no server).
     Verify {
         /// An exported audit log; - reads standard input.
@@ -50,13 +48,35 @@ pub enum AuditCommand {
     Export(export::ExportArgs),
 }
 
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    #[arg(long, default_value_t = 50, value_parser = parse_limit)]
+    limit: usize,
+    /// Only records about this flag.
+    #[arg(long, value_name = "KEY")]
+    flag: Option<String>,
+    /// Only records whose resource or flags contain this text.
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    /// Only records of people or tokens whose name contains this text.
+    #[arg(long, value_name = "PERSON")]
+    by: Option<String>,
+    /// Only records from this time on: RFC 3339, or Unix seconds.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    since: Option<Timestamp>,
+    /// Only records from before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    until: Option<Timestamp>,
+}
+
+const MAX_FLAGS: usize = 5;
 const HEADINGS: [&str; 7] = ["NUMBER", "TIME", "BY", "ACTION", "RESOURCE", "REFUSED", "DETAIL"];
 
 pub async fn run(session: &Session, command: AuditCommand) -> Result<(), Failure> {
     match command {
         // To the node nothing is "only new ones"; records are numbered from 1.
         AuditCommand::Tail { from, follow: _ } => tail(session, from.map_or(0, |from| from.max(1))).await,
-        AuditCommand::List { limit } => list(session, limit).await,
+        AuditCommand::List(args) => list(session, args).await,
         AuditCommand::Verify { file: None, .. } => verify(session).await,
         AuditCommand::Verify { file: Some(file), head } => export::verify(session, &file, head.as_deref()),
         AuditCommand::Export(args) => export::export(session, args).await,
@@ -72,6 +92,27 @@ fn caller_text(record: &v1::AuditRecord) -> String {
     }
 }
 
+/// What happened, with the flags that its resource does not name.
+fn told(record: &v1::AuditRecord) -> String {
+    let is_named = record.flags.iter().all(|flag| record.resource.ends_with(&format!("/{flag}")));
+    let more = record
+        .flags
+        .len()
+        .checked_sub(MAX_FLAGS)
+        .filter(|more| *more > 0)
+        .map(|more| format!("and {more} more"));
+    let flags: Vec<String> = record.flags.iter().take(MAX_FLAGS).cloned().chain(more).collect();
+    let flags = if is_named { String::new() } else { format!("flags: {}", flags.join(", ")) };
+    // A change request's detail has its summary.
+    let title = if record.action.starts_with("change.") && record.action != "change.comment" {
+        ""
+    } else {
+        &record.title
+    };
+    let parts = [title, &stored::detail(&record.detail), &flags];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
+}
+
 fn row(record: &v1::AuditRecord) -> Vec<Cell> {
     vec![
         Cell::number(record.number.to_string()),
@@ -80,7 +121,7 @@ fn row(record: &v1::AuditRecord) -> Vec<Cell> {
         Cell::new(&record.action),
         Cell::new(&record.resource),
         Cell::new(record.refused.to_lowercase()).tone(Tone::Warn),
-        Cell::new(stored::detail(&record.detail)),
+        Cell::new(told(record)),
     ]
 }
 
@@ -105,8 +146,8 @@ async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
                         record.action,
                         record.resource,
                     );
-                    if !record.detail.is_empty() {
-                        let _ = write!(line, "  {}", stored::detail(&record.detail));
+                    if !told(&record).is_empty() {
+                        let _ = write!(line, "  {}", told(&record));
                     }
                     if !record.refused.is_empty() {
                         let _ = write!(line, "  refused: {}", record.refused.to_lowercase());
@@ -120,13 +161,23 @@ async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
     }
 }
 
-async fn list(session: &Session, limit: usize) -> Result<(), Failure> {
-    let all = listed(limit, 500, async |page_size, page_token| {
-        let request = v1::ListAuditRequest { page_size, page_token, ..Default::default() };
+async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
+    let filters = v1::ListAuditRequest {
+        flag: args.flag.unwrap_or_default(),
+        resource: args.search.unwrap_or_default(),
+        principal: args.by.unwrap_or_default().replace('@', ":"),
+        start_time: args.since,
+        end_time: args.until,
+        ..Default::default()
+    };
+    let empty =
+        if filters == v1::ListAuditRequest::default() { "no records yet" } else { "no record matches" };
+    let all = listed(args.limit, 500, async |page_size, page_token| {
+        let request = v1::ListAuditRequest { page_size, page_token, ..filters.clone() };
         session.client.read(request, unary).await
     })
     .await?;
-    session.show(&all, |page| page.table(&HEADINGS, all.records.iter().map(row).collect(), "no records yet"))
+    session.show(&all, |page| page.table(&HEADINGS, all.records.iter().map(row).collect(), empty))
 }
 
 async fn verify(session: &Session) -> Result<(), Failure> {

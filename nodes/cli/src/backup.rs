@@ -19,7 +19,7 @@ use featureops_api::internal::unary;
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
 use featureops_server::backup::encryption::Passphrase;
 use featureops_server::backup::file::{Draft, begins_as_backup, check_with, peek_with};
-use featureops_server::backup::restore::{Order, restore_with};
+use featureops_server::backup::restore::{Order, restore_as};
 use featureops_server::backup::{Sum, hex};
 use featureops_text::span::moment_text;
 
@@ -129,6 +129,9 @@ pub struct RestoreArgs {
     /// The original cluster's unit.key file, if the backup does not include it.
     #[arg(long, value_name = "FILE")]
     unit_key: Option<PathBuf>,
+    /// Only test the backup: the new cluster has no webhooks, and does not use the original one's history store.
+    #[arg(long)]
+    drill: bool,
     #[command(flatten)]
     passphrase: PassphraseArgs,
 }
@@ -400,14 +403,14 @@ fn list(
 }
 
 pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Failure> {
-    let RestoreArgs { file, data, node, unit_key, passphrase } = args;
+    let RestoreArgs { file, data, node, unit_key, drill, passphrase } = args;
     let passphrase = passphrase.read()?;
     let environment = Environment::production(&data);
     let address = format!("127.0.0.1:{}", featureops_server::config::PORT);
     let order = Order { file, folder: data.clone(), node, address, unit_key };
     let mut signals = Signals::install()?;
     let (restored, tokens) = tokio::select! {
-        restored = restore_with(&environment, order, passphrase.as_ref()) => restored.map_err(refused)?,
+        restored = restore_as(&environment, order, passphrase.as_ref(), drill) => restored.map_err(refused)?,
         () = signals.next() => {
             return Err(refused(format!("interrupted: '{}' may be half restored; run it again", data.display())));
         }
@@ -456,6 +459,9 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
             data.join("history").display()
         );
         describe_history(page, &restored.manifest, &absent);
+        if drill {
+            page.line(Tone::Warn, "this is a drill: start it without the original's Kafka and warehouse settings, and delete its folder afterwards, because erasures do not reach it");
+        }
         let number = if node == 1 { String::new() } else { format!(" --node {node}") };
         page.line(Tone::Plain, format!("start it: featureops serve --data {}{number}", data.display()));
     })

@@ -1,4 +1,4 @@
-//! `change submit|list|show|approve|reject|cancel|refresh|policy`.
+//! `change submit|list|show|approve|reject|cancel|refresh|comment|policy`.
 
 use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
@@ -48,6 +48,15 @@ pub enum ChangeCommand {
     Cancel(ReviewArgs),
     /// Review your pending change again, after its flag has changed.
     Refresh(ReviewArgs),
+    /// Comment on a change. That approves nothing.
+    Comment {
+        /// The change's id.
+        id: String,
+        /// At most 2,000 bytes.
+        text: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
     /// Show or set whether the environment requires approval.
     Policy {
         /// Whether changes to what users get need a second person. A trip never does.
@@ -73,6 +82,9 @@ pub struct SubmitArgs {
     /// Wait for approval although the environment does not require it.
     #[arg(long)]
     request_approval: bool,
+    /// The person whom you ask to review it, by their token's name or email address. Implies --request-approval.
+    #[arg(long, value_name = "PERSON")]
+    reviewer: Option<String>,
     /// The change's id [default: generated].
     #[arg(long)]
     id: Option<String>,
@@ -136,6 +148,10 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
         ChangeCommand::Reject(args) => review!(args, reject_change),
         ChangeCommand::Cancel(args) => review!(args, cancel_change),
         ChangeCommand::Refresh(args) => review!(args, refresh_change),
+        ChangeCommand::Comment { id, text, write } => {
+            let args = ReviewArgs { id, comment: text, etag: None, write };
+            review!(args, comment_on_change)
+        }
         ChangeCommand::List { pending, flag, limit } => {
             let state = if pending { State::Pending } else { State::Unspecified }.into();
             let (parent, flag) = (session.parent(), flag.unwrap_or_default());
@@ -187,7 +203,8 @@ async fn submit(session: &Session, args: &SubmitArgs) -> Result<ChangeRequest, F
         reason: args.reason.clone(),
         operations,
         apply_time: args.at,
-        request_approval: args.request_approval,
+        request_approval: args.request_approval || args.reviewer.is_some(),
+        requested_reviewer: args.reviewer.clone().unwrap_or_default(),
         etag,
         ..ChangeRequest::default()
     };
@@ -321,6 +338,7 @@ pub fn describe(page: &mut Page, change: &ChangeRequest) {
         ("reason", change.reason.clone()),
         ("author", principal_text(change.author.as_ref())),
         ("applies at", change.apply_time.map(|time| words::time(Some(&time))).unwrap_or_default()),
+        ("asked to review", change.requested_reviewer.clone()),
         ("reviewer", change.reviewer.as_ref().map(|own| principal_text(Some(own))).unwrap_or_default()),
         ("comment", change.comment.clone()),
         ("etag", change.etag.clone()),
@@ -328,6 +346,10 @@ pub fn describe(page: &mut Page, change: &ChangeRequest) {
     page.blank();
     review.diff.lines().for_each(|line| page.line(Tone::Plain, line));
     describe_effect(page, &review);
+    for own in &change.comments {
+        let (author, time) = (principal_text(own.author.as_ref()), words::time(own.time.as_ref()));
+        page.line(Tone::Plain, format!("Comment by {author}, {time}: {}", own.text.replace('\n', " ")));
+    }
     if !change.conflict.is_empty() {
         page.line(Tone::Warn, &change.conflict);
     }

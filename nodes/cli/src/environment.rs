@@ -1,4 +1,4 @@
-//! `environment get|list|set|promote`.
+//! `environment get|list|set|promote|delete`.
 
 mod promote;
 
@@ -30,6 +30,13 @@ pub enum EnvironmentCommand {
     Set(Box<SetArgs>),
     /// Copy flags from one environment to another atomically.
     Promote(promote::PromoteArgs),
+    /// Delete an environment: archive its flags, and remove its segments and settings.
+    Delete {
+        /// Environment name
+        id: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
 }
 
 /// Which bytes `fractional` and the allocation hash.
@@ -103,6 +110,21 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
         EnvironmentCommand::List => list(session).await,
         EnvironmentCommand::Set(args) => set(session, *args).await,
         EnvironmentCommand::Promote(args) => promote::promote(session, args).await,
+        EnvironmentCommand::Delete { id, write } => {
+            let (name, request_id) = (name(session, Some(&id))?, write.id()?);
+            let request = v1::DeleteEnvironmentRequest {
+                name,
+                request_id: request_id.clone(),
+                validate_only: write.dry_run,
+            };
+            let answer = session.client.write(&request_id, request, unary).await?;
+            let flags = featureops_text::format::plural(answer.archived_flags.into(), "flag");
+            let text = match write.dry_run {
+                true => format!("would delete {id}, and archive {flags}"),
+                false => format!("deleted {id}, and archived {flags}"),
+            };
+            session.show(&answer, |page| page.line(Tone::Good, text))
+        }
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod definition;
 mod definitions;
 mod document;
 pub mod everyday;
+mod filters;
 mod forced;
 mod lint;
 mod ramps;
@@ -45,11 +46,7 @@ pub enum FlagCommand {
         reach: bool,
     },
     /// List the environment's flags, with their status in each environment.
-    List {
-        /// Include archived flags.
-        #[arg(long)]
-        archived: bool,
-    },
+    List(filters::ListArgs),
     /// Create or update a flag from options or a file.
     Set(Box<definition::SetArgs>),
     /// Archive a flag. It evaluates as not found, and its history is kept.
@@ -136,7 +133,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
             session.show(&flag, |page| describe(page, &flag))?;
             usage::append(session, &key).await
         }
-        FlagCommand::List { archived } => list(session, archived).await,
+        FlagCommand::List(args) => list(session, args).await,
         FlagCommand::Usage(args) => usage::run(session, args).await,
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive { key, etag, yes, write } => {
@@ -184,12 +181,13 @@ pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlag
     .await
 }
 
-async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
-    let all = fetch_all(session, archived).await?;
+async fn list(session: &Session, args: filters::ListArgs) -> Result<(), Failure> {
+    let all = args.fetch(session).await?;
+    let has_teams = all.flags.iter().any(|flag| !flag.team.is_empty());
     let counts = usage::by_key(session).await;
     // A node of an earlier release has no statuses.
-    let statuses = crate::status::statuses(session).await.unwrap_or_default();
-    let mut environments: Vec<&String> = statuses.values().flat_map(|own| own.keys()).collect();
+    let statuses = crate::status::rows(session).await.unwrap_or_default();
+    let mut environments: Vec<&String> = statuses.values().flat_map(|own| own.statuses.keys()).collect();
     environments.sort_by_key(|id| (**id != session.settings.environment, *id));
     environments.dedup();
     session.show(&all, |page| {
@@ -200,10 +198,11 @@ async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
                 let [evaluations, last_use] = usage::cells(counts.get(key_of(&flag.name)));
                 let key = key_of(&flag.name);
                 let status = |id: &&String| {
-                    statuses
-                        .get(key)
-                        .and_then(|own| own.get(*id))
-                        .map_or_else(|| Cell::new("-"), crate::status::cell)
+                    let own = statuses.get(key).map(|own| (own.statuses.get(*id), own.served.get(*id)));
+                    match own.unwrap_or_default() {
+                        (_, Some(variant)) => Cell::new(format!("Serves {variant}")),
+                        (status, None) => status.map_or_else(|| Cell::new("-"), crate::status::cell),
+                    }
                 };
                 let rest = [
                     Cell::new(word_of(flag.r#type().as_str_name(), "VALUE_TYPE_")),
@@ -214,19 +213,29 @@ async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
                     evaluations,
                     last_use,
                 ];
-                [Cell::new(key)].into_iter().chain(environments.iter().map(status)).chain(rest).collect()
+                let team = has_teams.then(|| Cell::new(&flag.team));
+                [Cell::new(key)]
+                    .into_iter()
+                    .chain(environments.iter().map(status))
+                    .chain(rest)
+                    .chain(team)
+                    .collect()
             })
             .collect();
         let titles: Vec<String> = environments.iter().map(|id| id.to_uppercase()).collect();
         let rest = ["TYPE", "STATE", "VERSION", "CHANGED", "OWNER", "USES (30D)", "LAST USED"];
-        let headings: Vec<&str> =
-            ["FLAG"].into_iter().chain(titles.iter().map(String::as_str)).chain(rest).collect();
+        let headings: Vec<&str> = ["FLAG"]
+            .into_iter()
+            .chain(titles.iter().map(String::as_str))
+            .chain(rest)
+            .chain(has_teams.then_some("TEAM"))
+            .collect();
         let parent = session.parent();
         let empty = format!(
             "no flags in this environment ({}); create one with: featureops flag create KEY",
             key_of(&parent)
         );
-        page.table(&headings, rows, &empty);
+        page.table(&headings, rows, if args.has_filter() { "no flag matches" } else { &empty });
         usage::warn_if_incomplete(page, counts.values().next());
     })
 }
@@ -263,6 +272,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         ("default", flag.default_variant.clone().unwrap_or_else(|| "(the caller's code default)".to_owned())),
         ("safe", flag.safe_variant.clone().unwrap_or_default()),
         ("description", flag.description.clone()),
+        ("team", flag.team.clone()),
         ("owner", flag.owner.clone()),
         ("tags", flag.tags.join(", ")),
         (

@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Administration",
         &[
-            "doctor", "cluster", "relay", "token", "audit", "backup", "restore", "upgrade", "budget",
+            "doctor", "cluster", "relay", "token", "team", "audit", "backup", "restore", "upgrade", "budget",
             "clock", "unit",
         ],
     ),

@@ -58,6 +58,7 @@ mod signals;
 mod srm;
 mod stale;
 mod status;
+mod team;
 mod telemetry;
 mod token;
 mod trip;
@@ -203,6 +204,9 @@ enum Command {
     /// Limit the memory used by experiment data.
     #[command(subcommand)]
     Budget(budget::BudgetCommand),
+    /// Say who owns which flags, and who reviews their changes.
+    #[command(subcommand)]
+    Team(team::TeamCommand),
     /// Manage access tokens.
     #[command(subcommand)]
     Token(token::TokenCommand),
@@ -424,6 +428,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Autonomy(command) => autonomy::run(&session, command).await,
         Command::Freeze(command) => autonomy::run_freeze(&session, command).await,
         Command::Budget(command) => budget::run(&session, command).await,
+        Command::Team(command) => team::run(&session, command).await,
         Command::Token(command) => token::run(&session, command).await,
         Command::Audit(command) => audit::run(&session, command).await,
         Command::Cluster(command) => cluster::run(&session, command).await,

@@ -20,11 +20,18 @@ const MAX_DETAIL: usize = 60;
 pub type Statuses = BTreeMap<String, BTreeMap<String, FlagStatus>>;
 
 pub async fn statuses(session: &Session) -> Result<Statuses, Failure> {
-    let (mut all, mut page_token) = (Statuses::new(), String::new());
+    Ok(rows(session).await?.into_iter().map(|(flag, row)| (flag, row.statuses)).collect())
+}
+
+/// By flag.
+pub async fn rows(
+    session: &Session,
+) -> Result<BTreeMap<String, v1::list_flag_statuses_response::Row>, Failure> {
+    let (mut all, mut page_token) = (BTreeMap::new(), String::new());
     loop {
         let page =
             session.client.read(v1::ListFlagStatusesRequest { page_size: 1_000, page_token }, unary).await?;
-        all.extend(page.flags.into_iter().map(|row| (row.flag, row.statuses)));
+        all.extend(page.flags.into_iter().map(|row| (row.flag.clone(), row)));
         page_token = page.next_page_token;
         if page_token.is_empty() {
             return Ok(all);
@@ -52,6 +59,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Proposal => ("needs approval", "decision show"),
         item::Kind::Campaign => ("needs approval", "campaign show"),
         item::Kind::RejectedChange => ("rejected", "change show"),
+        item::Kind::FailedChange if item.name.contains("/flags/") => ("failed", "flag get"),
         item::Kind::FailedChange => ("failed", "change show"),
     };
     // An experiment's summary says what is wrong, and its detail is too long for a table.
@@ -97,11 +105,17 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
         page.heading("Inbox");
         page.table(
             &["ENVIRONMENT", "STATE", "WHAT", "SEE"],
-            inbox.items.iter().map(waiting).collect(),
+            inbox.items.iter().filter(|own| !own.of_others).map(waiting).collect(),
             "nothing waits for you",
         );
-        if let more @ 1.. = inbox.total.saturating_sub(inbox.items.len() as u64) {
+        if let more @ 1.. = (inbox.total - inbox.of_others).saturating_sub(inbox.items.len() as u64) {
             page.line(Tone::Plain, format!("and {more} more"));
+        }
+        if inbox.of_others > 0 {
+            page.line(
+                Tone::Plain,
+                format!("other teams have {}; -o json lists them", plural(inbox.of_others, "item")),
+            );
         }
     })
 }

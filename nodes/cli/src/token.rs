@@ -72,6 +72,10 @@ pub enum RoleName {
     Relay,
     /// Track, and replace loaded rows with --replace, which can remove them
     Load,
+    /// Only make backups, which hold all of the cluster's data
+    Backup,
+    /// View, and trip its teams' flags; limits edit, approve and operate to what those teams own
+    Member,
 }
 
 impl RoleName {
@@ -89,6 +93,8 @@ impl RoleName {
             Self::Browser => Role::Browser,
             Self::Relay => Role::Relay,
             Self::Load => Role::Load,
+            Self::Backup => Role::Backup,
+            Self::Member => Role::Member,
         }
     }
 }

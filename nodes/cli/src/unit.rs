@@ -12,7 +12,7 @@ use serde_json::json;
 use super::failure::Failure;
 use super::page::Tone;
 use super::render::count_text;
-use super::session::{Session, WriteArgs, print, verb};
+use super::session::{Session, WriteArgs, print, progress, verb};
 use super::settings::Output;
 use super::table_args::{TableArgs, in_file};
 
@@ -137,13 +137,20 @@ async fn erase(
     }
     let parent = if all_environments { "environments/-".to_owned() } else { session.parent() };
     let (total, mut erased, mut found) = (keys.len(), v1::EraseUnitResponse::default(), 0_u64);
+    let (batch, batch_size) =
+        (xxhash_rust::xxh3::xxh3_64(id.as_bytes()), u32::try_from(total).unwrap_or(u32::MAX));
     for (at, unit) in keys.into_iter().enumerate() {
+        if at > 0 && at % 500 == 0 {
+            progress(&format!("{} of {} units", count_text(at as u64), count_text(total as u64)));
+        }
         let request = v1::EraseUnitRequest {
             parent: parent.clone(),
             unit,
             attribute: attribute.clone(),
             request_id: if total == 1 { id.clone() } else { format!("{at}-{id}") },
             validate_only: write.dry_run,
+            batch,
+            batch_size,
         };
         let one = session.client.write(&id, request, unary).await.map_err(|mut failure| {
             if total > 1 {

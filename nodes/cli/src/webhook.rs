@@ -58,6 +58,9 @@ pub enum WebhookCommand {
         /// Only events about these flags.
         #[arg(long, value_name = "KEY", value_delimiter = ',')]
         flag: Vec<String>,
+        /// Only events about this team's flags.
+        #[arg(long)]
+        team: Option<String>,
         /// A further request header, as 'Authorization: Bearer KEY'. Repeat it for several.
         #[arg(long, value_name = "NAME: VALUE")]
         header: Vec<String>,
@@ -78,7 +81,7 @@ pub enum WebhookCommand {
 
 pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failure> {
     match command {
-        WebhookCommand::Create { target, url, slack, event, flag, header, template, console_url } => {
+        WebhookCommand::Create { target, url, slack, event, flag, team, header, template, console_url } => {
             let (id, format) = (target.write.id()?, if slack { Format::Slack } else { Format::Generic });
             let webhook = v1::Webhook {
                 name: target.name(session),
@@ -86,6 +89,7 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 format: format.into(),
                 events: event,
                 flags: flag,
+                team: team.unwrap_or_default(),
                 console_url: console_url.unwrap_or_default(),
                 headers: header.iter().map(|line| parse_header(line)).collect::<Result<_, _>>()?,
                 body_template: template.as_deref().map(read_template).transpose()?.unwrap_or_default(),

@@ -33,6 +33,8 @@ pub struct Context {
     pub back: String,
     /// Why the submitted form was rejected, for the field that it is about.
     pub problem: OnceLock<Problem>,
+    /// Set if the page is about a flag that the caller's teams keep them from changing.
+    pub is_foreign: OnceLock<()>,
 }
 
 /// The result of a form.
@@ -57,6 +59,7 @@ impl Context {
             origin: self.origin.clone(),
             back: self.url(&self.path),
             problem: OnceLock::new(),
+            is_foreign: OnceLock::new(),
             ..*self
         };
         if environment != self.environment {
@@ -105,8 +108,26 @@ impl Context {
     }
 
     pub fn may_in(&self, role: Role, environment: &str) -> bool {
-        self.caller.roles().any(|held| held == role)
-            || featureops_proto::internal::token::adds(&self.caller.environment_roles, role, environment)
+        let has = self.caller.roles().any(|held| held == role)
+            || featureops_proto::internal::token::adds(&self.caller.environment_roles, role, environment);
+        has && self.is_foreign.get().is_none()
+    }
+
+    /// Whether the caller may change flags in an environment, or ask for that because they edit them in another.
+    pub fn may_request(&self, environment: &str) -> bool {
+        let edits_in = |id: &String| self.may_in(Role::Edit, id);
+        self.may_in(Role::Edit, environment)
+            || self.has_teams() && self.caller.environment_roles.iter().any(|own| edits_in(&own.environment))
+    }
+
+    /// Whether the caller's teams let them change a flag of this team.
+    pub fn may_change(&self, team: &String) -> bool {
+        self.caller.roles().all(|held| held != Role::Member) || self.caller.teams.contains(team)
+    }
+
+    /// Whether the cluster's feature level has teams and comments.
+    pub const fn has_teams(&self) -> bool {
+        self.caller.feature_level >= 7
     }
 
     /// Whether the cluster's feature level has change requests and what came with them.

@@ -102,6 +102,7 @@ async fn route(
         requires_approval: false,
         back: Some(form.text("back")).filter(|url| is_own_page(url)).unwrap_or_default(),
         problem: OnceLock::new(),
+        is_foreign: OnceLock::new(),
         environment: form.text("env"),
         // The colon is the only character of a key that clients escape.
         path: path.trim_end_matches('/').replace("%3A", ":"),

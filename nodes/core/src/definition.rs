@@ -172,6 +172,7 @@ pub fn token(token: Token) -> Token {
         client_flags_only: token.client_flags_only,
         expire_time: token.expire_time,
         description: token.description,
+        groups: token.groups,
         ..Token::default()
     }
 }
@@ -184,11 +185,21 @@ pub fn backup(backup: BackupRecord) -> BackupRecord {
 /// What an author writes of a change request, without the user ids of a segment's list.
 #[must_use]
 pub fn change(change: ChangeRequest) -> ChangeRequest {
-    let ChangeRequest { name, reason, mut operations, apply_time, request_approval, .. } = change;
+    let ChangeRequest {
+        name, reason, mut operations, apply_time, request_approval, requested_reviewer, ..
+    } = change;
     for step in &mut operations {
         if let Some(ask_step::Request::UpdateSegmentUnits(update)) = &mut step.request {
             (update.add, update.remove) = Default::default();
         }
     }
-    ChangeRequest { name, reason, operations, apply_time, request_approval, ..ChangeRequest::default() }
+    ChangeRequest {
+        name,
+        reason,
+        operations,
+        apply_time,
+        request_approval,
+        requested_reviewer,
+        ..ChangeRequest::default()
+    }
 }

@@ -165,6 +165,7 @@ impl Core {
             owner: None,
             compiled_against,
             sent_hash: write.from.hash,
+            title: self.title_of(&write.command),
             command: Some(write.command),
         };
         crate::capture::divert(&entry)?;
@@ -179,6 +180,21 @@ impl Core {
             return Err(Failure::Unseen(request::position(position)).into());
         }
         self.replica.read(|state| read(state, &done)).ok_or_else(|| vanished(&done))
+    }
+
+    /// What a write of a flag does, for the audit log.
+    fn title_of(&self, command: &featureops_proto::log::entry::Command) -> String {
+        let featureops_proto::log::entry::Command::SetFlag(set) = command else { return String::new() };
+        let Some((after, name)) = set.flag.as_ref().and_then(|flag| {
+            Some((flag, featureops_proto::Name::parse(&flag.name, featureops_proto::Collection::Flags).ok()?))
+        }) else {
+            return String::new();
+        };
+        let before = self.replica.read(|state| {
+            (state.feature_level() >= featureops_state::teams::LEVEL)
+                .then(|| state.flag(name.environment, name.id))
+        });
+        before.map(|before| featureops_text::title::of_edit(before.as_ref(), after)).unwrap_or_default()
     }
 
     /// Waits until everything applied here is published, so that control-plane reads from the snapshot are

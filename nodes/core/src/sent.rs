@@ -154,6 +154,10 @@ meant! {
     CreateTokenRequest { ; token: definition::token }
     UpdateTokenRequest { ; token: definition::token }
     RevokeTokenRequest {}
+    SetTeamRequest { etag }
+    DeleteTeamRequest {}
+    AssignTeamRequest {}
+    DeleteEnvironmentRequest {}
     ConfirmTimeRequest {}
     ResetConnectorRequest {}
     RaiseLevelRequest {}

@@ -36,7 +36,6 @@ use crate::fronts::sync::Sync;
 use crate::host::Host;
 use crate::limits::SMALL_BYTES_MAX;
 use crate::observe::doctor;
-use crate::observe::exposition::exposition;
 use crate::services::administration::Administration;
 use crate::services::ask::Asks;
 use crate::services::backup::Backups;
@@ -67,6 +66,7 @@ use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::stale::StaleFlags;
 use crate::services::summary::Summaries;
+use crate::services::team::Teams;
 use crate::services::telemetry::Telemetries;
 use crate::services::token::Tokens;
 use crate::services::upgrade::Upgrades;
@@ -106,6 +106,7 @@ use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
 use featureops_api::rpc::summary_service_server::SummaryServiceServer;
+use featureops_api::rpc::team_service_server::TeamServiceServer;
 use featureops_api::rpc::telemetry_service_server::TelemetryServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
@@ -127,6 +128,7 @@ const SERVICES: &[&str] = &[
     <ExperimentServiceServer<Experiments> as NamedService>::NAME,
     <CampaignServiceServer<Campaigns> as NamedService>::NAME,
     <TelemetryServiceServer<Telemetries> as NamedService>::NAME,
+    <TeamServiceServer<Teams> as NamedService>::NAME,
     <WebhookServiceServer<Webhooks> as NamedService>::NAME,
     <ChangeServiceServer<Changes> as NamedService>::NAME,
     <LayerServiceServer<Layers> as NamedService>::NAME,
@@ -226,6 +228,9 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
         .add_service(ExperimentServiceServer::new(Experiments(host.clone())).max_decoding_message_size(small))
         .add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
         .add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
+        .add_service(
+            TeamServiceServer::new(Teams(host.clone())).max_decoding_message_size(host.limits.request_bytes),
+        )
         .add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
         .add_service(
             ChangeServiceServer::new(Changes(host.clone()))
@@ -290,6 +295,6 @@ async fn readyz_as_flagd(State(host): State<Arc<Host>>) -> StatusCode {
 }
 
 async fn metrics(State(host): State<Arc<Host>>) -> Response {
-    let text = exposition(&host);
+    let text = crate::observe::exposition::with_peers(&host).await;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }

@@ -14,5 +14,7 @@ pub mod rule;
 pub mod secret;
 pub mod span;
 pub mod stored;
+#[doc(hidden)]
+pub mod title;
 pub mod window;
 pub mod words;

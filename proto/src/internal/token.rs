@@ -35,7 +35,8 @@ pub fn with_roles(roles: &[(Role, Option<String>)], environments: &[String]) -> 
     let mut token = Token { environments: environments.to_vec(), ..Token::default() };
     if local().next().is_some() {
         let views = |role: &Role| {
-            matches!(role, Role::View | Role::Admin | Role::Agent) || LOCAL_ROLES.contains(role)
+            matches!(role, Role::View | Role::Admin | Role::Agent | Role::Member)
+                || LOCAL_ROLES.contains(role)
         };
         let is_outside = local().any(|(_, place)| !environments.is_empty() && !environments.contains(&place));
         if !plain.is_empty() && (!plain.iter().any(views) || is_outside && plain != [Role::View]) {

@@ -134,6 +134,7 @@ impl Eraser {
             unit: unit_name(unit),
             request_id: format!("eraser-{}", self.request),
             validate_only: false,
+            ..Default::default()
         };
         let act =
             |channel, request| async move { LedgerServiceClient::new(channel).erase_unit(request).await };

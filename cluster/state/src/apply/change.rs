@@ -9,6 +9,8 @@
 //!
 //! A change that cannot be applied is refused as a whole, and a pending one stays pending.
 
+use std::collections::BTreeSet;
+
 use featureops_proto::internal::flag::keep_labels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::review_change::Verdict;
@@ -18,13 +20,14 @@ use featureops_proto::log::{
 };
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{ChangeRequest, Principal, Schedule, principal, schedule};
+use featureops_proto::v1::{ChangeComments, ChangeRequest, Principal, Schedule, Team, principal, schedule};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp, unix_ms};
 use prost::Message as _;
 
 use super::{Context, Outcome, described, refuse};
 use crate::State;
-use crate::changes::{STRICT_LEVEL, part};
+use crate::changes::{KEPT, STRICT_LEVEL, part};
+use crate::concerns::changed_flags;
 use crate::effect::Effect;
 use crate::flags::check_etag;
 use crate::state::key;
@@ -114,6 +117,7 @@ impl State {
         let given = record.request.take().unwrap_or_default();
         let (environment, id) = parse_record_name::<ChangeRecord>(&given.name)?;
         check_text(&given.reason, "change.reason")?;
+        check_text(&given.requested_reviewer, "change.requested_reviewer")?;
         let earlier = self.replaced_change(ctx, (environment, id), &c.etag)?;
         let is_timed = record.steps.iter().any(|step| step.schedule.is_some());
         let most = if is_timed || self.feature_level() < crate::changes::STRICT_LEVEL {
@@ -159,7 +163,7 @@ impl State {
         self.atomically(effects, |state, effects| {
             let (mut record, mut request) = (record.clone(), request.clone());
             state.cancel_schedules(ctx, earlier.as_ref(), effects)?;
-            state.make_room_for_change(ctx)?;
+            state.make_room_for_change(ctx, environment)?;
             let touched = if needs_approval {
                 Vec::new()
             } else {
@@ -250,6 +254,9 @@ impl State {
             return refuse(ErrorCode::NotFound, "name", &c.name, "no such change");
         };
         check_text(&c.comment, "comment")?;
+        if c.verdict() == Verdict::Comment {
+            return self.comment_on_change(ctx, (environment, id), c);
+        }
         check_etag(&c.etag, &stored.etag)?;
         let mut request = self.open_change(&stored)?;
         let is_own = request.author.as_ref().is_some_and(|author| is_same(author, &ctx.principal));
@@ -278,6 +285,9 @@ impl State {
         if let Some(problem) = problem {
             return refuse(ErrorCode::NotPermitted, "", "", problem);
         }
+        if !is_own {
+            self.check_reviewer(ctx, environment, &stored.value, c.verdict())?;
+        }
         (request.reviewer, request.review_time) = (Some(ctx.principal.clone()), Some(timestamp(ctx.now_ms)));
         request.comment.clone_from(&c.comment);
         self.atomically(effects, |state, effects| {
@@ -293,6 +303,33 @@ impl State {
                 });
             }
             state.store_change(ctx, record, request, touched)
+        })
+    }
+
+    /// Refuses a verdict that the teams of a change's flags do not allow this person.
+    fn check_reviewer(
+        &self,
+        ctx: &Context,
+        environment: &str,
+        record: &ChangeRecord,
+        verdict: Verdict,
+    ) -> Result<(), Refusal> {
+        if self.stored_count::<Team>() == 0 && !self.is_limited(&ctx.principal) {
+            return Ok(());
+        }
+        let mut flags = BTreeSet::from_iter(record.request.iter().flat_map(|own| own.flags.clone()));
+        for step in &record.steps {
+            let Some(command) = decode(step, environment)?.command else { continue };
+            self.check_teams(ctx, &command)?;
+            flags.extend(self.concerns_with_imports(ctx, &command).flags);
+        }
+        let lacking = flags
+            .iter()
+            .filter(|_| verdict == Verdict::Approve)
+            .find_map(|flag| Some((flag, self.lacking_reviewer(&ctx.principal, flag)?)));
+        lacking.map_or(Ok(()), |(flag, team)| {
+            let message = format!("only a reviewer of the team {team} can approve a change to {flag}");
+            refuse(ErrorCode::NotPermitted, "", "", message)
         })
     }
 
@@ -337,7 +374,11 @@ impl State {
         let time = request.apply_time.filter(|time| unix_ms(time) > ctx.now_ms);
         let mut commands = Vec::new();
         for (at, step) in record.steps.iter().enumerate() {
-            if !step.roles().any(|role| self.may(&author.principal, role, &key(environment, &step.flag))) {
+            let flag = key(environment, &step.flag);
+            let may_request = |role| {
+                role == Role::Edit && request.needs_approval && self.may_request(&author.principal, &flag)
+            };
+            if !step.roles().any(|role| self.may(&author.principal, role, &flag) || may_request(role)) {
                 let message = format!("{} no longer has the right to make this change", author.principal.id);
                 return refuse(ErrorCode::NotPermitted, "", "", message);
             }
@@ -353,7 +394,7 @@ impl State {
                 if let Some(command) = entry.command.as_mut().filter(|_| is_pinned) {
                     self.over_new_labels(environment, step, command);
                 }
-                commands.extend(entry.command);
+                commands.extend(entry.command.map(|command| (command, entry.title)));
                 continue;
             };
             let id = format!("change-{}-{at}{}", ctx.position, if end.is_some() { "-end" } else { "" });
@@ -361,26 +402,29 @@ impl State {
             record.schedules.push(name.clone());
             let schedule =
                 Some(Schedule { name, time: Some(time), ..step.schedule.clone().unwrap_or_default() });
-            commands.push(C::CreateSchedule(CreateSchedule { schedule }));
+            commands.push((C::CreateSchedule(CreateSchedule { schedule }), String::new()));
         }
         let approver =
             request.reviewer.as_ref().map(|by| format!(", approved by {}", by.id)).unwrap_or_default();
         let mut touched = Vec::new();
-        for command in &commands {
+        for (command, title) in &commands {
+            let (mut about, first_effect) = (self.about(command, title.clone()), effects.len());
             let outcome = self.execute(&author, command, effects)?;
+            about.flags.extend(changed_flags(effects.get(first_effect..).unwrap_or_default()));
             let (action, resource) = described(command);
             let (named, detail) =
                 (self.record_action(command), format!("change {id}{approver}: {}", outcome.detail));
-            self.record(
+            self.record_about(
                 &author,
-                named.as_deref().unwrap_or(action),
-                resource,
+                (named.as_deref().unwrap_or(action), resource),
+                about,
                 detail,
                 String::new(),
                 effects,
             );
             touched.extend(outcome.touched);
         }
+        record.schedules.iter().for_each(|name| self.note_approver(name, request.reviewer.as_ref()));
         request.set_state(if time.is_some() { Phase::Scheduled } else { Phase::Applied });
         Ok(touched)
     }
@@ -412,16 +456,45 @@ impl State {
             .filter(move |change| change.state() == phase)
     }
 
-    /// Drops the oldest finished change.
-    fn make_room_for_change(&mut self, ctx: &Context) -> Result<(), Refusal> {
-        if self.stored_count::<ChangeRecord>() < ChangeRecord::MAX_RECORDS {
+    /// Drops the oldest finished change. From feature level 7 that is one of the same kind of environment, and among those
+    /// that require approval, of the one that has the most.
+    fn make_room_for_change(&mut self, ctx: &Context, environment: &str) -> Result<(), Refusal> {
+        if self.stored_count::<ChangeRecord>() < KEPT {
             return Ok(());
         }
-        let Some(oldest) = self.all_stored::<ChangeRecord>().find(|stored| self.open_change(stored).is_err())
-        else {
+        let (has_pools, is_protected) =
+            (self.feature_level() >= crate::teams::LEVEL, self.requires_approval(environment));
+        let mut counts = self.store.counts_by_environment(ChangeRecord::COLLECTION);
+        counts.retain(|own, _| !has_pools || self.requires_approval(own) == is_protected);
+        let is_full = counts.values().sum::<usize>() >= KEPT;
+        if !is_full && self.stored_count::<ChangeRecord>() < ChangeRecord::MAX_RECORDS {
             return Ok(());
+        }
+        let most = counts.values().copied().max().filter(|_| has_pools && is_protected);
+        let is_candidate = |own: &str| match is_full {
+            true => counts.get(own).is_some_and(|count| most.is_none_or(|most| *count == most)),
+            // An environment's policy has changed, so the other kind has too many.
+            false => !counts.contains_key(own),
         };
-        let name = record_name::<ChangeRecord>(&oldest.environment, &oldest.id);
+        let table = self.store.tables.get(ChangeRecord::COLLECTION).into_iter();
+        let candidates =
+            table.flat_map(|table| table.oldest_first()).filter(|own| is_candidate(&own.environment));
+        let oldest = candidates
+            .filter_map(|own| self.stored::<ChangeRecord>(&own.environment, &own.id))
+            .find(|stored| self.open_change(stored).is_err());
+        let Some(Stored { environment, id, .. }) = oldest else {
+            return refuse(
+                ErrorCode::LimitReached,
+                "",
+                "",
+                format!("the limit of {KEPT} changes is reached"),
+            );
+        };
+        if self.stored::<ChangeComments>(&environment, &id).is_some() {
+            let name = record_name::<ChangeComments>(&environment, &id);
+            self.delete_record(ctx, &DeleteRecord { name, etag: String::new() })?;
+        }
+        let name = record_name::<ChangeRecord>(&environment, &id);
         self.delete_record(ctx, &DeleteRecord { name, etag: String::new() }).map(drop)
     }
 
@@ -454,6 +527,7 @@ pub(super) fn action(c: &ReviewChange) -> &'static str {
     match c.verdict() {
         Verdict::Approve => "change.approve",
         Verdict::Reject => "change.reject",
+        Verdict::Comment => "change.comment",
         Verdict::Cancel | Verdict::Unspecified => "change.cancel",
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_proto::log::{
-    Done, EnvironmentRecord, FlagRecord, ImportFlags, Imported, Refusal, Reply, SetEnvironment, reply,
+    Done, EnvironmentRecord, ImportFlags, Imported, Refusal, Reply, SetEnvironment, reply,
 };
 use featureops_proto::v1::{Environment, Flag};
 use featureops_proto::{Collection, ErrorCode, environment_of};
@@ -76,8 +76,7 @@ impl State {
         let mut touched = BTreeSet::new();
         for (key, mut definition) in plan.changed {
             if !self.flags.contains_key(&key) {
-                let (environment, flag) = key.clone();
-                let record = FlagRecord { environment, flag, create_ms: ctx.now_ms, ..FlagRecord::default() };
+                let record = self.new_flag_record(ctx, key.clone());
                 self.flags.insert(key.clone(), Arc::new(record));
             }
             if let Some(origin) = definition.origin.take()
@@ -263,6 +262,7 @@ impl State {
             definition: Some(definition),
             version,
             update_ms: ctx.now_ms,
+            deleted: false,
         };
         self.environments.insert(id.to_owned(), Arc::new(record));
         effects.push(Effect::EnvironmentChanged { environment: id.to_owned() });
@@ -281,9 +281,8 @@ impl State {
             refuse(ErrorCode::InvalidArgument, &format!("environment.{field}"), value, message)
         };
         let present = self.environments.get(id).and_then(|record| record.definition.as_ref());
-        if present.is_none()
-            && !self.environments.contains_key(id)
-            && self.environments.len() >= MAX_ENVIRONMENTS
+        if self.environments.get(id).is_none_or(|own| own.deleted)
+            && self.set_environments() >= MAX_ENVIRONMENTS
         {
             let message = format!("{MAX_ENVIRONMENTS} environments are kept");
             return refuse(ErrorCode::LimitReached, "environment", id, message);
@@ -343,7 +342,7 @@ fn named(id: &str) -> Environment {
     Environment { name: format!("environments/{id}"), ..Environment::default() }
 }
 
-fn environment_id<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
+pub(super) fn environment_id<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
     environment_of(name).map_err(|error| {
         Refusal::new(ErrorCode::InvalidArgument, field, name.chars().take(80).collect::<String>(), error)
     })

@@ -56,8 +56,7 @@ impl State {
             None => {
                 self.check_serves_held(ctx, &key, &definition)?;
                 self.check_named(&key, &definition)?;
-                let (environment, flag) = key.clone();
-                let record = FlagRecord { environment, flag, create_ms: ctx.now_ms, ..FlagRecord::default() };
+                let record = self.new_flag_record(ctx, key.clone());
                 self.flags.insert(key.clone(), Arc::new(record));
             }
         }

@@ -3,14 +3,17 @@
 
 mod added_metrics;
 mod audience;
+mod audited;
 pub(crate) mod budgets;
 mod campaign;
 mod campaign_round;
 mod change;
 mod clock;
+mod comment;
 mod course;
 mod decision;
 mod decision_review;
+mod deletion;
 mod draft;
 mod enrollment;
 mod environment;
@@ -44,17 +47,19 @@ mod schedule;
 mod segment;
 mod skip;
 mod stream;
+mod team;
 mod tick;
 mod token;
 mod trip;
 mod unit;
 
 use featureops_proto::log::{Done, OwnerStamp, Refusal, Reply, entry, reply};
-use featureops_proto::v1::{AuditRecord, Principal, principal};
-use featureops_proto::{Collection, ErrorCode, Name, timestamp};
+use featureops_proto::v1::{Principal, principal};
+use featureops_proto::{Collection, ErrorCode, Name};
 
 pub(crate) use identity::checked_key;
 
+use self::audited::About;
 use crate::command::{Command, MAX_REQUEST_ID_BYTES};
 use crate::effect::Effect;
 use crate::invariant::{Invariant, Violation};
@@ -191,7 +196,7 @@ impl State {
                     return Ok(answered);
                 }
                 let earlier = std::mem::replace(&mut self.position, position);
-                match self.control(&command, content_hash, effects) {
+                match self.control(&command, content_hash, audited::title_of(entry), effects) {
                     Ok(reply) => reply,
                     Err(violation) => {
                         self.restore_before();
@@ -246,6 +251,7 @@ impl State {
         &mut self,
         command: &Command,
         content_hash: u64,
+        title: String,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Violation> {
         let ctx = Context {
@@ -271,6 +277,10 @@ impl State {
         {
             return Ok(refused(refusal));
         }
+        let is_audited = !self.is_unaudited(command);
+        let (about, first_effect) = (is_audited.then(|| self.about(&command.kind, title)), effects.len());
+        let is_announced =
+            matches!(&command.kind, entry::Command::EraseUnit(erase) if self.is_announced(erase));
         let result = self.dispatch(&ctx, &command.kind, effects);
         let (reply, detail, code) = match result {
             Ok(outcome) => {
@@ -286,9 +296,19 @@ impl State {
             }
         };
         let is_mismatch = code == ErrorCode::EtagMismatch.as_str();
-        if !self.is_unaudited(command) {
+        if let Some(mut about) = about.filter(|_| !(is_announced && code.is_empty())) {
+            about
+                .flags
+                .extend(crate::concerns::changed_flags(effects.get(first_effect..).unwrap_or_default()));
             let named = self.record_action(&command.kind);
-            self.record(&ctx, named.as_deref().unwrap_or(action), resource, detail, code, effects);
+            self.record_about(
+                &ctx,
+                (named.as_deref().unwrap_or(action), resource),
+                about,
+                detail,
+                code,
+                effects,
+            );
         }
         // Whoever read again comes with another etag under the same id: this is no answer to keep, either.
         if !is_mismatch {
@@ -319,7 +339,25 @@ impl State {
         self.execute(ctx, kind, effects)
     }
 
+    /// What a command's audit record will say of flags. A change request is known by its summary.
+    fn about(&self, command: &entry::Command, title: String) -> About {
+        if self.feature_level() < crate::teams::LEVEL {
+            return About::default();
+        }
+        About { flags: self.concerns(command).flags, title: self.summary_of(command).unwrap_or(title) }
+    }
+
     fn execute(
+        &mut self,
+        ctx: &Context,
+        kind: &entry::Command,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        self.check_teams(ctx, kind)?;
+        self.execute_unchecked(ctx, kind, effects)
+    }
+
+    pub(crate) fn execute_unchecked(
         &mut self,
         ctx: &Context,
         kind: &entry::Command,
@@ -386,6 +424,9 @@ impl State {
             C::CreateToken(c) => self.create_token(ctx, c, effects),
             C::RevokeToken(c) => self.revoke_token(ctx, c, false, effects),
             C::RevokeLastToken(c) => self.revoke_token(ctx, c, true, effects),
+            C::AssignTeam(c) => self.assign_team(ctx, c),
+            C::DeleteEnvironment(c) => self.delete_environment(ctx, c, effects),
+            C::NoteRefusal(c) => self.note_refusal(ctx, c, effects),
             C::NoteMembers(c) => self.note_members(ctx, c),
             C::RaiseLevel(c) => self.raise_level(ctx, c),
             C::NoteBackup(c) => self.note_backup(ctx, c),
@@ -393,29 +434,6 @@ impl State {
             // These never come here: `apply` took them out.
             C::Tick(_) | C::Ingest(_) | C::IngestStream(_) => Ok(Outcome::default()),
         }
-    }
-
-    /// Appends to the audit chain.
-    pub(crate) fn record(
-        &mut self,
-        ctx: &Context,
-        action: &str,
-        resource: String,
-        detail: String,
-        refused: String,
-        effects: &mut Vec<Effect>,
-    ) {
-        let number = self.audit.append(AuditRecord {
-            position: ctx.position,
-            time: Some(timestamp(ctx.now_ms)),
-            principal: Some(ctx.principal.clone()),
-            action: action.to_owned(),
-            resource,
-            detail: detail.chars().take(1_000).collect(),
-            refused,
-            ..AuditRecord::default()
-        });
-        effects.push(Effect::AuditAppended { number });
     }
 }
 
@@ -548,6 +566,9 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::CreateToken(c) => ("token.create", token::resource_of(c)),
         C::RevokeToken(c) => ("token.revoke", c.name.clone()),
         C::RevokeLastToken(c) => ("token.disable_authentication", c.name.clone()),
+        C::AssignTeam(c) => ("team.assign", team::resource_of(c)),
+        C::DeleteEnvironment(c) => ("environment.delete", c.name.clone()),
+        C::NoteRefusal(_) => ("request.refuse", String::new()),
         C::NoteMembers(_) => ("cluster.members", String::new()),
         C::RaiseLevel(c) => ("cluster.raise_level", c.feature_level.to_string()),
         C::NoteBackup(_) => ("cluster.note_backup", String::new()),

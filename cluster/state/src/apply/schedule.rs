@@ -20,6 +20,7 @@ use featureops_proto::v1::{Flag, Principal, Schedule, principal};
 use featureops_proto::{Collection, ErrorCode, Name, unix_ms};
 use prost::Message as _;
 
+use super::audited::About;
 use super::flag::known_enums;
 use super::{Context, Outcome, caller_of, check_description, flag_name, refuse};
 use crate::State;
@@ -71,9 +72,29 @@ impl State {
             author: Some(ctx.principal.clone()),
             create_ms: ctx.now_ms,
             version: 1,
+            was_on: self.feature_level() >= crate::teams::LEVEL
+                && self.flag(&flag.0, &flag.1).is_some_and(|own| !own.disabled),
             ..ScheduleRecord::default()
         }));
         Ok(self.schedule_done(&id, given.name.clone(), Vec::new()))
+    }
+
+    /// Lets an approved schedule outlive its author's rights.
+    pub(super) fn note_approver(&mut self, name: &str, approver: Option<&Principal>) {
+        if let Ok((_, record)) = self.pending_schedule(name)
+            && self.feature_level() >= crate::teams::LEVEL
+        {
+            self.schedules
+                .put(Arc::new(ScheduleRecord { approver: approver.cloned(), ..record.as_ref().clone() }));
+        }
+    }
+
+    /// Whether a pending schedule is meant to give users something, which it cannot while its flag is off.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_launch(&self, name: &str) -> bool {
+        self.pending_schedule(name)
+            .is_ok_and(|(_, record)| record.was_on && !is_end(name) && crate::stages::is_launch(&record))
     }
 
     /// Validates a definition and strips its output fields.
@@ -250,7 +271,9 @@ impl State {
         match written {
             Ok(outcome) => {
                 let detail = format!("by {}: {}", c.name, outcome.detail);
-                self.record(&author, action, flag, detail, String::new(), effects);
+                let title = record.definition.as_ref().map(|own| own.description.clone()).unwrap_or_default();
+                let about = About { title, ..About::default() };
+                self.record_about(&author, (action, flag), about, detail, String::new(), effects);
                 self.end_schedule(ctx, &record, Phase::Done, String::new(), outcome.done.version);
                 Ok(self.schedule_done(&id, c.name.clone(), outcome.touched))
             }
@@ -292,7 +315,10 @@ impl State {
         let (flag, name) = (flag_of(record), flag_name(&flag_of(record)));
         if !self.rechecks() {
             self.check_verified(author)?;
-        } else if !self.may(&author.principal, Role::Edit, &flag) && !self.is_withdrawal(record) {
+        } else if !self.may(&author.principal, Role::Edit, &flag)
+            && !record.approver.iter().any(|approver| self.may(approver, Role::Approve, &flag))
+            && !self.is_withdrawal(record)
+        {
             let message = match author.principal.verified {
                 true => "the author's token was revoked or has expired, or may not edit this flag any more",
                 false => "it was scheduled before this cluster had tokens: schedule it again with one",
@@ -308,6 +334,10 @@ impl State {
                 let Some(flag) = c.flag.as_ref().filter(|flag| flag.name == name) else {
                     return refuse(ErrorCode::InvalidArgument, "flag.name", "", "is not the schedule's flag");
                 };
+                if flag.disabled && self.is_launch(&c.name) {
+                    let message = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
+                    return refuse(ErrorCode::WrongState, "", "", message);
+                }
                 let flag = Flag { imported: false, ..flag.clone() };
                 self.set_flag(author, &SetFlag { flag: Some(flag), etag: c.etag.clone() }, effects)
             }

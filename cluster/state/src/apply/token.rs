@@ -18,6 +18,9 @@ use crate::tokens::{
     expire_ms, is_whole_admin, token_name,
 };
 
+const EXPIRED_KEPT_MS: i64 = 30 * 86_400_000;
+const MAX_GROUPS: usize = 100;
+
 impl State {
     /// Once tokens exist, every command needs one. This stops commands that a node with another release or
     /// configuration let through.
@@ -51,7 +54,13 @@ impl State {
             let message = "there is such a token; revoke it, or choose another name";
             return refuse(ErrorCode::AlreadyExists, "token.name", &given.name, message);
         }
-        if self.tokens.len() >= MAX_TOKENS && !replaces {
+        // Expired tokens stay listed for a while, unless their places are needed.
+        let kept_ms = if self.tokens.len() >= MAX_TOKENS { 0 } else { EXPIRED_KEPT_MS };
+        let leaves = |own: &&Arc<TokenRecord>| {
+            self.feature_level() >= crate::teams::LEVEL && self.has_lapsed(own, kept_ms)
+        };
+        let leaving: Vec<String> = self.tokens.values().filter(leaves).map(|own| own.token.clone()).collect();
+        if self.tokens.len() - leaving.len() >= MAX_TOKENS && !replaces {
             let message =
                 format!("{MAX_TOKENS} tokens are there, the most there can be; revoke expired ones");
             return refuse(ErrorCode::LimitReached, "token", &given.name, message);
@@ -79,7 +88,11 @@ impl State {
                            could make another";
             return refuse(ErrorCode::WrongState, "token.roles", told(given), message);
         }
-        let detail = told(given);
+        let detail = match leaving.len() {
+            0 => told(given),
+            count => format!("{}; {count} expired tokens were removed", told(given)),
+        };
+        leaving.iter().for_each(|id| drop(self.tokens.remove(id)));
         self.tokens.insert(id.to_owned(), Arc::new(record));
         effects.push(Effect::TokensChanged);
         Ok(Outcome { done: done(&given.name, 1, String::new()), detail, touched: Vec::new() })
@@ -240,6 +253,22 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         let message = "only a token with the role browser can be limited to client flags";
         return bad("roles", told(given), message.to_owned());
     }
+    if has(Role::Backup)
+        && (has(Role::Agent) || !given.environments.is_empty() || !given.flag_prefix.is_empty())
+    {
+        let message =
+            "a backup holds all of the cluster's data, so this role takes no scope and is not for an agent";
+        return bad("roles", told(given), message.to_owned());
+    }
+    if given.groups.len() > MAX_GROUPS
+        || given.groups.iter().any(|own| own.len() > MAX_TOKEN_DESCRIPTION_BYTES)
+    {
+        return bad(
+            "groups",
+            given.groups.len().to_string(),
+            format!("at most {MAX_GROUPS}, of 512 bytes each"),
+        );
+    }
     if has(Role::Relay) && (roles.len() > 1 || given.environments.len() != 1 || !given.flag_prefix.is_empty())
     {
         let message = "a relay serves all flags of one environment: name that with --in, and give no other role or prefix";
@@ -273,8 +302,9 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         );
     }
     for own in &given.environment_roles {
-        let views = [Role::View, Role::Admin, Role::Agent].into_iter().chain(LOCAL_ROLES).any(has)
-            && (environments.is_empty() || environments.contains(&own.environment));
+        let views =
+            [Role::View, Role::Admin, Role::Agent, Role::Member].into_iter().chain(LOCAL_ROLES).any(has)
+                && (environments.is_empty() || environments.contains(&own.environment));
         let message = match own.role() {
             role if !LOCAL_ROLES.contains(&role) => "must be edit, approve or operate",
             _ if featureops_proto::check_id(&own.environment).is_err() => "must name an environment",
@@ -315,6 +345,7 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         single_sign_on: given.single_sign_on,
         client_flags_only: given.client_flags_only,
         environment_roles: given.environment_roles.clone(),
+        groups: given.groups.clone(),
         ..Token::default()
     })
 }

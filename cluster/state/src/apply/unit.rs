@@ -106,6 +106,12 @@ impl State {
         // The entry that asks for it has the hash, too, whoever it found.
         self.erasures.position = ctx.position;
         self.erasures.time_ms = ctx.now_ms;
+        let is_first =
+            c.batch_size > 1 && self.feature_level() >= crate::teams::LEVEL && !self.is_announced(c);
+        if is_first {
+            (self.erasures.batch, self.erasures.batch_left) = (c.batch, c.batch_size);
+        }
+        self.erasures.batch_left -= u32::from(self.is_announced(c));
         effects.extend(ids.into_iter().map(|unit| Effect::UnitErased { unit }));
         let detail = format!(
             "{} experiments, {} stays, {} sums, {} marks, {} sampled, {} waiting outcomes, {} segments",
@@ -117,8 +123,18 @@ impl State {
             erased.waiting,
             erased.segments
         );
+        let detail = if is_first {
+            format!("a list of {} units; the first had {detail}", c.batch_size)
+        } else {
+            detail
+        };
         let done = Done { name: c.parent.clone(), took_effect, erased: Some(erased), ..Done::default() };
         Ok(Outcome { done, detail, touched })
+    }
+
+    /// Whether the audit log has the list that this unit is of.
+    pub(super) fn is_announced(&self, c: &EraseUnit) -> bool {
+        c.batch_size > 1 && self.erasures.batch == c.batch && self.erasures.batch_left > 0
     }
 
     /// The unit and, from feature level 6, the ids that it had before an alias.

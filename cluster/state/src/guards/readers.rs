@@ -11,7 +11,7 @@ use crate::rollouts::{self, COURSE_LEVEL};
 use crate::store::{Resource as _, parse_record_name};
 
 /// Some guardrails, and where they are set.
-pub(super) struct Reader {
+pub(crate) struct Reader {
     /// Empty if they are for any flag.
     pub flag: String,
     /// As in `flag checkout`.
@@ -40,7 +40,7 @@ fn set_by(command: &Command) -> Option<(String, Vec<GuardRule>)> {
 impl State {
     /// Those of flags, and from feature level 7 on also of rollouts, defaults and pending requests. A request that writes the
     /// metric `name` itself is left out, because its reviewer sees what that means.
-    pub(super) fn metric_readers(&self, environment: &str, name: &str) -> Vec<Reader> {
+    pub(crate) fn metric_readers(&self, environment: &str, name: &str) -> Vec<Reader> {
         let is_live = |flag: &str| self.flag_record(environment, flag).is_some_and(|own| !own.archived);
         let guards = self.stored_in::<Guard>(environment, "").filter(|own| is_live(&own.id));
         let mut all: Vec<Reader> = guards

@@ -42,6 +42,8 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::RelayStatus>(),
     RecordKind::of::<featureops_proto::v1::ReplacedRows>(),
     RecordKind::of::<featureops_proto::log::ErasedUser>(),
+    RecordKind::of::<featureops_proto::v1::Team>(),
+    RecordKind::of::<featureops_proto::v1::ChangeComments>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

@@ -67,6 +67,8 @@ impl State {
     pub(crate) fn is_unaudited(&self, command: &Command) -> bool {
         let name = match &command.kind {
             C::PutBlobChunk(_) | C::AddAggregates(_) => return true,
+            // It writes a record of its own.
+            C::NoteRefusal(_) => return command.principal.kind() == Kind::System,
             C::PutRecord(put) => &put.name,
             C::DeleteRecord(delete) => &delete.name,
             _ => return false,

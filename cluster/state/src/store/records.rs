@@ -85,8 +85,17 @@ impl Store {
         self.tables.get(collection)?.by_key.get(id).map(AsRef::as_ref)
     }
 
-    fn count(&self, collection: &str) -> usize {
+    pub fn count(&self, collection: &str) -> usize {
         self.tables.get(collection).map_or(0, |table| table.by_key.len())
+    }
+
+    pub fn counts_by_environment(&self, collection: &str) -> BTreeMap<&str, usize> {
+        let mut counts = BTreeMap::new();
+        for (environment, _) in self.tables.get(collection).into_iter().flat_map(|table| table.by_key.keys())
+        {
+            *counts.entry(environment.as_str()).or_default() += 1;
+        }
+        counts
     }
 
     pub(super) fn expire_records(&mut self, now_ms: i64) {

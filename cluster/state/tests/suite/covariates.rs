@@ -336,6 +336,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
                     parent: "environments/-".to_owned(),
                     unit_key_id: 7,
                     unit_hash: hash(unit),
+                    ..Default::default()
                 }));
                 for stay in model.units.remove(&unit).into_iter().flat_map(|known| known.stays) {
                     if was_compacted {

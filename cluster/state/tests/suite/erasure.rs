@@ -10,7 +10,12 @@ use prost::Message as _;
 const ALL: &str = "environments/-";
 
 fn erase(parent: &str, unit_hash: u64) -> entry::Command {
-    entry::Command::EraseUnit(EraseUnit { parent: parent.to_owned(), unit_key_id: 7, unit_hash })
+    entry::Command::EraseUnit(EraseUnit {
+        parent: parent.to_owned(),
+        unit_key_id: 7,
+        unit_hash,
+        ..Default::default()
+    })
 }
 
 fn erased(d: &mut Driver, parent: &str, unit: u64) -> UnitErased {
@@ -228,7 +233,7 @@ fn only_a_person_erases_and_the_audit_does_not_tell_whom() {
         let other = Principal { kind: kind as i32, id: "bot".to_owned(), verified: true };
         assert_eq!(refusal(d.command_as(other, erase(ALL, unit))).code, "NOT_PERMITTED");
     }
-    let foreign = EraseUnit { parent: ALL.to_owned(), unit_key_id: 8, unit_hash: unit };
+    let foreign = EraseUnit { parent: ALL.to_owned(), unit_key_id: 8, unit_hash: unit, ..Default::default() };
     assert_eq!(d.refused(entry::Command::EraseUnit(foreign)), "WRONG_UNIT_KEY");
     for parent in ["", "environments/", "production"] {
         assert_eq!(d.refused(erase(parent, unit)), "INVALID_ARGUMENT", "{parent}");

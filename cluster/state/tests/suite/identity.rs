@@ -37,7 +37,12 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
     match draw(5, 20) {
         0 => {
             let parent = "environments/production".to_owned();
-            return Command::EraseUnit(log::EraseUnit { parent, unit_key_id: 7, unit_hash });
+            return Command::EraseUnit(log::EraseUnit {
+                parent,
+                unit_key_id: 7,
+                unit_hash,
+                ..Default::default()
+            });
         }
         1..8 => {
             let (arm, second) = (draw(6, 2) as u32, draw(7, 60) as u32 + 1);

@@ -91,8 +91,12 @@ fn sampled_units_have_their_values_and_their_own_sums_in_both_arms() {
     assert_eq!(restored.digest(), d.state.digest());
     assert_eq!(restored.sample("production", "e", 100), d.state.sample("production", "e", 100));
     // An erased unit leaves it.
-    let erase =
-        log::EraseUnit { parent: "environments/production".to_owned(), unit_key_id: 7, unit_hash: hash(4) };
+    let erase = log::EraseUnit {
+        parent: "environments/production".to_owned(),
+        unit_key_id: 7,
+        unit_hash: hash(4),
+        ..Default::default()
+    };
     assert_eq!(d.done(entry::Command::EraseUnit(erase)).erased.unwrap().sampled, 1);
     assert_eq!(d.state.sample("production", "e", 100).unwrap().status.units, 299);
 }

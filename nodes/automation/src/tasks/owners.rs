@@ -239,6 +239,7 @@ impl Proposer for LogProposer {
                 command: Some(entry::Command::SubmitDecision(log::SubmitDecision {
                     decision: Some(proposal.decision),
                 })),
+                ..Default::default()
             };
             let answered =
                 tracing::Instrument::instrument(replica.propose(entry.encode_to_vec()), span).await;

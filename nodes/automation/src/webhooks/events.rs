@@ -87,6 +87,7 @@ fn event(id: String, event_type: &str, flag: &str, resource: &str, summary: Stri
         summary,
         webhooks: Vec::new(),
         result: None,
+        ..Default::default()
     }
 }
 

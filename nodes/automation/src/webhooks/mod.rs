@@ -26,6 +26,7 @@ pub use events::{CHANGE_TYPES, DECISION_STOP, GUARDRAIL_TYPES, ROLLOUT_TYPES, ST
 
 const TASK: &str = "webhooks";
 const INTERVAL: Duration = Duration::from_secs(1);
+const MAX_TEAMS: usize = 32;
 const MAX_SUMMARY_CHARACTERS: usize = 3_000;
 
 /// Whether a filter names an event type or its group.
@@ -40,12 +41,17 @@ fn wants(id: &str, webhook: &Webhook, event: &WebhookEvent) -> bool {
     } else {
         webhook.events.iter().any(|filter| selects(filter, &event.r#type))
     };
+    let is_of_team = webhook.team.is_empty() || event.teams.contains(&webhook.team);
     event.webhooks.iter().any(|named| named == id)
-        || (has_type && (webhook.flags.is_empty() || webhook.flags.contains(&event.flag)))
+        || (has_type && is_of_team && (webhook.flags.is_empty() || webhook.flags.contains(&event.flag)))
 }
 
 /// The command that queues an event, unless no webhook wants it or its id is queued already.
 pub(crate) fn queue_command(state: &State, environment: &str, mut event: WebhookEvent) -> Option<Command> {
+    let flags = state.flags_of_resource(&event.resource).into_iter().flatten().chain([event.flag.clone()]);
+    let teams: std::collections::BTreeSet<&str> = flags.filter_map(|flag| state.team_of(&flag)).collect();
+    event.teams =
+        teams.into_iter().filter(|team| !team.is_empty()).take(MAX_TEAMS).map(str::to_owned).collect();
     let is_needed = state.stored::<WebhookEvent>(environment, &event.id).is_none()
         && state
             .stored_in::<Webhook>(environment, "")

@@ -19,9 +19,11 @@ use featureops_api::rpc::administration_service_client::AdministrationServiceCli
 use featureops_datafile::reading::{open, shown};
 use featureops_server::backup::hex;
 
-/// Longest line of an export, in bytes: a record's texts are bounded at a tenth of it.
-const LINE_BYTES_MAX: u64 = 1 << 20;
-const COLUMNS: [&str; 12] = [
+/// Longest line of an export, in bytes. A record may name every flag.
+const LINE_BYTES_MAX: u64 = 16 << 20;
+/// Earlier releases wrote only these first columns.
+const FIRST_COLUMNS: usize = 12;
+const COLUMNS: [&str; 14] = [
     "number",
     "position",
     "time",
@@ -34,6 +36,8 @@ const COLUMNS: [&str; 12] = [
     "refused",
     "previous_hash",
     "hash",
+    "title",
+    "flags",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -96,7 +100,7 @@ impl Chain {
     }
 }
 
-fn csv_row(record: &AuditRecord) -> [String; 12] {
+fn csv_row(record: &AuditRecord) -> [String; 14] {
     let principal = record.principal.clone().unwrap_or_default();
     [
         record.number.to_string(),
@@ -111,6 +115,8 @@ fn csv_row(record: &AuditRecord) -> [String; 12] {
         record.refused.clone(),
         hex(&record.previous_hash),
         hex(&record.hash),
+        record.title.clone(),
+        record.flags.join(" "),
     ]
     .map(|cell| if needs_escape(&cell) { format!("'{cell}") } else { cell })
 }
@@ -159,6 +165,8 @@ fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
         refused: field(9).to_owned(),
         previous_hash: unhex(field(10)).ok_or("previous_hash is not a valid hash")?,
         hash: unhex(field(11)).ok_or("hash is not a valid hash")?,
+        title: field(12).to_owned(),
+        flags: field(13).split_whitespace().map(str::to_owned).collect(),
     })
 }
 
@@ -314,7 +322,7 @@ fn checked(source: impl Read) -> Result<Chain, String> {
     } else {
         let mut reader = csv::ReaderBuilder::new().from_reader(source.take(u64::MAX));
         let names = reader.headers().map_err(|error| error.to_string())?;
-        if !names.iter().eq(COLUMNS) {
+        if !names.iter().eq(COLUMNS) && !names.iter().eq(COLUMNS.into_iter().take(FIRST_COLUMNS)) {
             let mut wanted = String::new();
             let _ = write!(wanted, "{}", COLUMNS.join(","));
             return Err(format!(

@@ -36,6 +36,9 @@ pub struct PromoteArgs {
     /// Also replace the segments that have other users in the target. Missing ones are always copied.
     #[arg(long)]
     replace_segments: bool,
+    /// Keep the description, owner, tags, purpose and visibility to browsers that a flag has in the target.
+    #[arg(long)]
+    keep_labels: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -48,6 +51,7 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         flags: args.flag,
         prune: args.prune,
         replace_segments: args.replace_segments,
+        keep_labels: args.keep_labels,
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };

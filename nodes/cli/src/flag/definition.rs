@@ -167,6 +167,26 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
         fetched => fetched.ok(),
     };
+    let (mut flag, mut mask) = (flag, mask);
+    if let Some(before) =
+        before.as_ref().filter(|_| args.update && mask.iter().all(|path| path != "default_variant"))
+        && let Ok(mut after) = featureops_core::definition::merge(before.clone(), flag.clone(), &mask)
+        && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
+    {
+        progress(
+            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
+        );
+        (flag.rules, flag.default_variant) = (after.rules, after.default_variant);
+        mask.retain(|path| path != "rules");
+        mask.extend(["rules", "default_variant"].map(str::to_owned));
+    }
+    let seen = session.client.read(v1::GetContextSampleRequest { parent: session.parent() }, unary);
+    let seen = if flag.rules.is_empty() { Vec::new() } else { seen.await.unwrap_or_default().seen };
+    for doubt in
+        featureops_text::internal::review::type_doubts(&before.clone().unwrap_or_default(), &flag, &seen)
+    {
+        progress(&format!("warning: {doubt}"));
+    }
     let replaces_variants = args.update && !args.fields.variant.is_empty();
     let request = v1::SetFlagRequest {
         flag: Some(flag),

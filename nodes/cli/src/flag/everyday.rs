@@ -36,6 +36,9 @@ pub struct CreateArgs {
     /// The person or team to ask about it.
     #[arg(long, default_value = "", hide_default_value = true)]
     owner: String,
+    /// The team that owns it [default: yours, if you are in one].
+    #[arg(long)]
+    team: Option<String>,
     /// Let browsers and apps see it with a token for client flags.
     #[arg(long)]
     client: bool,
@@ -57,7 +60,7 @@ pub struct OnArgs {
     #[arg(long = "for", value_name = "CONDITIONS")]
     audience: Option<String>,
     /// Only for this share of them, as 10%. A growing share loses no user [default: 100%].
-    #[arg(long, value_parser = parse_share)]
+    #[arg(long, value_parser = share)]
     share: Option<u32>,
     /// Choose the share by this attribute, so that all users of an account get the same [default: the targeting key].
     #[arg(long, value_name = "ATTRIBUTE", requires = "share")]
@@ -220,6 +223,18 @@ async fn editable(session: &Session, is_local: bool) -> Result<Vec<String>, Fail
     Ok(has_current.then_some(current).into_iter().chain(others).collect())
 }
 
+/// A number without a percent sign is in hundredths of a percent, which someone who types a small one may not expect.
+fn share(text: &str) -> Result<u32, String> {
+    let basis_points = parse_share(text)?;
+    if !text.ends_with('%') && (1..=100).contains(&basis_points) {
+        let meant = featureops_text::words::basis_points(basis_points);
+        crate::session::progress(&format!(
+            "warning: --share {text} means {meant}; for {text} percent, write --share {text}%"
+        ));
+    }
+    Ok(basis_points)
+}
+
 pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     let (flag, key, id) = (new_flag(&args)?, key_of(&args.key), args.write.id()?);
     let (mut created, mut pending, mut present) = (Vec::new(), Vec::new(), Vec::new());
@@ -256,6 +271,15 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
             Exit::Refused,
             format!("the flag {key} exists already in {}", present.join(", ")),
         ));
+    }
+    if let Some(team) = args.team.as_ref().filter(|_| !args.write.dry_run) {
+        let mut write = args.write.clone();
+        write.request.request_id = Some(format!("{id:.120}.team"));
+        let assigned =
+            crate::team::assign(session, team, (vec![key.to_owned()], String::new()), &write).await;
+        assigned.map_err(|failure| {
+            failure.note("the flag was created; give it a team with 'featureops team assign'")
+        })?;
     }
     let json = serde_json::json!({ "flag": key, "created": created, "pending": pending, "existing": present, "dryRun": args.write.dry_run });
     session.show_value(&json, |page| {

@@ -4,6 +4,7 @@ use crate::pages::prelude::*;
 
 /// By action. Those of records are made from the record's kind.
 const VERBS: &str = include_str!("audit.txt");
+const FLAGS_MAX: usize = 8;
 const DAY_SECONDS: i64 = 86_400;
 const LINKED: [&str; 8] =
     ["flags", "experiments", "decisions", "incidents", "campaigns", "segments", "metrics", "changes"];
@@ -23,13 +24,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
         principal: cx.form.text("person").replace('@', ":"),
         start_time: bound("from", 0)?,
         end_time: bound("until", DAY_SECONDS)?,
+        ..Default::default()
     };
     let page = cx.read(request).await?;
     let rows = page.records.iter().map(|record| {
         let environment =
             record.resource.strip_prefix("environments/").and_then(|rest| rest.split('/').next());
         row![
-            ui::titled(sentence(record), detail(record)),
+            ui::titled(sentence(record), html! { (detail(record)) (flags(record)) }),
             environment.unwrap_or_default(),
             cx.time(record.time),
             record.number
@@ -89,7 +91,17 @@ fn sentence(record: &v1::AuditRecord) -> Markup {
     };
     html! {
         @if !record.refused.is_empty() { (ui::badge(Tone::Bad, "Rejected")) " " }
+        @if !record.title.is_empty() { strong { (record.title) } br; }
         (text::author(record.principal.as_ref())) " " (verb(&record.action, collection)) " " (object)
+    }
+}
+
+/// The flags that the record's resource does not name.
+fn flags(record: &v1::AuditRecord) -> Markup {
+    let others: Vec<&String> = record.flags.iter().filter(|flag| *flag != key_of(&record.resource)).collect();
+    html! {
+        @for flag in others.iter().take(FLAGS_MAX) { " " (ui::chip(flag)) }
+        @if others.len() > FLAGS_MAX { " and " (others.len() - FLAGS_MAX) " more" }
     }
 }
 
@@ -101,6 +113,7 @@ fn detail(record: &v1::AuditRecord) -> Markup {
     let points = |text: &str| text.trim().parse().map_or_else(|_| text.to_owned(), text::share);
     let readable = match record.action.as_str() {
         "record.put" | "record.delete" | "blob.put" | "oversight.set" => None,
+        "change.comment" => return html! { (record.detail) },
         // The decision's name and its status.
         "decision.submit" => {
             let (name, status) = detail.split_once(' ').unwrap_or((&detail, ""));

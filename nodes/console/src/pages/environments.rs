@@ -147,7 +147,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
                 (_, Some(other)) => (ui::diff(&featureops_diff::lines(own.as_deref().unwrap_or_default(), other, None))),
             }
             div.actions {
-                @if cx.may(Role::Edit) && own != other {
+                @if cx.may_request(here) && own != other {
                     @if own.is_some() { (copy_link(key, here, id, &format!("Copy to {id}"))) }
                     @if other.is_some() { (copy_link(key, id, here, &format!("Copy from {id}"))) }
                 }
@@ -196,6 +196,7 @@ fn copying(cx: &Context) -> Result<Change> {
             to: cx.parent(),
             flags,
             replace_segments: cx.form.get("replace_segments").is_some(),
+            keep_labels: true,
             ..Default::default()
         })],
     )
@@ -209,6 +210,7 @@ async fn has_other_users(cx: &Context) -> bool {
         to: cx.parent(),
         flags,
         replace_segments: true,
+        keep_labels: true,
         ..Default::default()
     };
     let previews = [Change::new(cx, [Operation::PromoteFlags(request)]), copying(cx)];

@@ -9,6 +9,7 @@ use crate::pages::prelude::*;
 
 /// Further items are listed without their evidence, to keep the page small.
 const DETAILED_MAX: usize = 12;
+const ALL_TEAMS: i32 = 1;
 
 /// An item's environment, and the path of its page.
 pub fn place(item: &Item) -> Option<(&str, String)> {
@@ -46,12 +47,20 @@ pub fn entry(cx: &Context, item: &Item) -> Markup {
 
 /// The number beside the menu's entry.
 pub async fn count(cx: &Context) -> Result<Markup> {
-    let total = cx.read(v1::GetInboxRequest {}).await?.total;
+    let inbox = cx.read(v1::GetInboxRequest {}).await?;
+    let total = inbox.total.saturating_sub(inbox.of_others);
     Ok(html! { @if total > 0 { (text::count(total)) } })
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let inbox = cx.read(v1::GetInboxRequest {}).await?;
+    let (mut inbox, shows_all) =
+        (cx.read(v1::GetInboxRequest {}).await?, cx.form.choice("filter") == ALL_TEAMS);
+    let everyones = format!("All teams ({})", text::count(inbox.total));
+    let tabs = html! { @if !cx.caller.teams.is_empty() { (cx.filters(&[(0, "My teams"), (ALL_TEAMS, &everyones)])) } };
+    if !shows_all {
+        inbox.items.retain(|item| !item.of_others);
+        inbox.total = inbox.total.saturating_sub(inbox.of_others);
+    }
     let (detailed, brief) = inbox.items.split_at(inbox.items.len().min(DETAILED_MAX));
     let unlisted = inbox.total.saturating_sub(inbox.items.len() as u64);
     let content = html! {
@@ -62,7 +71,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if !brief.is_empty() { (card("Also waiting", html! { ul.feed { @for item in brief { (entry(cx, item)) } } })) }
         @if unlisted > 0 { p.muted { (text::plural(unlisted, "more item")) " will appear as you work through these." } }
     };
-    Ok(Page::new("Inbox", content).summary("What waits for a person, in all environments.").live())
+    Ok(Page::new("Inbox", content).summary("What waits for a person, in all environments.").tabs(tabs).live())
 }
 
 async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
@@ -94,6 +103,8 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             let evidence = html! {
                 p {
                     strong { (text::author(change.author.as_ref())) } @if !change.reason.is_empty() { ": " (change.reason) }
+                    @if !change.requested_reviewer.is_empty() { small { "Asks " (change.requested_reviewer) " to review it." } }
+                    @if !change.comments.is_empty() { small { a href=(cx.url(&cx.path)) { (text::plural(change.comments.len() as u64, "comment")) } } }
                     @if change.apply_time.is_some() { small { "It applies on " (text::moment(change.apply_time)) "." } }
                 }
                 (changes::obstacles(cx, &change).await?)

@@ -27,6 +27,7 @@ mod overview;
 mod segments;
 mod settings;
 mod stale;
+mod teams;
 mod tokens;
 mod variations;
 mod webhooks;
@@ -71,6 +72,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["segments", _] | ["new", "segments"] => segments::show(cx).boxed(),
         ["metrics", _] | ["new", "metrics"] => metrics::builder::show(cx).boxed(),
         ["settings", "people" | "tokens"] => tokens::show(cx).boxed(),
+        ["settings", "teams"] => teams::show(cx).boxed(),
         ["settings", "webhooks"] => webhooks::show(cx).boxed(),
         ["settings", "history"] => history::show(cx).boxed(),
         ["cluster"] => cluster::show(cx).boxed(),
@@ -99,7 +101,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["metrics"] => metrics::show(cx).boxed(),
         ["models"] => models::show(cx).boxed(),
         // Not `flags/new`, which is the flag with the key `new`.
-        ["new", "flags"] => ready(Ok(flags::create::show(cx))).boxed(),
+        ["new", "flags"] => flags::create::show(cx).boxed(),
         ["new", "experiments"] => experiments::create::show(cx).boxed(),
         ["new", "campaigns"] => campaigns::show_form(cx).boxed(),
         ["settings"] => settings::show(cx).boxed(),
@@ -142,6 +144,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         ["segments", _] | ["new", "segments"] => segments::act(cx).boxed(),
         ["metrics", _] | ["new", "metrics"] => metrics::builder::act(cx).boxed(),
         ["settings", "people" | "tokens"] => tokens::act(cx).boxed(),
+        ["settings", "teams"] => teams::act(cx).boxed(),
         ["settings", "webhooks"] => webhooks::act(cx).boxed(),
         ["settings", "history"] => history::act(cx).boxed(),
         ["models"] => models::act(cx).boxed(),

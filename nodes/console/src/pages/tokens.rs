@@ -4,11 +4,15 @@ use featureops_proto::internal::token as roles;
 
 use crate::pages::prelude::*;
 
-const ROLES: [(Role, &str); 9] = [
+const ROLES: [(Role, &str); 10] = [
     (Role::View, "read everything but tokens"),
     (Role::Edit, "change flags, segments, metrics and experiments"),
     (Role::Approve, "approve other people's changes and automatic decisions"),
     (Role::Operate, "use the kill switch, and set guardrails, autonomy and freezes"),
+    (
+        Role::Member,
+        "use the kill switch of their teams' flags, and the roles above only on what those teams own",
+    ),
     (Role::Admin, "do all of this, manage people and tokens, and require approvals"),
     (Role::Evaluate, "get flag values, for a server"),
     (Role::Track, "send events, for a server"),
@@ -16,7 +20,7 @@ const ROLES: [(Role, &str); 9] = [
     (Role::Agent, "read and edit as an AI agent, which can never approve"),
 ];
 /// The first of [`ROLES`].
-const PEOPLES_ROLES: usize = 5;
+const PEOPLES_ROLES: usize = 6;
 const DAY_MS: f64 = 86_400_000.0;
 
 fn is_for_people(cx: &Context) -> bool {
@@ -97,7 +101,7 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     let name = text::person(key_of(&token.name));
     let revoke = html! {
         (hidden("revoked", &token.name))
-        p { strong { (name) } " loses access at once, and what they scheduled or requested will not be applied." }
+        p { strong { (name) } " loses access at once. What they scheduled or requested will not be applied, unless it is approved already." }
         @if token.single_sign_on { p { "They can sign in again as long as the identity provider gives them a role." } }
     };
     row![

@@ -25,7 +25,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             page_token: cx.page_token(),
         })
         .await?;
-    let may_change = cx.may(Role::Operate);
+    let (may_change, teams) = (cx.may(Role::Operate), super::teams::all(cx).await?);
     let rows = page.webhooks.iter().map(|webhook| {
         let (id, delivery) = (key_of(&webhook.name), webhook.delivery.clone().unwrap_or_default());
         let label = |event: &String| EVENTS.iter().find(|(prefix, _)| prefix == event).map_or_else(|| event.clone(), |(_, label)| (*label).to_owned());
@@ -39,14 +39,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (cx.post(html! { (hidden("id", id)) (submit("ping", "Send a test", "quiet")) }))
             (cx.confirm("delete", "Delete", "quiet", html! { (hidden("id", id)) p { strong { (id) } " gets no more messages." } }))
         } } };
-        row![ui::titled(html! { strong { (id) } }, &webhook.url), ui::titled(events, webhook.flags.join(", ")), status, actions]
+        row![ui::titled(html! { strong { (id) } }, &webhook.url), ui::titled(events, html! { @if !webhook.team.is_empty() { "Team " (webhook.team) " " } (webhook.flags.join(", ")) }), status, actions]
     });
     let empty = ui::empty(
         "No notifications yet",
         "Tell a Slack channel or another service about approvals, rollbacks and incidents.",
     );
     let content = html! {
-        @if may_change { div.actions { (create_dialog(cx)) } }
+        @if may_change { div.actions { (create_dialog(cx, &teams)) } }
         (card("", table(&["Name", "Events", "Delivered", "#Actions"], rows, empty)))
         (cx.pager(&page.next_page_token))
     };
@@ -55,7 +55,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn create_dialog(cx: &Context) -> Markup {
+fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Markup {
     cx.confirm("create", "Add notification", "primary", html! {
         div.fields {
             (cx.field("key", "Name").example("releases").required())
@@ -64,6 +64,7 @@ fn create_dialog(cx: &Context) -> Markup {
         (cx.field("url", "Address").kind("url").hint("For Slack, the URL of an incoming webhook.").required())
         fieldset.choices { legend { "Events (none: everything)" } @for (prefix, label) in EVENTS { (cx.checkbox("event", prefix, label, false)) } }
         (cx.field("flags", "Only these flags").example("All"))
+        (super::teams::field(cx, teams, ("Only the flags of", "Any team"), ""))
         @if cx.caller.feature_level >= 6 { (cx.field("console_url", "Link to this console at").example("https://flags.example.com")) }
         div.stack data-when="format" data-is=(Format::Generic as i32) {
             (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())
@@ -100,6 +101,7 @@ async fn create(cx: &Context) -> Result<Outcome> {
         format: cx.form.choice("format"),
         events: cx.form.all("event").to_vec(),
         flags: cx.form.list("flags"),
+        team: cx.form.text("team"),
         console_url: cx.form.text("console_url"),
         ..Default::default()
     };

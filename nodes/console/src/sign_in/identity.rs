@@ -7,6 +7,8 @@ use crate::session::fingerprint;
 
 /// Leaves room for the prefix and a hash in a token's 128 bytes.
 const READABLE_BYTES_MAX: usize = 80;
+/// As a token allows.
+const GROUPS_MAX: usize = 100;
 
 /// Where a provider keeps what the console needs.
 #[derive(Debug, Clone, Default)]
@@ -91,6 +93,23 @@ impl Identity {
             );
         }
         text
+    }
+
+    /// Those of the user's groups that one of these teams names.
+    pub fn groups_in(&self, teams: &[featureops_proto::v1::Team]) -> Vec<String> {
+        let named = || {
+            teams
+                .iter()
+                .flat_map(|team| team.members.iter().chain(&team.reviewers))
+                .filter_map(|own| own.strip_prefix("group:"))
+        };
+        self.groups
+            .iter()
+            .flatten()
+            .filter(|group| named().any(|own| own == *group))
+            .take(GROUPS_MAX)
+            .cloned()
+            .collect()
     }
 
     pub fn display(&self) -> &str {

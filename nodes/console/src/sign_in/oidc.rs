@@ -148,8 +148,10 @@ impl Provider {
             self.revoke(cx, name).await?;
             return Err(Status::permission_denied(identity.rejection(&claims, &self.roles)));
         }
+        let teams = self.admin(cx).call(v1::ListTeamsRequest {}).await.map_err(admin_failed)?.teams;
         let token = v1::Token {
             name,
+            groups: identity.groups_in(&teams),
             expire_time: Some(timestamp(cx.token_time_ms.saturating_add(Session::SECONDS * 1_000))),
             description: "Console single sign-on".to_owned(),
             ..featureops_proto::internal::token::with_roles(&roles, &[]).map_err(Status::permission_denied)?

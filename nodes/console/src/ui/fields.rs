@@ -199,7 +199,10 @@ impl Context {
 
     /// Whether what the page shows belongs to one environment.
     fn is_in_environment(&self) -> bool {
-        !matches!(self.path.as_str(), "settings/people" | "settings/tokens" | "environments")
+        !matches!(
+            self.path.as_str(),
+            "settings/people" | "settings/teams" | "settings/tokens" | "environments"
+        )
     }
 
     /// A button that opens a dialog, whose own button submits the action.

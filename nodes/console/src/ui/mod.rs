@@ -203,7 +203,7 @@ impl Context {
 
     /// Links that set the `filter` parameter to an enum's number.
     pub fn filters(&self, filters: &[(i32, &str)]) -> Markup {
-        let kept = ["q", "owner", "tag", "sort"].map(|name| (name, self.form.raw(name)));
+        let kept = ["q", "team", "owner", "tag", "sort"].map(|name| (name, self.form.raw(name)));
         html! { nav.tabs aria-label="Filters" { @for (value, label) in filters {
             a href=(self.url_with(&self.path, &[&kept[..], &[("filter", &value.to_string())]].concat()))
                 aria-current=[(self.form.choice("filter") == *value).then_some("page")] { (label) }

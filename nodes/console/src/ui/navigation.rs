@@ -72,6 +72,7 @@ static SECTIONS: [Section; 8] = [
         further: &[
             ("connect", "Connect an app"),
             ("settings/people", "People"),
+            ("settings/teams", "Teams"),
             ("settings/tokens", "Tokens"),
             ("settings/webhooks", "Notifications"),
             ("settings/history", "Data"),

@@ -14,12 +14,12 @@ use crate::context::Context;
 pub const MISSING: &str = "–";
 
 pub const AUTONOMY: [(i32, &str); 6] = [
-    (AutonomyLevel::A0Off as i32, "A0 Off"),
-    (AutonomyLevel::A1Observe as i32, "A1 Observe"),
-    (AutonomyLevel::A2Recommend as i32, "A2 Recommend"),
-    (AutonomyLevel::A3Guarded as i32, "A3 Guarded"),
-    (AutonomyLevel::A4Bounded as i32, "A4 Bounded"),
-    (AutonomyLevel::A5Autopilot as i32, "A5 Autopilot"),
+    (AutonomyLevel::A0Off as i32, "Off"),
+    (AutonomyLevel::A1Observe as i32, "Observe"),
+    (AutonomyLevel::A2Recommend as i32, "Recommend"),
+    (AutonomyLevel::A3Guarded as i32, "Guarded"),
+    (AutonomyLevel::A4Bounded as i32, "Bounded"),
+    (AutonomyLevel::A5Autopilot as i32, "Autopilot"),
 ];
 
 pub fn autonomy(level: i32) -> &'static str {

@@ -57,13 +57,15 @@ impl Grant {
         let is_agent = roles.contains(&Role::Agent);
         if roles.contains(&Role::Admin) {
             roles.extend([Role::Evaluate, Role::Track, Role::Edit, Role::Approve, Role::Operate, Role::Load]);
+            roles.retain(|role| *role != Role::Member);
         } else if roles.contains(&Role::Load) {
             roles.push(Role::Track);
         }
         if is_agent {
             roles.push(Role::Edit);
         }
-        if roles.iter().any(|role| matches!(role, Role::Edit | Role::Approve | Role::Operate)) {
+        if roles.iter().any(|role| matches!(role, Role::Edit | Role::Approve | Role::Operate | Role::Member))
+        {
             roles.push(Role::View);
         }
         let kind = if is_agent { Kind::Agent } else { Kind::Human };
@@ -126,6 +128,13 @@ impl Grant {
     #[must_use]
     pub fn environment_roles(&self) -> &[EnvironmentRole] {
         &self.environment_roles
+    }
+
+    /// Whether it has one of these roles in some single environment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_somewhere(&self, roles: &[Role]) -> bool {
+        self.environment_roles.iter().any(|own| roles.contains(&own.role()))
     }
 
     /// Whether both allow the same.

@@ -16,6 +16,7 @@ pub mod caller;
 pub mod grant;
 pub mod rates;
 pub mod recovery;
+mod refused;
 pub mod rules;
 pub mod secret;
 
@@ -95,6 +96,7 @@ pub struct Access {
     events: Rate,
     /// Rate limits for invalid tokens, by source address.
     wrong: Mutex<Peers>,
+    refused: Mutex<refused::Window>,
     /// In a relay, the environment whose tokens it knows.
     pub(crate) relayed: std::sync::OnceLock<String>,
 }
@@ -117,6 +119,7 @@ impl Access {
             writes: Rate::per_second(limits.writes_per_second),
             events: Rate::per_second(limits.fact_requests_per_second),
             wrong: Mutex::new(Peers::default()),
+            refused: Mutex::default(),
             relayed: std::sync::OnceLock::new(),
         }
     }
@@ -240,7 +243,7 @@ impl Access {
     fn check(&self, rule: &Rule, grant: &Grant, now: Now) -> Result<(), Status> {
         // Where the request names its environment, the check of its scope looks at the role there.
         let is_named = matches!(rule.at, rules::At::Names(_));
-        if !(is_named && grant.environment_roles().iter().any(|own| rule.roles.contains(&own.role()))) {
+        if !(is_named && grant.has_somewhere(rule.roles)) {
             check_roles(rule, grant)?;
         }
         let (bucket, rate, what): (&Mutex<Bucket>, _, _) = match rule.kind() {

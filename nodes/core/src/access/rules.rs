@@ -2,7 +2,7 @@
 //! walks every service fails until somebody has decided.
 
 use featureops_proto::v1::token::Role::{
-    self, Admin, Agent, Approve, Browser, Edit, Evaluate, Load, Operate, Relay, Track, View,
+    self, Admin, Agent, Approve, Backup, Browser, Edit, Evaluate, Load, Member, Operate, Relay, Track, View,
 };
 
 use At::{Handler, Listed, Names, Nothing, Whole};
@@ -110,6 +110,7 @@ const LOAD: Rule = rule(&[Track], Names(&["parent"]), All);
 const REPLACE: Rule = rule(&[Load], Names(&["parent"]), All);
 const TELEMETRY: Rule = rule(&[Track], Handler, All);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
+const BACKUP: Rule = rule(&[Admin, Backup], Whole, All);
 const PUBLIC: Rule = Rule { roles: &[], strangers: Strangers::Always, at: Nothing, flags: Any };
 const METRICS: Rule = Rule { roles: &[View], strangers: Strangers::Loopback, at: Nothing, flags: Any };
 /// The webhook's body is read as the request of `RaiseAlarm`, and held against the scope there.
@@ -169,7 +170,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
     (
         "featureops.v1.AdministrationService",
         &[
-            ("TripFlag", rule(&[Operate, Agent], Names(&["name"]), ByName)),
+            ("TripFlag", rule(&[Operate, Agent, Member], Names(&["name"]), ByName)),
             ("GetTripReach", view(Names(&["name"]), ByName)),
             ("ResumeFlag", rule(&[Operate], Names(&["name"]), ByName)),
             ("RaiseAlarm", rule(&[Operate, Agent], Names(&["name"]), ByName)),
@@ -226,6 +227,16 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.TeamService",
+        &[
+            ("ListTeams", view(Nothing, Any)),
+            ("SetTeam", ADMIN),
+            ("DeleteTeam", ADMIN),
+            // The state machine knows who may move each flag.
+            ("AssignTeam", rule(&[Edit, Approve, Member], Whole, All)),
+        ],
+    ),
+    (
         "featureops.v1.ClusterService",
         &[
             ("GetCluster", view(Nothing, Any)),
@@ -255,7 +266,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     ("featureops.v1.ClockService", &[("GetClock", view(Nothing, Any)), ("ConfirmTime", ADMIN)]),
-    ("featureops.v1.BackupService", &[("StreamBackup", ADMIN), ("RecordBackup", ADMIN)]),
+    ("featureops.v1.BackupService", &[("StreamBackup", BACKUP), ("RecordBackup", BACKUP)]),
     ("featureops.v1.ConnectorService", &[("ListConnectors", view(Whole, All)), ("ResetConnector", ADMIN)]),
     ("featureops.v1.UpgradeService", &[("GetUpgradePlan", view(Nothing, Any)), ("RaiseLevel", ADMIN)]),
     (
@@ -275,6 +286,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("GetEnvironment", view(Names(&["name"]), Any)),
             ("ListEnvironments", view(Listed, Any)),
             ("SetEnvironment", edit(Names(&["environment.name"]), All)),
+            ("DeleteEnvironment", edit(Names(&["name"]), All)),
             ("ImportFlags", edit(Names(&["parent"]), All)),
             ("ExportFlags", view(Names(&["parent"]), All)),
             ("PromoteFlags", edit(Names(&["from", "to"]), All)),
@@ -352,6 +364,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("RejectChange", rule(&[Approve], Names(&["name"]), Flags::Left)),
             ("CancelChange", rule(&[Edit, Operate], Names(&["name"]), Flags::Left)),
             ("RefreshChange", rule(&[Edit, Operate], Names(&["name"]), Flags::Left)),
+            ("CommentOnChange", rule(&[Edit, Approve, Operate, Member], Names(&["name"]), Flags::Left)),
             ("GetChangePolicy", view(Names(&["parent"]), Any)),
             ("SetChangePolicy", rule(&[Admin], Names(&["parent"]), All)),
         ],
@@ -504,6 +517,14 @@ const PUBLIC_SERVICES: &[&str] = &[
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
 ];
+
+/// Whether a role in any one environment lets a token call a method in all that it views. Its changes then wait for approval.
+#[doc(hidden)]
+#[must_use]
+pub fn is_request(path: &str) -> bool {
+    let method = path.strip_prefix("/featureops.v1.ChangeService/");
+    matches!(method, Some("SubmitChange" | "RefreshChange" | "CancelChange" | "CommentOnChange"))
+}
 
 /// What a path takes; `None`: there is no such way in.
 #[must_use]

@@ -71,6 +71,20 @@ pub async fn restore_with(
     order: Order,
     passphrase: Option<&Passphrase>,
 ) -> Result<(Restored, usize), String> {
+    restore_as(environment, order, passphrase, false).await
+}
+
+/// Like [`restore_with`]. The cluster of a drill sends no webhook, and does not use the original one's history store.
+///
+/// # Errors
+/// Those of [`restore_with`].
+#[doc(hidden)]
+pub async fn restore_as(
+    environment: &Environment,
+    order: Order,
+    passphrase: Option<&Passphrase>,
+    is_drill: bool,
+) -> Result<(Restored, usize), String> {
     check_empty(&order.folder).map_err(|error| error.to_string())?;
     let (manifest, bytes, kept_key) = read(&order.file, passphrase)?;
     let (mut state, key) = judged(&manifest, &bytes, kept_key, order.unit_key.as_deref())?;
@@ -93,6 +107,9 @@ pub async fn restore_with(
     state.restore_as(&restoration).map_err(|refusal| refusal.message)?;
     if head.has_history {
         state.hold_history_locally();
+    }
+    if is_drill {
+        state.isolate();
     }
     state.add_restore_gap(environment.clock.unix_ms());
     state.check().map_err(|violation| format!("the restored state is inconsistent: {violation}"))?;

@@ -15,6 +15,7 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
     CancelScheduleRequest, CreateScheduleRequest, Flag, Principal, SetFlagRequest, principal,
 };
@@ -67,16 +68,21 @@ fn authorize(caller: &Caller, operation: &Operation) -> Result<change_record::St
     if name.split('/').nth(1) != Some(&caller.environment) {
         return Err(invalid(&format!("must all be in {}", caller.environment)));
     }
-    caller.may_call(method)?;
+    let flag = caller.host.replica.read(|state| flag_of(state, operation, name));
+    let roles = rules::of(&format!("/featureops.v1.{method}")).map_or(&[][..], |rule| rule.roles);
+    let id = (caller.environment.clone(), flag.clone());
+    if !(roles.contains(&Role::Edit)
+        && caller.host.replica.read(|state| state.may_request(&caller.principal, &id)))
+    {
+        caller.may_call(method)?;
+    }
     if let Operation::PromoteFlags(promote) = operation {
         check(caller.grant(), &promote.from, "")?;
     }
-    let flag = caller.host.replica.read(|state| flag_of(state, operation, name));
     match (caller.grant(), flag.as_str()) {
         (Some(grant), "") => grant.check_all_flags()?,
         (grant, flag) => check(grant, &caller.environment, flag)?,
     }
-    let roles = rules::of(&format!("/featureops.v1.{method}")).map_or(&[][..], |rule| rule.roles);
     Ok(change_record::Step {
         roles: roles.iter().map(|role| i32::from(*role)).collect(),
         flag,
@@ -209,12 +215,13 @@ fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<
     Ok(all)
 }
 
-/// Cancels the schedules that would turn a flag on again after it is turned off.
+/// Cancels the schedules that would turn a flag on again after it is turned off, and the launches that would reach nobody.
 fn overtaken(caller: &Caller, state: &State, flag: &Flag) -> impl Iterator<Item = Expanded> {
     let enables = |schedule: &Schedule| {
         let Some(schedule::Action::Change(change)) = &schedule.action else { return false };
         let unrebased = ScheduledChange { base: None, ..change.clone() };
-        flag.disabled && definition::changed(flag.clone(), &unrebased).is_ok_and(|after| !after.disabled)
+        let turns_on = || definition::changed(flag.clone(), &unrebased).is_ok_and(|after| !after.disabled);
+        flag.disabled && (state.is_launch(&schedule.name) || turns_on())
     };
     // An agent may cancel only its own. The review names the others.
     let may_cancel = |schedule: &Schedule| {
@@ -276,7 +283,7 @@ fn uses_shared_rules(set: &SetFlagRequest) -> bool {
 }
 
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
-pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeRecord, Status> {
+pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRecord, Status> {
     if !(1..=MAX_OPERATIONS).contains(&given.operations.len()) {
         return Err(refusal::invalid(
             "change.operations",
@@ -290,6 +297,9 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
     check_rights_last(&state, &caller.principal, given.apply_time.as_ref(), "change.apply_time")?;
     for Expanded { operation, end } in &expand(caller, &state, &given)? {
         let mut step = authorize(caller, operation)?;
+        // Whoever edits only elsewhere can but ask.
+        given.request_approval |=
+            operation::target(operation).is_some_and(|(method, _)| caller.may_call(method).is_err());
         if given.apply_time.is_some() && end.is_none() && record.steps.iter().any(|own| own.flag == step.flag)
         {
             return Err(refusal::invalid(

@@ -165,7 +165,7 @@ fn rollout_warnings(environment: &str, (before, state): (&State, &State), flag: 
         .collect();
     if !plan.rules.is_empty() && plan.autonomy < AutonomyLevel::A3Guarded {
         warnings.push(format!(
-            "{key}: its protection level is below A3, so its guardrails cannot roll it back by themselves."
+            "{key}: its protection level is below Guarded, so its guardrails cannot roll it back by themselves."
         ));
     }
     let is_served = before.flag(environment, key).is_some_and(|own| !own.disabled);
@@ -396,6 +396,9 @@ fn conflicts(
     for pending in state.schedules(environment, "", usize::MAX, key, false).into_iter().filter(stays) {
         let is_later = pending.time.as_ref().map(unix_ms) > change.apply_time.as_ref().map(unix_ms);
         let effect = match pending.action {
+            _ if new.disabled && state.is_launch(&pending.name) => {
+                "It fails unless the flag is on again by then"
+            }
             Some(schedule::Action::Change(_)) if is_later => {
                 "Where both change the same rule or setting, that one wins"
             }
@@ -424,10 +427,14 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
     match command {
         Command::SetFlag(set) => {
             let key = set.flag.as_ref().map_or("", |flag| key_of(&flag.name));
-            format!(
-                "{} the flag {key}",
-                if state.flag(environment, key).is_some() { "change" } else { "create" }
-            )
+            let before = state.flag(environment, key);
+            let mut title: String = set
+                .flag
+                .iter()
+                .map(|after| featureops_text::title::of_edit(before.as_ref(), after))
+                .collect();
+            title.get_mut(..1).into_iter().for_each(str::make_ascii_lowercase);
+            title
         }
         Command::ArchiveFlag(archive) => format!("archive the flag {}", key(&archive.name)),
         Command::RevertFlag(revert) => {
@@ -457,11 +464,10 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
             format!("draft the experiment {}", create.experiment.as_ref().map_or("", |own| key_of(&own.name)))
         }
         Command::StartExperiment(start) => {
-            let level = featureops_text::format::word_of(start.autonomy().as_str_name(), "");
-            let autonomy = if start.autonomy == 0 {
-                String::new()
-            } else {
-                format!(" at autonomy {}", level.replace(['_', '-'], " "))
+            let autonomy = match start.autonomy() {
+                AutonomyLevel::A5Autopilot => " on autopilot",
+                AutonomyLevel::A4Bounded => ", and let it move traffic by itself",
+                _ => "",
             };
             let metric = state.experiment(environment, key_of(&start.name)).map(|own| own.primary_metric);
             let goal = goal(environment, state, &metric.unwrap_or_default());
@@ -565,11 +571,11 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
             } else {
                 format!(", with the users of {}", segments.join(", "))
             };
-            format!(
-                "copy {} from {}{with}",
-                plural(import.flags.len() as u64, "flag"),
-                key(&import.promoted_from)
-            )
+            let flags = match import.flags.as_slice() {
+                [only] => key(&only.name),
+                all => plural(all.len() as u64, "flag"),
+            };
+            format!("copy {flags} from {}{with}", key(&import.promoted_from))
         }
         Command::SetEnvironment(set) => {
             let shared = set
@@ -600,8 +606,8 @@ fn describe_rollout(rollout: &Rollout) -> String {
     };
     let stages = featureops_text::internal::review::stages(&rollout.stages);
     format!(
-        "roll out {} of the flag {} by itself, in stages of {stages}, {guarded}",
-        rollout.variant,
+        "roll out {}{} by itself, in stages of {stages}, {guarded}",
+        if rollout.variant == "on" { String::new() } else { format!("the variant {} of ", rollout.variant) },
         key_of(&rollout.name)
     )
 }

@@ -5,6 +5,7 @@
 //! ready, because evaluation continues in all of those states.
 
 mod around;
+mod capacity;
 mod certificates;
 mod connections;
 mod connectors;
@@ -24,6 +25,7 @@ use featureops_proto::{ErrorCode, timestamp_if_set};
 use featureops_state::{LEAST_HISTORY, LedgerUsage, MAX_HISTORY, MAX_HISTORY_BYTES};
 use featureops_text::format::count_text;
 
+pub(super) use self::capacity::disk_bytes;
 use self::log::{OUTSIDE, is_outside};
 use crate::fronts::in_process;
 use crate::host::Host;
@@ -95,6 +97,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.push(history_finding(shortened));
     findings.extend(guardrails::findings(host));
     findings.extend(event_history::finding(host));
+    findings.extend(capacity::findings(host));
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
     findings.push(connections::finding(host));

@@ -6,7 +6,7 @@ use crate::guard::health;
 use featureops_actors::supervisor::Standing;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_coverage::Problem;
-use featureops_proto::v1::{Connector, Decision, decision};
+use featureops_proto::v1::{Connector, Decision, NodeHealth, decision};
 use featureops_serving::relay::Relay;
 use featureops_state::State;
 use featureops_state::telemetry::DROPS;
@@ -22,10 +22,23 @@ use crate::observe::doctor;
 /// Newest decisions that are counted.
 const DECISIONS_COUNTED_MAX: usize = 10_000;
 
+const SURVEY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// The node in Prometheus text. Labels come from fixed lists only.
 #[must_use]
 pub fn exposition(host: &Host) -> String {
+    with_checks(host, &doctor::examine(host))
+}
+
+/// The same with the checks that ask the other members. A scrape does not wait long for those.
+pub(crate) async fn with_peers(host: &Host) -> String {
+    let surveyed = tokio::time::timeout(SURVEY_TIMEOUT, doctor::look_around(host)).await;
+    surveyed.map_or_else(|_| exposition(host), |checked| with_checks(host, &checked))
+}
+
+fn with_checks(host: &Host, checked: &NodeHealth) -> String {
     let mut metrics = Metrics::new();
+    metrics.checks(host, checked);
     let (observation, health) = (&host.observation, host.replica.health());
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     metrics.counters("evaluations", "evaluations by reason", "reason", observation.evaluations());
@@ -232,6 +245,35 @@ impl Metrics {
         let usage = state.store_usage();
         self.gauge("store_bytes", "estimated memory of records, telemetry and decisions", usage.total());
         self.gauge("store_budget_bytes", "memory budget of records, telemetry and decisions", usage.budget);
+    }
+
+    fn checks(&mut self, host: &Host, checked: &NodeHealth) {
+        let failing = Family::<[(&str, String); 1], Gauge>::default();
+        for check in &checked.checks {
+            let gauge = failing.get_or_create(&[("check", check.name.replace(['"', '\\', '\n'], ""))]);
+            gauge.set(gauge.get().max((!check.ok).into()));
+        }
+        self.0.register("check_failing", "1 while a check of 'featureops doctor' fails", failing);
+        if let Some((free, _)) = doctor::disk_bytes(host) {
+            self.gauge("disk_free_bytes", "free space for the data folder", free);
+        }
+        let ends_ms = [
+            ("clients", host.tls.as_ref().and_then(|tls| tls.expires_ms())),
+            ("peers", host.peer_tls.as_ref().and_then(|tls| tls.expires_ms())),
+        ];
+        let ends = ends_ms.into_iter().filter_map(|(of, ms)| Some((of, u64::try_from(ms? / 1_000).ok()?)));
+        self.gauges(
+            "certificate_expiry_timestamp_seconds",
+            "when this node's certificates expire",
+            "for",
+            ends,
+        );
+        let backup = host.replica.read(|state| state.last_backup().and_then(|own| own.record_time));
+        self.gauge(
+            "backup_timestamp_seconds",
+            "when the last backup was made, or 0",
+            backup.map_or(0, |time| time.seconds),
+        );
     }
 
     fn history(&mut self, host: &Host) {

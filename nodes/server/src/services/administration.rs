@@ -281,12 +281,15 @@ fn matching_audit(
     let [resource, principal] = [&request.resource, &request.principal].map(|text| text.to_lowercase());
     let [start_ms, end_ms] =
         [&request.start_time, &request.end_time].map(|time| time.as_ref().map(featureops_proto::unix_ms));
+    let of_flag = format!("/flags/{}", request.flag);
     let time_ms = |record: &AuditRecord| record.time.as_ref().map(featureops_proto::unix_ms);
     let next = |batch: &Vec<AuditRecord>| Some(state.audit(batch.last()?.number, BATCH));
     let records = std::iter::successors(Some(state.audit(before, BATCH)), next).flatten();
     let matching = records.take_while(|record| time_ms(record) >= start_ms).filter(|record| {
         (end_ms.is_none() || time_ms(record) < end_ms)
-            && record.resource.to_lowercase().contains(&resource)
+            && record.flags.iter().chain([&record.resource]).any(|own| own.to_lowercase().contains(&resource))
+            // Records from before feature level 7 have the key only in their resource.
+            && (request.flag.is_empty() || record.flags.contains(&request.flag) || record.resource.ends_with(&of_flag))
             && record.principal.as_ref().map_or("", |own| &own.id).to_lowercase().contains(&principal)
     });
     let (records, next_page_token) = page.cut(matching, |record| record.number.to_string());

@@ -24,6 +24,8 @@ use crate::services::required;
 use crate::services::sent::{Sent, sent};
 use crate::{changes, refusal};
 
+const SUBMIT_PATH: &str = "/featureops.v1.ChangeService/SubmitChange";
+
 /// The service.
 pub struct Changes(pub Arc<Host>);
 
@@ -36,7 +38,15 @@ fn parse(name: &str) -> Result<(&str, &str), Status> {
 
 fn named(state: &State, done: &Done) -> Option<ChangeRequest> {
     let (environment, id) = parse(&done.name).ok()?;
-    Some(state.change_view(state.stored(environment, id)?))
+    Some(with_comments(state, state.stored(environment, id)?))
+}
+
+fn with_comments(state: &State, stored: Stored<ChangeRecord>) -> ChangeRequest {
+    let comments = state.stored::<v1::ChangeComments>(&stored.environment, &stored.id);
+    ChangeRequest {
+        comments: comments.map(|own| own.value.comments).unwrap_or_default(),
+        ..state.change_view(stored)
+    }
 }
 
 /// A token for some flags sees only the changes that are about those alone.
@@ -134,7 +144,11 @@ impl ChangeService for Changes {
                     "is in the past; choose a later time, or none",
                 ));
             }
-            changes::prepare(&caller, change).await?
+            let name = change.name.clone();
+            changes::prepare(&caller, change).await.inspect_err(|status| {
+                let grant = caller.grant().filter(|_| !request.validate_only);
+                grant.into_iter().for_each(|grant| self.0.note_refusal(grant, SUBMIT_PATH, &name, status));
+            })?
         };
         let command = Command::SubmitChange(log::SubmitChange { record: Some(record), etag: request.etag });
         self.write(&from, (&request.request_id, request.validate_only), command).await
@@ -178,7 +192,7 @@ impl ChangeService for Changes {
         let stored = self.stored(granted(request.extensions()), &request.get_ref().name)?;
         offload(&self.0, move |host| {
             let mut state = host.replica.copy();
-            let mut change = state.change_view(stored.clone());
+            let mut change = with_comments(&state, stored.clone());
             if change.state() == change_request::State::Pending
                 && let Some(refused) = state.change_conflict(stored.value)
             {
@@ -237,6 +251,13 @@ impl ChangeService for Changes {
         request: Request<v1::ReviewChangeRequest>,
     ) -> Result<Response<ChangeRequest>, Status> {
         self.review(request, Verdict::Cancel).await
+    }
+
+    async fn comment_on_change(
+        &self,
+        request: Request<v1::ReviewChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        self.review(request, Verdict::Comment).await
     }
 
     async fn get_change_policy(

@@ -15,9 +15,10 @@ use featureops_proto::v1::Purpose;
 
 use super::import_merge::{self, Merge};
 use featureops_proto::v1::{
-    Environment, ExportFlagsRequest, ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest,
-    ImportFlagsResponse, ImportWarning, ListEnvironmentsRequest, ListEnvironmentsResponse,
-    PromoteFlagsRequest, PromoteFlagsResponse, SetEnvironmentRequest,
+    DeleteEnvironmentRequest, DeleteEnvironmentResponse, Environment, ExportFlagsRequest,
+    ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest, ImportFlagsResponse, ImportWarning,
+    ListEnvironmentsRequest, ListEnvironmentsResponse, PromoteFlagsRequest, PromoteFlagsResponse,
+    SetEnvironmentRequest,
 };
 use featureops_proto::{Collection, ErrorCode, environment_of, id_of};
 use featureops_state::learning::ORIGIN_LEVEL;
@@ -87,6 +88,21 @@ impl EnvironmentService for Environments {
         check_evaluators(&environment)?;
         let environment = definition(environment);
         settled(|| self.set(&from, &id, &request, environment.clone())).await
+    }
+
+    async fn delete_environment(
+        &self,
+        request: Request<DeleteEnvironmentRequest>,
+    ) -> Result<Response<DeleteEnvironmentResponse>, Status> {
+        let (from, DeleteEnvironmentRequest { name, request_id, validate_only }) = sent(request);
+        environment_of(&name).map_err(refusal::bad_name("name"))?;
+        let command = entry::Command::DeleteEnvironment(log::DeleteEnvironment { name });
+        let answer =
+            |_: &State, done: &Done| Some(DeleteEnvironmentResponse { archived_flags: done.version as u32 });
+        self.0
+            .write(Write { from: &from, request_id: &request_id, validate_only, command }, answer)
+            .await
+            .map(Response::new)
     }
 
     async fn import_flags(

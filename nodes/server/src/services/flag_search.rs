@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use featureops_core::search;
 use featureops_core::usage::read;
-use featureops_evaluation::lint;
 use featureops_proto::v1::list_flag_matches_request::Order;
 use featureops_proto::v1::list_flag_matches_response::Summary;
 use featureops_proto::v1::{FlagUsage, ListFlagMatchesRequest, ListFlagMatchesResponse};
@@ -46,6 +45,7 @@ pub fn matches(
         &request.tag,
     ];
     scope.extend((order != Order::Unspecified).then(|| order.as_str_name()));
+    scope.extend(request.teams.iter().map(String::as_str));
     let page = Page::of(request.page_size, &request.page_token, &scope)?;
 
     let mut keys = found(state, environment, prefix, request, &words);
@@ -103,10 +103,11 @@ fn found<'a>(
     words: &[&str],
 ) -> Vec<&'a str> {
     let mut keys = search::flag_keys(state, environment, prefix, request.filter(), words);
-    if !request.owner.is_empty() || !request.tag.is_empty() {
+    if !(request.owner.is_empty() && request.tag.is_empty() && request.teams.is_empty()) {
         let labelled = state.environment_flags(environment).filter(|record| {
             record.definition.as_ref().is_some_and(|flag| {
                 (request.owner.is_empty() || flag.owner == request.owner)
+                    && (request.teams.is_empty() || request.teams.contains(&record.team))
                     && (request.tag.is_empty() || flag.tags.contains(&request.tag))
             })
         });
@@ -135,17 +136,14 @@ fn summaries<'a>(
 ) -> Vec<Summary> {
     let hidden_clients = read::hidden_clients(state, environment);
     let summary = |key: &str| {
-        let status = |id: &String| {
-            let flag = state.flag(id, key).filter(|own| !own.archived)?;
-            Some((id.clone(), lint::status(&flag, state.log_time_ms())))
-        };
+        let row = inbox::row(state, visible, key.to_owned());
         // Below its feature level, zeros would be mistaken for counts.
         let usage = (state.feature_level() >= USAGE.level).then(|| FlagUsage {
             hidden_clients,
             days: Vec::new(),
             ..read::flag_usage(state, environment, key, USAGE_DAYS)
         });
-        Summary { statuses: visible.iter().filter_map(status).collect(), usage }
+        Summary { statuses: row.statuses, served: row.served, usage }
     };
     keys.map(summary).collect()
 }

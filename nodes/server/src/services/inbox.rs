@@ -15,6 +15,7 @@ use featureops_proto::v1::list_flag_statuses_response::Row;
 use featureops_proto::v1::{self, Principal, decision, incident};
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::State;
+use featureops_state::store::parse_record_name;
 use featureops_text::format::key_of;
 use prost_types::Timestamp;
 
@@ -22,14 +23,15 @@ use crate::access::grant::Grant;
 use crate::campaigns::awaits_approval;
 
 const MAX_ITEMS: usize = 200;
-/// How long its author is told of a change that was not applied.
+/// How long a change that was not applied stays.
 const OUTCOME_MS: i64 = 3 * 86_400_000;
 
 /// The ids above `after`, in order. Production exists even while it is empty.
 pub fn environments(state: &State, after: &str, limit: usize) -> Vec<String> {
     let production = (PRODUCTION > after).then(|| PRODUCTION.to_owned());
-    let all: BTreeSet<String> =
-        state.environments_after(after, limit).into_iter().chain(production).collect();
+    let next = |last: &String| state.environments_after(last, 1).pop();
+    let listed = std::iter::successors(next(&after.to_owned()), next).filter(|id| !state.is_deleted(id));
+    let all: BTreeSet<String> = listed.take(limit).chain(production).collect();
     all.into_iter().take(limit).collect()
 }
 
@@ -62,19 +64,40 @@ pub fn statuses(state: &State, grant: Option<&Grant>, after: &str) -> impl Itera
         .filter(|own| own.flag.starts_with(prefix) && *own.flag > *after)
         .map(|own| own.flag.clone())
         .collect();
-    keys.into_iter().map(move |flag| {
-        let status = |id: &String| {
-            let found = state.flag(id, &flag).filter(|own| !own.archived)?;
-            Some((id.clone(), lint::status(&found, state.log_time_ms())))
-        };
-        Row { statuses: environments.iter().filter_map(status).collect(), flag }
-    })
+    keys.into_iter().map(move |flag| row(state, &environments, flag))
+}
+
+/// A flag's status in those of some environments that have it.
+pub fn row(state: &State, environments: &[String], flag: String) -> Row {
+    let mut row = Row { flag, ..Row::default() };
+    for id in environments {
+        let Some(found) = state.flag(id, &row.flag).filter(|own| !own.archived) else { continue };
+        row.statuses.insert(id.clone(), lint::status(&found, state.log_time_ms()));
+        row.served
+            .extend(featureops_text::title::served(&found, state.log_time_ms()).map(|own| (id.clone(), own)));
+    }
+    row
+}
+
+/// Whether an item is about other teams' flags only, and not someone's own or theirs to review.
+fn is_of_others(state: &State, (me, teams): (&Principal, &[String]), item: &Item) -> bool {
+    let change = parse_record_name::<ChangeRecord>(&item.name)
+        .ok()
+        .and_then(|(environment, id)| state.stored::<ChangeRecord>(environment, id)?.value.request);
+    let is_for_me = change.is_some_and(|own| {
+        state.is_named(me, &own.requested_reviewer) || own.author.iter().any(|author| author.id == me.id)
+    });
+    let flags = state.flags_of_resource(&item.name).unwrap_or_default();
+    let is_theirs = |flag: &String| {
+        state.team_of(flag).is_some_and(|team| !team.is_empty() && teams.iter().all(|own| own != team))
+    };
+    !is_for_me && !flags.is_empty() && flags.iter().all(is_theirs)
 }
 
 pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
     let (prefix, mut items) = (grant.map_or("", Grant::flag_prefix), Vec::new());
     let mut add = |kind: Kind, name, summary, detail, time| {
-        items.push(Item { kind: kind.into(), name, summary, detail, time })
+        items.push(Item { kind: kind.into(), name, summary, detail, time, of_others: false })
     };
     for environment in &visible(state, grant) {
         let incidents = state.stored_in::<v1::Incident>(environment, "").filter(|_| prefix.is_empty());
@@ -131,8 +154,19 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 trip.time,
             );
         }
+        let is_recent = |time: &Timestamp| state.log_time_ms() - unix_ms(time) < OUTCOME_MS;
+        // Those of a change request are listed with it.
+        for schedule in state.schedules(environment, "", usize::MAX, "", true).into_iter().filter(|own| {
+            own.state() == v1::schedule::State::Failed
+                && own.finish_time.iter().any(is_recent)
+                && own.flag.starts_with(prefix)
+                && !key_of(&own.name).starts_with("change-")
+        }) {
+            let name = Name::format(environment, Collection::Flags, &schedule.flag);
+            let summary = format!("A scheduled change of {} failed", schedule.flag);
+            add(Kind::FailedChange, name, summary, schedule.reason, schedule.finish_time);
+        }
         for stored in state.stored_in::<ChangeRecord>(environment, "") {
-            let is_recent = |time: &Timestamp| state.log_time_ms() - unix_ms(time) < OUTCOME_MS;
             let failed_end =
                 state.failed_end(&stored.value.schedules).filter(|end| end.finish_time.iter().any(is_recent));
             let change = state.change_view(stored);
@@ -152,7 +186,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                     (Kind::Change, format!("{author}: {}", change.reason), change.create_time)
                 }
                 Phase::Rejected if is_news => (Kind::RejectedChange, change.comment, ended),
-                Phase::Failed if is_news => (Kind::FailedChange, change.comment, ended),
+                Phase::Failed if ended.iter().any(is_recent) => (Kind::FailedChange, change.comment, ended),
                 _ => {
                     let Some(end) = failed_end else { continue };
                     add(
@@ -193,8 +227,12 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             }
         }
     }
-    items.sort_by_key(|item| (item.kind, Reverse(item.time.as_ref().map(unix_ms))));
-    let total = items.len() as u64;
+    let teams = state.teams_of(me);
+    for item in items.iter_mut().filter(|_| !teams.is_empty()) {
+        item.of_others = is_of_others(state, (me, &teams), item);
+    }
+    items.sort_by_key(|item| (item.of_others, item.kind, Reverse(item.time.as_ref().map(unix_ms))));
+    let (total, of_others) = (items.len() as u64, items.iter().filter(|item| item.of_others).count() as u64);
     items.truncate(MAX_ITEMS);
-    v1::Inbox { items, total }
+    v1::Inbox { items, total, of_others }
 }

@@ -112,6 +112,8 @@ impl LedgerService for Ledgers {
                 "" => key.hash(request.unit.as_bytes()),
                 attribute => key.hash_attribute(attribute, &request.unit),
             },
+            batch: request.batch,
+            batch_size: request.batch_size,
         };
         // Use only eight bits of the unit's hash, as the state machine does.
         let from = from.with(&log::EraseUnit { unit_hash: erase.unit_hash & 0xff, ..erase.clone() });

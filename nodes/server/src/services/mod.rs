@@ -44,6 +44,7 @@ pub mod schedule;
 pub mod segment;
 pub mod stale;
 pub mod summary;
+pub(crate) mod team;
 pub mod telemetry;
 pub mod token;
 pub mod upgrade;

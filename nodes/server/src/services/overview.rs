@@ -47,7 +47,9 @@ impl OverviewService for Overviews {
             Some(scope) => scope.to_vec(),
             None => self.0.replica.read(|state| inbox::environments(state, "", ENVIRONMENTS_MAX)),
         };
+        let me = self.0.principal_of(grant, request.metadata())?;
         Ok(Response::new(v1::Caller {
+            teams: self.0.replica.read(|state| state.teams_of(&me)),
             id: grant.map(|grant| grant.id().to_owned()).unwrap_or_default(),
             roles: roles.iter().map(|role| i32::from(*role)).collect(),
             environments,

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{Flag, FlagDifference, PromoteFlagsRequest, PromoteFlagsResponse};
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
@@ -62,8 +63,8 @@ pub async fn promote(
         return Err(refusal::invalid("prune", "true", hint));
     }
     let (replica, named) = (host.replica.clone(), request.flags.clone());
-    let replaces = request.replace_segments;
-    let planned = host.beside(move || plan(&replica.copy(), &from, &to, &named, replaces)).await?;
+    let options = (request.replace_segments, request.keep_labels);
+    let planned = host.beside(move || plan(&replica.copy(), &from, &to, &named, options)).await?;
     let Promotion { flags, differences, against, segments, differing_segments } = planned?;
     let copied_segments = segments.iter().map(|own| own.segment.clone()).collect();
     let command = log::ImportFlags {
@@ -108,7 +109,13 @@ fn told(done: &Done, differences: Vec<FlagDifference>) -> PromoteFlagsResponse {
     }
 }
 
-fn plan(state: &State, from: &str, to: &str, named: &[String], replaces: bool) -> Result<Promotion, Status> {
+fn plan(
+    state: &State,
+    from: &str,
+    to: &str,
+    named: &[String],
+    (replaces, keeps_labels): (bool, bool),
+) -> Result<Promotion, Status> {
     let environment = state.environment(to);
     let against = CompiledAgainst {
         environment: environment.name.clone(),
@@ -138,7 +145,13 @@ fn plan(state: &State, from: &str, to: &str, named: &[String], replaces: bool) -
     }
     for (id, flag) in &held {
         let present = state.flag(to, id);
-        let flag = moved(flag, to, id, present.as_ref());
+        let mut flag = moved(flag, to, id, present.as_ref());
+        if let Some(present) = present.as_ref().filter(|_| keeps_labels) {
+            let labels = FIELDS.iter().filter(|(_, kind)| *kind == Kind::Label).map(|(path, _)| *path);
+            for path in labels.chain(["for_clients"]) {
+                copy(&mut flag, present, path);
+            }
+        }
         for needed in &flag.prerequisites {
             let there = state.flag(to, &needed.flag).is_some_and(|flag| !flag.archived);
             if !there && !coming.contains(needed.flag.as_str()) {

@@ -113,6 +113,10 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
+    let lacks_team = |state: &State| state.stored::<featureops_proto::v1::Team>("", &given.team).is_none();
+    if !given.team.is_empty() && host.replica.read(lacks_team) {
+        return Err(refusal::invalid("team", &given.team, "is no team; see 'featureops team list'"));
+    }
     let types = [
         &TYPES[..],
         GUARDRAIL_TYPES,
@@ -235,6 +239,7 @@ impl WebhookService for Webhooks {
             summary: format!("This is a test of webhook {}.", webhook.id),
             webhooks: vec![webhook.id],
             result: None,
+            ..Default::default()
         };
         let command = put_record(&webhook.environment, &event.id, &event, "");
         let write = Write {

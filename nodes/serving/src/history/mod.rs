@@ -72,6 +72,13 @@ pub struct Store {
 }
 
 impl Store {
+    /// The node's data folder.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_folder(&self) -> &std::path::Path {
+        &self.data
+    }
+
     #[must_use]
     pub fn new(data: PathBuf, warehouse: Settings) -> Arc<Self> {
         Arc::new(Self {

@@ -250,6 +250,12 @@ impl Front {
             Err(_) if is_blank => return Err(no_state()),
             Err(status) => {
                 self.host.observation.turned_away.fetch_add(1, Ordering::Relaxed);
+                if status.code() == tonic::Code::PermissionDenied
+                    && let Ok(Admitted::Granted(grant)) =
+                        self.host.access.admit(None, uri, headers, None, now)
+                {
+                    self.host.note_refusal(&grant, uri.path(), "", &status);
+                }
                 return Err(Box::new(turned_away(&status, uri.path(), headers)));
             }
             Ok(Admitted::Open) => None,

@@ -30,7 +30,10 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
     let Some(rule) = rules::of(request.uri().path()) else { return next.run(request).await };
     let fields = match rule.at {
         At::Nothing | At::Listed | At::Handler => return next.run(request).await,
-        At::Whole if grant.is_scoped() => return refused(whole(&grant)),
+        At::Whole if grant.is_scoped() => {
+            host.note_refusal(&grant, request.uri().path(), "", &whole(&grant));
+            return refused(whole(&grant));
+        }
         At::Whole => return next.run(request).await,
         At::Names(fields) => fields,
     };
@@ -40,8 +43,13 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
             format!("the request has more than {} bytes, or is incomplete", host.limits.request_bytes);
         return refused(Status::out_of_range(message));
     };
-    let checked =
-        decoded(parts.uri.path(), &bytes).and_then(|message| fits(&host, &grant, rule, fields, &message));
+    let path = parts.uri.path();
+    let checked = decoded(path, &bytes).and_then(|message| {
+        let resource = || fields.last().map(|field| text(&message, field)).unwrap_or_default();
+        let is_request = rules::is_request(path) && grant.has_somewhere(rule.roles);
+        fits(&host, &grant, (rule, is_request), fields, &message)
+            .inspect_err(|status| host.note_refusal(&grant, path, &resource(), status))
+    });
     match checked {
         Ok(()) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
         Err(status) => refused(status),
@@ -88,7 +96,7 @@ fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
 fn fits(
     host: &Host,
     grant: &Grant,
-    rule: &Rule,
+    (rule, is_request): (&Rule, bool),
     fields: &[&str],
     message: &DynamicMessage,
 ) -> Result<(), Status> {
@@ -97,7 +105,7 @@ fn fits(
         let environment = name.strip_prefix("environments/").unwrap_or(&name).split('/').next().unwrap_or("");
         grant.check_environment(environment)?;
         // The last one is written. Any other is only read.
-        if fields.last() == Some(field) {
+        if fields.last() == Some(field) && !is_request {
             featureops_core::access::check_roles_in(rule, grant, environment)?;
         }
         match rule.flags {

@@ -1,5 +1,6 @@
 //! A flag's status, and the evidence of a change's review, in words.
 
+use featureops_evaluation::Bound;
 use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::{Policy, State};
@@ -83,13 +84,13 @@ pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
         }
         Policy::Thompson | Policy::Unspecified => "a bandit",
     };
-    let autonomy = word_of(review.autonomy().as_str_name(), "").replace(['_', '-'], " ");
+    let autonomy = word_of(review.autonomy().as_str_name().split_once('_').unwrap_or_default().1, "");
     let mut facts = vec![("Experiment", key_of(&own.name).to_owned())];
     if own.state() != State::Stopped {
         facts.extend((own.duration_seconds > 0).then(|| ("Enrolls for", span_text(own.duration_seconds))));
         facts.extend([
             ("Can reach by itself", list(highest.collect())),
-            ("Traffic", format!("{policy}, at autonomy {autonomy}")),
+            ("Traffic", format!("{policy}, with the autonomy level {autonomy}")),
             ("Steps", list(steps.collect())),
             ("Cap on new variants", own.new_arm_cap_basis_points.map(basis_points).unwrap_or_default()),
         ]);
@@ -117,6 +118,72 @@ pub fn idle_prerequisites(before: &Flag, after: &Flag) -> Option<String> {
         "Users who fail a prerequisite of {} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule.",
         key_of(&after.name)
     ))
+}
+
+/// Lets a flag's first prerequisites take effect. Users who fail one get the default, so a flag that is on by its default
+/// gets a last rule for that instead. Returns whether it has changed the flag.
+pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
+    let is_plain = before.default_variant == after.default_variant
+        && after.targeting.is_empty()
+        && before.allocation.is_none();
+    let variants = on_variant(after).cloned().zip(off_variant(after).cloned());
+    let Some((on, off)) = variants.filter(|_| {
+        is_plain && before.held_variants.is_empty() && idle_prerequisites(before, after).is_some()
+    }) else {
+        return false;
+    };
+    if after.rules.iter().all(|rule| !rule.conditions.is_empty()) {
+        let id = (1..)
+            .map(|number| format!("rule-{number}"))
+            .find(|id| after.rules.iter().all(|own| own.id != *id));
+        let serve = Some(featureops_proto::v1::rule::Serve::Variant(on));
+        after.rules.push(featureops_proto::v1::Rule {
+            id: id.unwrap_or_default(),
+            serve,
+            ..Default::default()
+        });
+    }
+    after.default_variant = Some(off);
+    true
+}
+
+/// The new conditions that compare an attribute with values of a type that clients do not send.
+#[must_use]
+pub fn type_doubts(before: &Flag, after: &Flag, seen: &[featureops_proto::v1::SeenAttribute]) -> Vec<String> {
+    use prost_types::value::Kind as Value;
+    let is_new = |own: &&featureops_proto::v1::Condition| {
+        before.rules.iter().all(|rule| !rule.conditions.contains(own))
+    };
+    let doubt = |condition: &featureops_proto::v1::Condition| {
+        let sent = &seen.iter().find(|own| own.name == condition.attribute)?.types;
+        let written = condition.values.iter().filter_map(|value| match value.kind.as_ref()? {
+            Value::NumberValue(_) => Some("number"),
+            Value::BoolValue(_) => Some("boolean"),
+            // A date may be sent as a number too.
+            Value::StringValue(text) => {
+                (!matches!(Bound::parse(text), Some(Bound::Date(..)))).then_some("text")
+            }
+            _ => None,
+        });
+        let written: Vec<&str> = written.collect();
+        let fits = sent.is_empty() || sent.iter().any(|own| own == "list" || written.contains(&own.as_str()));
+        let fix = if sent.iter().any(|own| own == "text") {
+            "Put the values in quotes"
+        } else {
+            "Write the values without quotes"
+        };
+        let first = written.first().filter(|_| !fits && condition.options.is_none())?;
+        Some(format!(
+            "{}: clients send {} as {}, but a condition has it as {first}, so no value ever matches. {fix}.",
+            key_of(&after.name),
+            condition.attribute,
+            sent.join(" or ")
+        ))
+    };
+    let mut doubts: Vec<String> =
+        after.rules.iter().flat_map(|rule| &rule.conditions).filter(is_new).filter_map(doubt).collect();
+    doubts.dedup();
+    doubts
 }
 
 /// `None` if nothing could be predicted.

@@ -288,7 +288,7 @@ pub fn outcome(metric: u32, unit_hash: u64, value: i64, time_ms: i64) -> log::Ou
 
 pub fn erase(unit_hash: u64) -> entry::Command {
     let parent = "environments/production".to_owned();
-    entry::Command::EraseUnit(log::EraseUnit { parent, unit_key_id: 7, unit_hash })
+    entry::Command::EraseUnit(log::EraseUnit { parent, unit_key_id: 7, unit_hash, ..Default::default() })
 }
 
 pub fn stop(id: &str, ship: Option<&str>) -> entry::Command {

@@ -89,6 +89,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         }),
         body_template: Default::default(),
         headers: Default::default(),
+        ..Default::default()
     };
     let event = v1::WebhookEvent {
         id: text("audit-1"),
@@ -98,6 +99,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         summary: text("tripped"),
         webhooks: vec![text("ops")],
         result: None,
+        ..Default::default()
     };
     golden.keeps("webhook", &webhook);
     golden.keeps("webhook_event", &event);

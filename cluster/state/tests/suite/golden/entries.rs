@@ -640,6 +640,7 @@ fn every_command_reads_and_writes_its_golden_bytes() {
                 compiled_against: None,
                 sent_hash: None,
                 command: Some(command.clone()),
+                ..Default::default()
             },
         );
         assert_eq!(Command::decode(&bytes).unwrap().kind, command, "{name}: meaning changed");

@@ -43,6 +43,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 parent: text("environments/-"),
                 unit_key_id: 7,
                 unit_hash: 0xfeed_beef,
+                ..Default::default()
             }),
         ),
     ]
@@ -106,7 +107,10 @@ fn every_message_reads_and_writes_its_golden_bytes() {
         assert_eq!(Command::decode(&bytes).unwrap().kind, command, "{name}: meaning changed");
     }
     golden.keeps("erased", &erased());
-    golden.keeps("erasures", &ErasuresRecord { count: 3, position: 1_000, time_ms: 1_780_272_060_000 });
+    golden.keeps(
+        "erasures",
+        &ErasuresRecord { count: 3, position: 1_000, time_ms: 1_780_272_060_000, ..Default::default() },
+    );
     golden.keeps("series", &series());
     golden.keeps("sample", &sample());
     golden.keeps("sampled", &sampled());
@@ -160,7 +164,12 @@ fn a_state_with_them_is_read_and_written_again_as_its_golden_bytes() {
     second.exposures = vec![exposure(1, 5, now, "DE"), exposure(1, 8, now - 60, "")];
     second.outcomes = vec![outcome(revenue, 6, 300, now - 60), outcome(revenue, 6, 7, now)];
     driver.ingest(vec![second]);
-    let erase = log::EraseUnit { parent: text("environments/production"), unit_key_id: 7, unit_hash: 7 };
+    let erase = log::EraseUnit {
+        parent: text("environments/production"),
+        unit_key_id: 7,
+        unit_hash: 7,
+        ..Default::default()
+    };
     driver.done(entry::Command::EraseUnit(erase));
     let written = driver.state.sections();
     let ours = |name: &str| name.starts_with("series/") || name.starts_with("sample/") || name == "erasures";

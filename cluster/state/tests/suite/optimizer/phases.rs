@@ -173,7 +173,12 @@ fn an_erased_user_leaves_the_sample_of_the_previous_phase() {
     enroll(&mut trial, 0..10);
     trial.set_weights([2_000, 8_000]);
     assert!(trial.driver.state.holds_unit(user(3)));
-    let erase = log::EraseUnit { parent: "environments/-".to_owned(), unit_key_id: 7, unit_hash: user(3) };
+    let erase = log::EraseUnit {
+        parent: "environments/-".to_owned(),
+        unit_key_id: 7,
+        unit_hash: user(3),
+        ..Default::default()
+    };
     trial.driver.done(Command::EraseUnit(erase));
     assert!(!trial.driver.state.holds_unit(user(3)));
 }

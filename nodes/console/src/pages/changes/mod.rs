@@ -89,10 +89,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = html! {
         (obstacles(cx, &change).await?)
         div.columns.with-aside {
-            (card("What changes", submit::review(cx, &change)))
+            div.stack { (card("What changes", submit::review(cx, &change))) (comments(cx, &change)) }
             (card("About", html! { dl.facts {
                 (fact("Reason", &change.reason))
                 (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))
+                (fact("Asked to review", &change.requested_reviewer))
                 @if change.apply_time.is_some() { (fact("Applies on", text::moment(change.apply_time))) }
                 @if change.reviewer.is_some() {
                     @let verb = match change.state() { State::Rejected => "Rejected by", State::Cancelled => "Last reviewed by", _ => "Approved by" };
@@ -104,6 +105,18 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
     };
     Ok(Page::new(summary(&change), content).status(badge(&change)).actions(actions(cx, &change)).live())
+}
+
+fn comments(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+    let may_comment = [Role::Approve, Role::Operate, Role::Member].into_iter().any(|role| cx.may(role))
+        || cx.may_request(&cx.environment);
+    html! { @if cx.has_teams() && (may_comment || !change.comments.is_empty()) { (card("Comments", html! {
+        @if !change.comments.is_empty() { ul.feed { @for own in &change.comments { li {
+            div { strong { (text::author(own.author.as_ref())) } p.written { (own.text) } }
+            div { (cx.time(own.time)) }
+        } } } }
+        @if may_comment { (cx.post(html! { (cx.field("text", "Your comment").required().area()) div.actions { (submit("comment", "Add comment", "")) } })) }
+    })) } }
 }
 
 /// What an approver must know before reading the review.
@@ -136,7 +149,7 @@ pub fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
             span.muted { "Another person must approve it." }
             @if !change.conflict.is_empty() { (cx.post(html! { (hidden("etag", &change.etag)) (submit("refresh", "Refresh", "primary")) })) }
         }
-        @if (is_pending || change.state() == State::Scheduled) && (cx.may(Role::Edit) || cx.may(Role::Operate)) {
+        @if (is_pending || change.state() == State::Scheduled) && (is_own || cx.may(Role::Edit) || cx.may(Role::Operate)) {
             (dialog("cancel", "Withdraw", "", "Nothing of it will be applied."))
         }
         @if is_pending && !is_own && cx.may(Role::Approve) {
@@ -154,12 +167,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         "reject" => ("ChangeService/RejectChange", "Change rejected"),
         "cancel" => ("ChangeService/CancelChange", "Change withdrawn"),
         "refresh" => ("ChangeService/RefreshChange", "Review refreshed"),
+        "comment" => ("ChangeService/CommentOnChange", "Comment added"),
         _ => return unknown_action(),
     };
     let request = v1::ReviewChangeRequest {
         name: cx.resource(),
         etag: cx.form.text("etag"),
-        comment: cx.form.text("comment"),
+        comment: cx.form.text(if cx.action() == "comment" { "text" } else { "comment" }),
         ..Default::default()
     };
     cx.write_method(method, request).await.and(cx.done(notice))

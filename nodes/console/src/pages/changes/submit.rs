@@ -17,6 +17,7 @@ impl Change {
             operations: operations.into_iter().map(step).collect(),
             apply_time: cx.form.time("apply_time")?,
             request_approval: cx.form.get("request_approval").is_some(),
+            requested_reviewer: cx.form.text("reviewer"),
             ..Default::default()
         };
         // A form that is sent twice names the same change.
@@ -24,9 +25,15 @@ impl Change {
         Ok(Self(v1::ChangeRequest { name: cx.name("changes", id.get(..10).unwrap_or(&id)), ..change }))
     }
 
-    /// The review does not depend on the time, which is entered after it.
+    /// The review does not depend on the start and the end, which are entered after it.
     pub async fn preview(&self, cx: &Context) -> Result<v1::ChangeRequest> {
-        let change = Some(v1::ChangeRequest { apply_time: None, request_approval: false, ..self.0.clone() });
+        let mut change = v1::ChangeRequest { apply_time: None, request_approval: false, ..self.0.clone() };
+        for step in &mut change.operations {
+            if let Some(Operation::EditFlag(edit)) = &mut step.request {
+                edit.end_time = None;
+            }
+        }
+        let change = Some(change);
         cx.api
             .call_method(
                 "ChangeService/PreviewChange",
@@ -118,7 +125,7 @@ fn reviewed(preview: &v1::ChangeRequest) -> String {
 /// The reason field of a dialog whose change may need approval.
 pub fn reason(cx: &Context) -> Markup {
     let field = cx.field("reason", "Reason");
-    html! { @if cx.requires_approval {
+    html! { @if cx.requires_approval || cx.may_request(&cx.environment) && !cx.may(Role::Edit) {
         (field.required().hint("Nothing changes until another person approves."))
     } @else if cx.has_changes() { (field.example("Optional")) } }
 }
@@ -137,7 +144,9 @@ pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
         @if is_rollout { p { (review.summary) } }
         (table(&["Audience", "Before", if is_rollout { "At the last stage" } else { "After" }], rows, ""))
         @if review.audiences.len() > 200 { p.muted { (text::plural(review.audiences.len() as u64 - 200, "more audience")) " are not shown." } }
-        @if review.diff.is_empty() { p { (review.summary) } } @else { (ui::diff(&review.diff)) }
+        @if review.diff.is_empty() { p { (review.summary) } } @else if review.audiences.is_empty() { (ui::diff(&review.diff)) } @else {
+            details { summary { "All changed settings" } (ui::diff(&review.diff)) }
+        }
         (super::evidence::show(cx, &review))
     }
 }
@@ -164,7 +173,9 @@ pub fn confirmation(
     more: Markup,
 ) -> Markup {
     let reason = cx.field("reason", "Reason");
-    let is_set = ["apply_time", "request_approval"].iter().any(|name| !cx.form.raw(name).is_empty());
+    let is_switch = cx.segment(2) == "release" && cx.caller.feature_level >= 6;
+    let is_set =
+        ["apply_time", "end_time", "request_approval"].iter().any(|name| !cx.form.raw(name).is_empty());
     let options = match (can_schedule, preview.needs_approval) {
         (true, true) => "Schedule",
         (true, false) => "Schedule, or ask for approval",
@@ -179,8 +190,10 @@ pub fn confirmation(
         div.confirm {
             @if cx.has_changes() {
                 (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
+                @if preview.needs_approval && cx.has_teams() { (cx.field("reviewer", "Ask to review").example("Optional: an email address or a token's name")) }
                 @if !options.is_empty() { details open[is_set] { summary { (options) } div.stack {
                     @if can_schedule { (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible.")) }
+                    @if is_switch { (cx.field("end_time", "Take it back on").kind("datetime-local").hint("Leave empty to keep it.")) }
                     @if !preview.needs_approval { (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)) }
                 } } }
             }

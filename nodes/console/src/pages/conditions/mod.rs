@@ -15,6 +15,8 @@ pub const ITEMS_MAX: usize = 257;
 const CHIPS_MAX: usize = 50;
 const SUGGESTIONS_MAX: usize = 12;
 const ATTRIBUTES: &str = "attributes";
+const DIALOG_ATTRIBUTES: &str = "dialog-attributes";
+const SHORT_ROWS: usize = 2;
 
 const OPERATORS: [(Operator, &str); 16] = [
     (Operator::In, "is one of"),
@@ -54,9 +56,18 @@ impl Known {
 
     /// Once per form.
     pub fn suggestions(&self) -> Markup {
+        self.suggestions_as(ATTRIBUTES)
+    }
+
+    /// Once per dialog with [`short_fields`].
+    pub fn suggestions_for_dialog(&self) -> Markup {
+        self.suggestions_as(DIALOG_ATTRIBUTES)
+    }
+
+    fn suggestions_as(&self, id: &str) -> Markup {
         let key = self.segments.iter().map(|_| "targetingKey");
         ui::suggestions(
-            ATTRIBUTES,
+            id,
             key.chain(
                 self.attributes.iter().map(|own| own.name.as_str()).filter(|name| *name != "targetingKey"),
             ),
@@ -191,6 +202,32 @@ pub fn fields(
             @if conditions.is_empty() { small { (without_any) } }
         }
     }
+}
+
+/// A fixed number of conditions, for a dialog that is not drawn again. Those left empty do not count.
+pub fn short_fields(cx: &Context, prefix: &str) -> Markup {
+    let (name, mut conditions) = (|field: &str| format!("{prefix}.{field}"), read(&cx.form, prefix));
+    conditions.resize_with(SHORT_ROWS, ConditionForm::default);
+    html! { @for (index, condition) in conditions.iter().enumerate() {
+        @let which = if index == 0 { "First" } else { "Second" };
+        div.condition.short {
+            input name=(name("attribute")) value=(condition.attribute) list=(DIALOG_ATTRIBUTES) placeholder=(if index == 0 { "Attribute" } else { "and attribute" }) aria-label={ (which) " attribute" } autocomplete="off";
+            select name=(name("operator")) aria-label={ (which) " operator" } {
+                (ui::options(OPERATORS.map(|(operator, label)| (operator.as_str_name(), label)), condition.operator.as_str_name()))
+            }
+            select name=(name("type")) aria-label={ (which) " type" } {
+                @for (kind, label) in KINDS { option value=(label) selected[kind == condition.kind] { (label) } }
+            }
+            input name=(name("values")) value=(condition.values) placeholder="Values" aria-label={ (which) " values" } autocomplete="off";
+        }
+        (ui::field_error(cx.error_of(&name(&format!("values.{index}")))))
+    } }
+}
+
+pub fn parse_short(form: &Form, prefix: &str) -> Result<Vec<v1::Condition>> {
+    let mut conditions = read(form, prefix);
+    conditions.retain(|own| !(own.attribute.trim().is_empty() && own.values.trim().is_empty()));
+    parse(&conditions, prefix)
 }
 
 fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Markup {

@@ -6,7 +6,9 @@ use super::settings::{PURPOSES, parse_variants, submitted_variants, variant_fiel
 use crate::pages::changes::submit::Change;
 use crate::pages::prelude::*;
 
-pub fn show(cx: &Context) -> Page {
+pub async fn show(cx: &Context) -> Result<Page> {
+    let mut teams = crate::pages::teams::all(cx).await?;
+    teams.retain(|team| cx.may(Role::Admin) || cx.caller.teams.iter().any(|own| own == key_of(&team.name)));
     let types = [
         (ValueType::Boolean, "Boolean (on or off)"),
         (ValueType::String, "String"),
@@ -24,14 +26,15 @@ pub fn show(cx: &Context) -> Page {
         }
         div.stack data-when="type" data-is="2 3 4" { (variant_fields(cx, variants, "The first is the default and the safe variant.")) }
         div.fields { (cx.field("owner", "Owner").example("payments")) (cx.field("tags", "Tags").example("web, checkout")) }
+        (crate::pages::teams::field(cx, &teams, ("Team", "Yours, if you are in one"), ""))
         (super::settings::client_field(cx, false))
         @if let others @ [_, ..] = editable_others(cx).as_slice() {
             (cx.checkbox("everywhere", "on", &format!("Also create it in {}", others.join(", ")), true))
         }
         div.actions { (submit("create", "Create flag", "primary")) a.button data-discard href=(cx.url("flags")) { "Cancel" } }
     });
-    Page::new("Create flag", html! { div.narrow { (card("", form)) } })
-        .summary("A boolean flag starts off. You can add targeting next.")
+    Ok(Page::new("Create flag", html! { div.narrow { (card("", form)) } })
+        .summary("A boolean flag starts off. You can add targeting next."))
 }
 
 fn editable_others(cx: &Context) -> Vec<&str> {
@@ -103,6 +106,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         taken?;
     }
     let mut outcome = change.submit(cx, &format!("flags/{key}"), "Flag created").await?;
+    if let Outcome::Done { notice, .. } = &mut outcome
+        && !cx.form.raw("team").is_empty()
+        && crate::pages::teams::assign(cx, vec![key], String::new()).await.is_err()
+    {
+        *notice = format!("{notice}. Its team could not be set; choose it in the flag's settings");
+    }
     if let (Outcome::Done { notice, .. }, Some(_)) = (&mut outcome, cx.form.get("everywhere"))
         && let failures @ [_, ..] = create_elsewhere(cx, &flag).await.as_slice()
     {

@@ -9,6 +9,10 @@ use crate::pages::{changes, create_button};
 
 /// Columns, the current environment's included.
 const ENVIRONMENTS_MAX: usize = 3;
+// No team's id has a star.
+const ANY_TEAM: &str = "*";
+const MY_TEAMS: &str = "*mine";
+const NO_TEAM: &str = "*none";
 const FILTERS: [(Filter, &str); 6] = [
     (Filter::Unspecified, "All"),
     (Filter::RollingOut, "Rolling out"),
@@ -36,6 +40,21 @@ fn request(cx: &Context) -> v1::ListFlagMatchesRequest {
         order: cx.form.choice("sort"),
         skip: cx.form.choice("skip").unsigned_abs(),
         summaries: false,
+        teams: match team_choice(cx) {
+            ANY_TEAM => Vec::new(),
+            MY_TEAMS => cx.caller.teams.clone(),
+            NO_TEAM => vec![String::new()],
+            team => vec![team.to_owned()],
+        },
+    }
+}
+
+/// The list opens on the caller's teams, unless it is a search.
+fn team_choice(cx: &Context) -> &str {
+    match cx.form.raw("team") {
+        "" if cx.caller.teams.is_empty() || cx.path != "flags" || !cx.form.raw("q").is_empty() => ANY_TEAM,
+        "" => MY_TEAMS,
+        chosen => chosen,
     }
 }
 
@@ -50,7 +69,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (ui::options([("", any)].into_iter().chain(values.iter().map(|value| (value.as_str(), value.as_str()))), cx.form.raw(name)))
         } } }
     };
+    let teams = crate::pages::teams::all(cx).await?;
+    let kinds = [(MY_TEAMS, "My teams"), (ANY_TEAM, "All teams"), (NO_TEAM, "No team")]
+        .into_iter()
+        .skip(cx.caller.teams.is_empty().into());
     let controls = html! {
+        @if !teams.is_empty() { select name="team" aria-label="Team" {
+            (ui::options(kinds.chain(teams.iter().map(|own| (key_of(&own.name), key_of(&own.name)))), team_choice(cx)))
+        } }
         (choice("owner", "Any owner", &found.owners))
         (choice("tag", "Any tag", &found.tags))
         select name="sort" aria-label="Order" { (ui::options(ORDERS.map(|(order, label)| (order as i32, label)), cx.form.raw("sort"))) }
@@ -74,13 +100,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
 fn empty(cx: &Context) -> Markup {
     if ["q", "owner", "tag", "skip"].iter().all(|name| cx.form.raw(name).is_empty())
         && cx.form.choice("filter") == 0
+        && team_choice(cx) == ANY_TEAM
     {
         ui::empty(
             "No flags yet",
             html! { "Create one, or " a href=(cx.url("import")) { "import yours from another tool" } "." },
         )
     } else {
-        ui::empty("No flags match", html! { a href=(cx.url("flags")) { "Clear the search and filter" } })
+        ui::empty(
+            "No flags match",
+            html! { a href=(cx.url_with("flags", &[("team", ANY_TEAM)])) { "Clear the search and filter" } },
+        )
     }
 }
 
@@ -101,7 +131,7 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
         let key = key_of(&flag.name);
         let status = |id: &&str| html! {
             @match summary.statuses.get(*id) {
-                Some(status) => div.status { (switch::toggle(cx, id, key, status)) (super::badge(status)) },
+                Some(status) => div.status { (switch::toggle(cx, id, flag, status)) (super::served_badge(status, summary.served.get(*id))) },
                 None if *id == cx.environment => (super::status(cx, flag)),
                 None => a.muted href=(url_in(id, &format!("flags/{key}"), &[])) { "Not there" },
             }
@@ -111,7 +141,7 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
             @if may_select { label.check { input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) }; } }
             div { (cx.link("flags", key)) @for tag in flag.tags.iter().take(3) { " " span.tag { (tag) } } small.clipped { (flag.description) } }
         } };
-        let last = row![usage(cx, summary), ui::titled(cx.time(flag.update_time), &flag.owner)];
+        let last = row![usage(cx, summary), ui::titled(cx.time(flag.update_time), if flag.team.is_empty() { &flag.owner } else { &flag.team })];
         [name].into_iter().chain(environments.iter().map(status)).chain(last).collect()
     });
     let headings = [&["Flag"], &environments[..], &["#Evaluations, 7 days", "#Changed"]].concat();
@@ -145,7 +175,7 @@ fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
     }
     let first = u64::from(request(cx).skip);
     let end = first + found.flags.len() as u64;
-    let kept = ["q", "filter", "owner", "tag", "sort"].map(|name| (name, cx.form.raw(name)));
+    let kept = ["q", "filter", "team", "owner", "tag", "sort"].map(|name| (name, cx.form.raw(name)));
     let url = |skip: u64| cx.url_with("flags", &[&kept[..], &[("skip", &skip.to_string())]].concat());
     html! { @if !found.flags.is_empty() && (first > 0 || end < found.total) { div.actions.end {
         span.muted { (text::count(first + 1)) " to " (text::count(end)) " of " (text::count(found.total)) }

@@ -28,6 +28,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
         flag => flag?,
     };
+    let is_foreign = !cx.may_change(&flag.team) && cx.is_foreign.set(()).is_ok();
     let content = match cx.segment(2) {
         "settings" => settings::show(cx, &flag).await?,
         "environments" => environments::of_flag(cx).await?,
@@ -48,12 +49,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
     ];
     let tabs = tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label));
     let content = html! {
+        @if is_foreign { p.muted { "You can read this flag. It belongs to " @if flag.team.is_empty() { "no team" } @else { "the team " (flag.team) } ", so you cannot change it." } }
         (warnings(cx, &flag).await?)
         @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) (pending::show(cx, &flag).await?) }
         (content)
     };
     let page = Page::new(cx.key(), content)
-        .status(status(cx, &flag))
+        .status(html! { (status(cx, &flag)) @if !flag.team.is_empty() { " " span.tag title="Team" { (flag.team) } } })
         .summary(&flag.description)
         .actions(actions(cx, &flag).await?)
         .tabs(html! { (environments::tabs(cx).await?) (cx.tabs(&tabs)) })
@@ -101,6 +103,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             )
             .await
         }
+        (_, "team") => super::teams::assign(cx, vec![cx.key().to_owned()], String::new())
+            .await
+            .and(cx.done("Team saved")),
+        (_, "labels") => settings::copy_labels(cx).await,
         (_, "autonomy") => {
             let autonomy = Some(v1::AutonomyLevels {
                 growth: cx.form.choice("growth"),
@@ -123,7 +129,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
-    badge(&featureops_evaluation::lint::status(flag, cx.now_ms))
+    served_badge(
+        &featureops_evaluation::lint::status(flag, cx.now_ms),
+        featureops_text::title::served(flag, cx.now_ms).as_ref(),
+    )
+}
+
+/// `served` is the variant that everyone gets, where the status would not tell it.
+pub fn served_badge(status: &v1::FlagStatus, served: Option<&String>) -> Markup {
+    served.map_or_else(|| badge(status), |variant| ui::badge(Tone::Info, &format!("Serves {variant}")))
 }
 
 pub fn badge(status: &v1::FlagStatus) -> Markup {
@@ -141,9 +155,9 @@ async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     Ok(html! { @if !flag.archived {
         a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
         @if flag.trip.is_some() { (resume_button(cx, flag)) } @else {
-            @if cx.may(Role::Operate) { (kill_switch(cx, flag)) }
+            @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag)) }
             (switch::button(cx, flag))
-            @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
+            @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
         }
     } })
 }

@@ -3,10 +3,8 @@
 use featureops_proto::internal::flag::{off_variant, on_variant};
 
 use super::rollout;
-use crate::pages::experiments;
 use crate::pages::prelude::*;
-
-const AUDIENCE_EXAMPLE: &str = r#"Everyone. Or, as: country = "DE""#;
+use crate::pages::{conditions, experiments};
 
 pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let has_rollouts = cx.caller.feature_level >= 6;
@@ -22,6 +20,7 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                 (way("experiment", !has_rollouts, "Experiment", "Measures the effect on a metric."))
             }
             @if has_rollouts { div.way-rollout { (rollout::start_form(cx, flag).await?) } }
+            (conditions::Known::of_users(cx).await?.suggestions_for_dialog())
             div.way-share { (share_form(cx, flag)) }
             div.way-experiment { (experiments::create::short_form(cx, flag).await?) }
         }
@@ -43,15 +42,16 @@ pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
 
 /// The fields that choose who takes part, and what they are split by.
 pub fn audience_fields(cx: &Context, audience: &str, by: &str) -> Markup {
-    html! { div.fields {
-        (cx.field(audience, "Only for").example(AUDIENCE_EXAMPLE))
+    html! {
+        fieldset.stack { legend { "Only for (leave empty for everyone)" } (conditions::short_fields(cx, audience)) }
         (cx.field(by, "Split by").example("The user. Or, as: accountId"))
-    } }
+    }
 }
 
+/// From the fields, or from the rule text in which a review passes them on.
 pub fn audience(cx: &Context, field: &str) -> Result<Vec<v1::Condition>> {
     match cx.form.text(field).as_str() {
-        "" => Ok(Vec::new()),
+        "" => conditions::parse_short(&cx.form, field),
         text => featureops_text::rule::parse_clause(text).map_err(|error| invalid(field, error)),
     }
 }

@@ -75,7 +75,7 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
 
 /// The form around an editor's fields. Its [`panel`] stays in view beside them, in place of `aside`.
 pub fn editor(cx: &Context, current: &v1::Flag, fields: Markup, review: Markup, aside: Markup) -> Markup {
-    let is_editable = cx.may(Role::Edit) && !current.archived;
+    let is_editable = cx.may_request(&cx.environment) && !current.archived;
     cx.editor(
         "review",
         html! {

@@ -15,12 +15,11 @@ const CHECKS_MAX: usize = 4;
 /// Of the guardrails' charts. The Guardrails tab has the others.
 const CHARTS_MAX: usize = 2;
 
-const FIELDS: [&str; 7] = [
+const FIELDS: [&str; 6] = [
     "rollout_on_harm",
     "rollout_variant",
     "rollout_stages",
     "rollout_guardrail",
-    "rollout_audience",
     "rollout_by",
     "rollout_by_time",
 ];
@@ -219,9 +218,11 @@ async fn start(cx: &Context, name: String) -> Result<Outcome> {
     if cx.action() != "save" && preview.review.as_ref().is_none_or(|review| review.warnings.is_empty()) {
         return new()?.submit(cx, &cx.path, "Rollout started").await;
     }
+    let audience = request.rollout.iter().map(|own| &own.conditions).find(|own| !own.is_empty());
     let title = html! { "Roll out " (cx.key()) " in " (ui::environment(&cx.environment)) };
     Ok(Outcome::Show(cx.post(html! {
         @for name in FIELDS { @if let Some(value) = cx.form.get(name) { (hidden(name, value)) } }
+        @if let Some(conditions) = audience { (hidden("rollout_audience", &featureops_text::rule::describe_clause(conditions))) }
         (change::confirmation(cx, &preview, (title, "Start rollout"), false, html! {}))
     })))
 }

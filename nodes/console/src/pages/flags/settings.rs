@@ -8,7 +8,7 @@ use v1::{Purpose, ValueType};
 use super::{review, variant_choices};
 use crate::form::Form;
 use crate::pages::changes;
-use featureops_proto::internal::flag::has_whole_floats;
+use featureops_proto::internal::flag::{FIELDS, Kind as Field, definition, has_whole_floats};
 
 use crate::pages::prelude::*;
 
@@ -100,6 +100,11 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         cx.optional(v1::GetFlagUsageRequest { name: cx.resource(), days: 7 }).await?.unwrap_or_default();
     let levels = flag.autonomy.unwrap_or_default();
     Ok(html! { (editor) div.columns.with-aside { div.columns {
+        (crate::pages::teams::card_of(cx, flag).await?)
+        @if cx.may(Role::Edit) && cx.caller.environments.len() > 1 { (card("Other environments", cx.post(html! {
+            p.muted { "Each environment has its own description, owner, tags and purpose." }
+            div.actions { (submit("labels", "Use the saved ones everywhere", "")) }
+        }))) }
         (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
             (cx.field("growth", "Growth").initial(levels.growth).hint("Giving a variant more traffic.").select(text::AUTONOMY))
             (cx.field("protection", "Protection").initial(levels.protection).hint("Reducing traffic and rolling back.").select(text::AUTONOMY))
@@ -117,6 +122,43 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             }))
         })) }
     } } })
+}
+
+/// Writes the flag's labels to the other environments that have it.
+pub async fn copy_labels(cx: &Context) -> Result<Outcome> {
+    let flag = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
+    let paths: Vec<String> =
+        FIELDS.iter().filter(|(_, kind)| *kind == Field::Label).map(|(path, _)| (*path).to_owned()).collect();
+    let (mut written, mut left) = (Vec::new(), Vec::new());
+    for id in cx.caller.environments.iter().filter(|id| **id != cx.environment) {
+        let name = format!("environments/{id}/flags/{}", cx.key());
+        if cx.optional(v1::GetFlagRequest { name: name.clone() }).await?.is_none_or(|own| own.archived) {
+            continue;
+        }
+        let update_mask = Some(prost_types::FieldMask { paths: paths.clone() });
+        let request = v1::SetFlagRequest {
+            flag: Some(v1::Flag { name, ..definition(&flag) }),
+            update_mask,
+            ..Default::default()
+        };
+        if cx.write(request).await.is_ok() { &mut written } else { &mut left }.push(id.as_str());
+    }
+    if !left.is_empty() {
+        let done = if written.is_empty() {
+            String::new()
+        } else {
+            format!(" They were saved in {}.", written.join(", "))
+        };
+        return Err(Status::failed_precondition(format!(
+            "They could not be saved in {}, where you may lack the right to edit.{done}",
+            left.join(", ")
+        )));
+    }
+    cx.done(&if written.is_empty() {
+        "No other environment has this flag".to_owned()
+    } else {
+        format!("Saved in {}", written.join(", "))
+    })
 }
 
 fn fields(cx: &Context, flag: &v1::Flag) -> Markup {

@@ -25,10 +25,10 @@ fn url(environment: &str, key: &str, to: &str) -> String {
 }
 
 /// For a row of the list.
-pub fn toggle(cx: &Context, environment: &str, key: &str, status: &v1::FlagStatus) -> Markup {
-    let to = direction(status.kind());
+pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag, status: &v1::FlagStatus) -> Markup {
+    let (key, to) = (key_of(&flag.name), direction(status.kind()));
     let is_on = to == Some("off");
-    html! { @match to.filter(|_| cx.has_changes() && cx.may_in(Role::Edit, environment)) {
+    html! { @match to.filter(|_| cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team)) {
         Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},
         None => span.switch.on[is_on] {},
     } }
@@ -36,8 +36,8 @@ pub fn toggle(cx: &Context, environment: &str, key: &str, status: &v1::FlagStatu
 
 /// For the flag's own page.
 pub fn button(cx: &Context, flag: &v1::Flag) -> Markup {
-    let to =
-        direction(lint::status(flag, cx.now_ms).kind()).filter(|_| cx.has_changes() && cx.may(Role::Edit));
+    let to = direction(lint::status(flag, cx.now_ms).kind())
+        .filter(|_| cx.has_changes() && cx.may_request(&cx.environment));
     html! { @if let Some(to) = to { a.button data-sheet href=(url(&cx.environment, cx.key(), to)) { "Turn " (to) } } }
 }
 
@@ -67,12 +67,19 @@ fn asked(cx: &Context, flag: &v1::Flag) -> Result<Option<(Edit, &'static str)>> 
 }
 
 fn change(cx: &Context, edit: Edit) -> Result<Change> {
-    let request = v1::EditFlagRequest { name: cx.resource(), edit: Some(edit), end_time: None };
+    let request =
+        v1::EditFlagRequest { name: cx.resource(), edit: Some(edit), end_time: cx.form.time("end_time")? };
     Change::new(cx, [Operation::EditFlag(request)])
 }
 
 async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    let fields = FIELDS.map(|name| (name, cx.form.raw(name)));
+    let conditions = super::release::audience(cx, "audience")?;
+    let audience = if conditions.is_empty() {
+        String::new()
+    } else {
+        featureops_text::rule::describe_clause(&conditions)
+    };
+    let fields = FIELDS.map(|name| (name, if name == "audience" { &audience } else { cx.form.raw(name) }));
     let Some((edit, label)) = asked(cx, flag)? else {
         let variants = flag.variants.keys().filter(|variant| Some(*variant) != off_variant(flag));
         let link = |variant: &str| cx.url_with(&cx.path, &[&fields[..], &[("variant", variant)]].concat());

@@ -18,7 +18,7 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     } else {
         disabled && cx.has_changes() && flag.safe_variant.is_some()
     };
-    Ok(v1::Flag {
+    let mut edited = v1::Flag {
         rules: RuleForm::read_all(form)
             .iter()
             .enumerate()
@@ -30,8 +30,10 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
         prerequisites: exceptions::prerequisites(form)?,
         disabled,
         disabled_serves_safe,
-        ..flag
-    })
+        ..flag.clone()
+    };
+    featureops_text::internal::review::gate_by_prerequisites(&flag, &mut edited);
+    Ok(edited)
 }
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
@@ -67,7 +69,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             }
             (everyone_else(cx, flag, &rules))
         }
-        @if cx.may(Role::Edit) && !flag.archived { div.actions {
+        @if cx.may_request(&cx.environment) && !flag.archived { div.actions {
             @if !has_logic { (submit("add-rule", "+ Add rule", "add")) (submit("add-rollout", "+ Add percentage", "add")) }
             (exceptions::buttons(cx, flag))
         } }
@@ -78,7 +80,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 /// A line that opens to show its fields. They are submitted also while it is closed.
 pub fn editable(cx: &Context, is_open: bool, line: Markup, fields: Markup) -> Markup {
     html! { details.rule open[is_open] {
-        summary.rule-line { (line) span.edit { @if cx.may(Role::Edit) { "Edit" } @else { "Show" } } }
+        summary.rule-line { (line) span.edit { @if cx.may_request(&cx.environment) { "Edit" } @else { "Show" } } }
         div.stack { (fields) }
     } }
 }

@@ -14,6 +14,7 @@ pub fn audit() -> v1::AuditRecord {
         previous_hash: vec![4; 32],
         hash: vec![5; 32],
         refused: text("FROZEN"),
+        ..Default::default()
     }
 }
 

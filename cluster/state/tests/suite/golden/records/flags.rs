@@ -82,6 +82,7 @@ pub fn environment() -> EnvironmentRecord {
         definition: Some(crate::golden::entries::environment()),
         version: 3,
         update_ms: 1_780_272_060_000,
+        ..Default::default()
     }
 }
 
@@ -110,6 +111,7 @@ pub fn schedule() -> ScheduleRecord {
         finish_ms: 1_780_272_120_500,
         finish_position: 41,
         version: 2,
+        ..Default::default()
     }
 }
 

@@ -1,0 +1,100 @@
+//! Writes the audit log's records.
+
+use std::collections::BTreeSet;
+
+use featureops_proto::log::{NoteRefusal, Refusal};
+use featureops_proto::v1::{AuditRecord, principal};
+use featureops_proto::{ErrorCode, timestamp};
+use prost::Message as _;
+
+use super::{Context, Outcome, refuse};
+use crate::State;
+use crate::effect::Effect;
+use crate::teams::LEVEL;
+
+const MAX_DETAIL_CHARS: usize = 1_000;
+const MAX_TITLE_CHARS: usize = 300;
+
+/// An entry's title, without its command.
+#[derive(prost::Message)]
+struct Titled {
+    #[prost(string, tag = "6")]
+    title: String,
+}
+
+pub(super) fn title_of(entry: &[u8]) -> String {
+    Titled::decode(entry).unwrap_or_default().title
+}
+
+/// What a record says of flags, besides those of its resource.
+#[derive(Default)]
+pub(super) struct About {
+    pub flags: BTreeSet<String>,
+    pub title: String,
+}
+
+impl State {
+    /// Appends to the audit chain.
+    pub(crate) fn record(
+        &mut self,
+        ctx: &Context,
+        action: &str,
+        resource: String,
+        detail: String,
+        refused: String,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.record_about(ctx, (action, resource), About::default(), detail, refused, effects);
+    }
+
+    pub(super) fn record_about(
+        &mut self,
+        ctx: &Context,
+        (action, resource): (&str, String),
+        mut about: About,
+        detail: String,
+        refused: String,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.feature_level() < LEVEL {
+            about = About::default();
+        } else {
+            about.flags.extend(self.flags_of_resource(&resource).unwrap_or_default());
+        }
+        let number = self.audit.append(AuditRecord {
+            position: ctx.position,
+            time: Some(timestamp(ctx.now_ms)),
+            principal: Some(ctx.principal.clone()),
+            action: action.to_owned(),
+            resource,
+            detail: detail.chars().take(MAX_DETAIL_CHARS).collect(),
+            refused,
+            // A refused command may name anything.
+            flags: about.flags.into_iter().filter(|flag| featureops_proto::check_id(flag).is_ok()).collect(),
+            title: about.title.chars().take(MAX_TITLE_CHARS).collect(),
+            ..AuditRecord::default()
+        });
+        effects.push(Effect::AuditAppended { number });
+    }
+
+    /// Records a write that a node has refused, in its caller's name.
+    pub(super) fn note_refusal(
+        &mut self,
+        ctx: &Context,
+        c: &NoteRefusal,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        if ctx.principal.kind() != principal::Kind::System {
+            return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), "only a node notes a refusal");
+        }
+        let earlier = match c.unrecorded {
+            0 => String::new(),
+            count => format!("; {count} earlier refusals were not recorded"),
+        };
+        let caller = Context { principal: c.caller.clone().unwrap_or_default(), ..ctx.clone() };
+        let (detail, code) =
+            (format!("{}: {}{earlier}", c.method, c.message), ErrorCode::NotPermitted.as_str());
+        self.record(&caller, "request.refuse", c.resource.clone(), detail, code.to_owned(), effects);
+        Ok(Outcome::default())
+    }
+}

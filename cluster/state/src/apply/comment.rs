@@ -1,0 +1,46 @@
+//! Comments on change requests. They have a record of their own, so that a comment voids no review.
+
+use featureops_proto::log::{PutRecord, Refusal, ReviewChange};
+use featureops_proto::v1::{ChangeComment, ChangeComments};
+use featureops_proto::{ErrorCode, timestamp};
+use prost::Message as _;
+
+use super::{Context, Outcome, done, refuse};
+use crate::State;
+use crate::store::{Resource, record_name};
+
+const MAX_COMMENTS: usize = 100;
+
+impl Resource for ChangeComments {
+    const COLLECTION: &'static str = "change-comments";
+    const LEVEL: u32 = crate::teams::LEVEL;
+    const MAX_RECORDS: usize = 2 * crate::changes::KEPT;
+    const MAX_BYTES: usize = 256 << 10;
+}
+
+impl State {
+    pub(super) fn comment_on_change(
+        &mut self,
+        ctx: &Context,
+        (environment, id): (&str, &str),
+        c: &ReviewChange,
+    ) -> Result<Outcome, Refusal> {
+        let mut all = self.stored::<ChangeComments>(environment, id).map(|own| own.value).unwrap_or_default();
+        if c.comment.trim().is_empty() {
+            return refuse(ErrorCode::InvalidArgument, "comment", "", "is empty");
+        }
+        if all.comments.len() >= MAX_COMMENTS {
+            return refuse(
+                ErrorCode::LimitReached,
+                "comment",
+                "",
+                "this change has 100 comments, which is the limit",
+            );
+        }
+        let (author, time) = (Some(ctx.principal.clone()), Some(timestamp(ctx.now_ms)));
+        all.comments.push(ChangeComment { author, time, text: c.comment.clone() });
+        let name = record_name::<ChangeComments>(environment, id);
+        self.put_record(ctx, &PutRecord { name, value: all.encode_to_vec(), etag: String::new() })?;
+        Ok(Outcome { detail: c.comment.clone(), ..done(&c.name, 0, String::new()).into() })
+    }
+}

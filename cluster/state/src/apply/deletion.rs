@@ -1,0 +1,81 @@
+//! Deletes an environment.
+//!
+//! Its flags are archived and keep their versions, so that clients and lagging nodes learn that they are gone.
+
+use std::sync::Arc;
+
+use featureops_proto::ErrorCode;
+use featureops_proto::internal::PRODUCTION;
+use featureops_proto::log::{CancelSchedule, DeleteEnvironment, EnvironmentRecord, Refusal};
+
+use super::environment::environment_id;
+use super::{Context, Outcome, done, refuse};
+use crate::State;
+use crate::effect::Effect;
+use crate::flags::{Change, above};
+use crate::state::{Before, Key, key};
+
+impl State {
+    fn check_deletable(&self, id: &str) -> Result<(), Refusal> {
+        if !self.environments().iter().any(|own| own == id) || self.is_deleted(id) {
+            return refuse(ErrorCode::NotFound, "name", id, "no such environment");
+        }
+        let busy = above(&self.flags, id, "")
+            .find(|own| own.trip.is_some() || crate::rollouts::active(own).is_some());
+        let running = self
+            .unarchived_experiments()
+            .find(|own| own.environment == id && own.start_ms != 0 && own.end_ms == 0);
+        let message = match (busy, running) {
+            _ if id == PRODUCTION => "is the default environment, and cannot be deleted".to_owned(),
+            _ if self.requires_approval(id) => {
+                "requires approval for changes; an admin must turn that off first".to_owned()
+            }
+            (_, Some(own)) => format!("has the experiment {}; stop it first", own.experiment),
+            (Some(own), _) => {
+                format!("has the flag {}, which is tripped or rolling out; end that first", own.flag)
+            }
+            (None, None) => return Ok(()),
+        };
+        refuse(ErrorCode::WrongState, "name", id, message)
+    }
+
+    pub(super) fn delete_environment(
+        &mut self,
+        ctx: &Context,
+        c: &DeleteEnvironment,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let id = environment_id(&c.name, "name")?;
+        self.check_deletable(id)?;
+        self.atomically(effects, |state, effects| {
+            while let Some(pending) = state.schedules(id, "", 1, "", false).pop() {
+                state.cancel_schedule(ctx, &CancelSchedule { name: pending.name, etag: String::new() })?;
+            }
+            let live = above(&state.flags, id, "").filter(|own| !own.archived);
+            let flags: Vec<Key> = live.map(|own| key(id, &own.flag)).collect();
+            for flag in &flags {
+                let serves = state.define(flag, None);
+                state.flag_written(ctx, flag, Change::Archive, serves, String::new(), effects);
+            }
+            let segments: Vec<String> =
+                above(&state.segments, id, "").map(|own| own.segment.clone()).collect();
+            for segment in &segments {
+                state.write_segment(&key(id, segment), None, None);
+                effects.push(Effect::SegmentChanged { environment: id.to_owned(), segment: segment.clone() });
+            }
+            let before = state.environments.remove(id);
+            let version = before.as_ref().map_or(0, |own| own.version) + 1;
+            state.before.push(Before::Environment(id.to_owned(), before));
+            // Only what is left behind needs the mark, which bounds the number of marks.
+            if state.environments().iter().any(|own| own == id) {
+                let (environment, update_ms) = (id.to_owned(), ctx.now_ms);
+                let mark =
+                    EnvironmentRecord { environment, definition: None, version, update_ms, deleted: true };
+                state.environments.insert(id.to_owned(), Arc::new(mark));
+            }
+            effects.push(Effect::EnvironmentChanged { environment: id.to_owned() });
+            let detail = format!("{} flags archived, {} segments deleted", flags.len(), segments.len());
+            Ok(Outcome { detail, ..done(&c.name, flags.len() as u64, String::new()).into() })
+        })
+    }
+}

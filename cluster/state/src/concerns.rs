@@ -1,0 +1,149 @@
+//! Which flags a command concerns. The audit log names them, and teams' rights rest on them.
+
+use std::collections::BTreeSet;
+
+use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::{ChangeRecord, SetMetric, change_campaign};
+use featureops_proto::v1::{Campaign, Experiment, GuardRule, Incident};
+
+use crate::State;
+use crate::apply::{Context, described};
+use crate::changes::part;
+use crate::effect::Effect;
+use crate::state::key;
+
+#[derive(Debug, Default)]
+pub(crate) struct Concerns {
+    pub flags: BTreeSet<String>,
+    /// It also affects what no flag's team owns.
+    pub is_shared: bool,
+}
+
+/// The flags that these effects have changed.
+pub(crate) fn changed_flags(effects: &[Effect]) -> impl Iterator<Item = String> {
+    effects.iter().filter_map(|effect| match effect {
+        Effect::FlagChanged { flag, .. } => Some(flag.clone()),
+        _ => None,
+    })
+}
+
+impl State {
+    /// The keys of the flags that a resource is, belongs to or decides about. `None`: no team can own one of its kind.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flags_of_resource(&self, name: &str) -> Option<BTreeSet<String>> {
+        let (environment, id) = (part(name, 1), part(name, 3));
+        let one = match part(name, 2) {
+            "flags" | "guards" | "rollouts" | "cleanups" | "stale" => Some(id.to_owned()),
+            "experiments" | "experiment-guards" | "uplifts" => {
+                self.experiment(environment, id).map(|own| own.flag)
+            }
+            "schedules" => self.schedule(environment, id).map(|own| own.flag),
+            "decisions" => id.parse().ok().and_then(|number| Some(self.decisions.get(number)?.0.1.clone())),
+            "campaigns" => self.stored::<Campaign>(environment, id).map(|own| own.value.flag),
+            "incidents" => {
+                let incident = self.stored::<Incident>(environment, id)?.value;
+                let flags = BTreeSet::from_iter(
+                    [incident.flag, incident.detected_by].into_iter().filter(|own| !own.is_empty()),
+                );
+                return Some(flags).filter(|flags| !flags.is_empty());
+            }
+            "changes" => {
+                let request = self.stored::<ChangeRecord>(environment, id).and_then(|own| own.value.request);
+                return Some(request.into_iter().flat_map(|own| own.flags).collect());
+            }
+            "segments" => return Some(self.flags_with_segment(environment, id)),
+            "incident-events" => None,
+            _ => return None,
+        };
+        Some(one.into_iter().collect())
+    }
+
+    fn live_experiments<'s>(&'s self, environment: &'s str) -> impl Iterator<Item = &'s Experiment> {
+        let own =
+            self.unarchived_experiments().filter(move |own| own.environment == environment && !own.discarded);
+        own.filter_map(|own| own.definition.as_ref())
+    }
+
+    /// Also those whose experiment has it as its audience.
+    fn flags_with_segment(&self, environment: &str, segment: &str) -> BTreeSet<String> {
+        let asks = |experiment: &&Experiment| experiment.audience == segment;
+        let mut flags = self.flags_asking(environment, segment);
+        flags.extend(self.live_experiments(environment).filter(asks).map(|own| own.flag.clone()));
+        flags
+    }
+
+    /// The flags whose experiments or guardrails read a metric that a command changes.
+    fn of_metric(&self, set: &SetMetric) -> Concerns {
+        let name = set.metric.as_ref().map_or("", |own| &own.name);
+        let (environment, id) = (part(name, 1), part(name, 3));
+        if !self.metrics.contains_key(&key(environment, id)) {
+            return Concerns::default();
+        }
+        let is_part = |other: &str| {
+            other == id
+                || self.metric(environment, other).is_some_and(|own| {
+                    [&own.numerator, &own.denominator].into_iter().chain(&own.steps).any(|own| own == id)
+                })
+        };
+        let reads = |rule: &GuardRule| is_part(&rule.metric) || is_part(&rule.per);
+        let guards =
+            self.metric_readers(environment, id).into_iter().filter(|own| own.rules.iter().any(reads));
+        let experiments = self.live_experiments(environment).filter(|own| {
+            let guardrails = own.guardrails.iter().map(|guardrail| &guardrail.metric);
+            let others = own.secondary_metrics.iter().chain(&own.added_metrics).chain(guardrails);
+            others.chain([&own.primary_metric]).any(|metric| is_part(metric))
+        });
+        let mut flags: BTreeSet<String> =
+            guards.map(|own| own.flag).chain(experiments.map(|own| own.flag.clone())).collect();
+        // The default guardrails, and an experiment that another system assigned, have no flag.
+        Concerns { is_shared: flags.remove(""), flags }
+    }
+
+    /// What is known before the command applies. The flags that an import changes show only then.
+    pub(crate) fn concerns(&self, command: &C) -> Concerns {
+        let named: Vec<String> = match command {
+            C::SetMetric(set) => return self.of_metric(set),
+            C::AssignTeam(assign) => return Concerns { flags: self.assigned_keys(assign), is_shared: false },
+            C::ImportFlags(_) | C::PutBlobChunk(_) | C::AddAggregates(_) | C::NoteBackup(_) => {
+                return Concerns::default();
+            }
+            C::CreateExperiment(create) => create.experiment.iter().map(|own| own.flag.clone()).collect(),
+            C::UpdateExperiment(update) => update.experiment.iter().map(|own| own.flag.clone()).collect(),
+            C::CreateSchedule(create) => create.schedule.iter().map(|own| own.flag.clone()).collect(),
+            C::ChangeCampaign(change) => match &change.change {
+                Some(change_campaign::Change::Create(campaign)) => vec![campaign.flag.clone()],
+                _ => Vec::new(),
+            },
+            C::SubmitChange(submit) => {
+                submit.record.iter().flat_map(|own| &own.request).flat_map(|own| own.flags.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
+        let known = self.flags_of_resource(&described(command).1);
+        let (is_shared, mut flags) = (known.is_none(), known.unwrap_or_default());
+        flags.extend(named);
+        Concerns { is_shared: flags.remove("") || is_shared, flags }
+    }
+
+    /// The same, after trying an import on a copy.
+    pub(crate) fn concerns_with_imports(&self, ctx: &Context, command: &C) -> Concerns {
+        let (mut concerns, mut effects) = (self.concerns(command), Vec::new());
+        // One that is refused changes nothing.
+        if matches!(command, C::ImportFlags(_))
+            && self.clone().execute_unchecked(ctx, command, &mut effects).is_ok()
+        {
+            concerns.flags.extend(changed_flags(&effects));
+            for effect in &effects {
+                match effect {
+                    Effect::SegmentChanged { environment, segment } => {
+                        concerns.flags.extend(self.flags_with_segment(environment, segment));
+                    }
+                    Effect::EnvironmentChanged { .. } => concerns.is_shared = true,
+                    _ => {}
+                }
+            }
+        }
+        concerns
+    }
+}

@@ -1,0 +1,191 @@
+//! Teams: who belongs to them, which flags they own, and what a member who is limited to them may change.
+
+use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::{FlagRecord, Refusal};
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{Principal, Team, Token};
+use featureops_proto::{ErrorCode, check_id};
+
+use crate::State;
+use crate::apply::{Context, refuse};
+use crate::state::{Key, key};
+use crate::store::{CLUSTER, Change, Resource};
+
+/// The feature level of teams, comments, and audit records that name their flags.
+pub const LEVEL: u32 = 7;
+/// Starts a member that stands for a group of the single sign-on.
+pub const GROUP: &str = "group:";
+const MAX_MEMBERS: usize = 500;
+const MAX_MEMBER_BYTES: usize = 256;
+
+impl Resource for Team {
+    const COLLECTION: &'static str = "teams";
+    const LEVEL: u32 = LEVEL;
+    const MAX_RECORDS: usize = 500;
+    const MAX_BYTES: usize = 32 << 10;
+    const AUDIT_NAME: &'static str = "team";
+    const ESSENTIAL: bool = true;
+
+    fn audited(&self) -> Vec<String> {
+        let members = self.members.iter().map(|own| format!("member {own}"));
+        let reviewers = self.reviewers.iter().map(|own| format!("reviewer {own}"));
+        let required = self.require_reviewer.then(|| "one of its reviewers must approve".to_owned());
+        members.chain(reviewers).chain(required).collect()
+    }
+
+    fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
+        let bad = |field: &str, value: &str, message: &str| {
+            refuse(ErrorCode::InvalidArgument, field, value, message)
+        };
+        let Some(team) = change.new else {
+            let owned = change.state.flags.values().find(|own| own.team == change.id && !own.archived);
+            return owned.map_or(Ok(()), |own| {
+                let message = format!("it owns flags, such as {}; give them to another team first", own.flag);
+                refuse(ErrorCode::WrongState, "name", change.id, message)
+            });
+        };
+        let everyone = || team.members.iter().chain(&team.reviewers);
+        let is_name = |name: &String| {
+            name.len() <= MAX_MEMBER_BYTES
+                && name
+                    .strip_prefix(GROUP)
+                    .map_or_else(|| check_id(&name.replace('@', ":")).is_ok(), |group| !group.is_empty())
+        };
+        match everyone().find(|name| !is_name(name)) {
+            _ if change.environment != CLUSTER => bad("team.name", change.id, "must be teams/{team}"),
+            Some(name) => {
+                bad("team.members", name, "must be a token's name, an email address, or group:NAME")
+            }
+            None if everyone().count() > MAX_MEMBERS => {
+                bad("team.members", "", "must be at most 500; name a group instead")
+            }
+            None if team.require_reviewer && team.reviewers.is_empty() => {
+                bad("team.reviewers", "", "is empty, so nobody could approve; name a reviewer")
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Whether a command holds something of this level.
+pub(crate) fn needs_level(command: &C) -> bool {
+    match command {
+        C::CreateToken(create) => create.token.iter().any(|token| {
+            !token.groups.is_empty() || token.roles().any(|role| matches!(role, Role::Member | Role::Backup))
+        }),
+        C::SubmitChange(submit) => {
+            submit.record.iter().flat_map(|own| &own.request).any(|own| !own.requested_reviewer.is_empty())
+        }
+        C::ReviewChange(review) => review.verdict() == featureops_proto::log::review_change::Verdict::Comment,
+        _ => false,
+    }
+}
+
+impl State {
+    fn token_of(&self, who: &Principal) -> Option<&Token> {
+        self.tokens.get(&who.id).filter(|_| who.verified)?.definition.as_ref()
+    }
+
+    /// Whether a member's name stands for someone. An address is that of a person whom the console or single sign-on let in.
+    #[must_use]
+    pub fn is_named(&self, who: &Principal, name: &str) -> bool {
+        match name.strip_prefix(GROUP) {
+            Some(group) => {
+                self.token_of(who).is_some_and(|token| token.groups.iter().any(|own| own == group))
+            }
+            None if name.contains('@') => {
+                who.id.strip_prefix("sso:").unwrap_or(&who.id).eq_ignore_ascii_case(&name.replace('@', ":"))
+            }
+            None => name == who.id,
+        }
+    }
+
+    /// The ids of someone's teams, in order.
+    #[must_use]
+    pub fn teams_of(&self, who: &Principal) -> Vec<String> {
+        let has =
+            |team: &Team| team.members.iter().chain(&team.reviewers).any(|name| self.is_named(who, name));
+        self.stored_in::<Team>(CLUSTER, "").filter(|own| has(&own.value)).map(|own| own.id).collect()
+    }
+
+    pub(crate) fn reviews_for(&self, who: &Principal, team: &str) -> bool {
+        self.stored::<Team>(CLUSTER, team)
+            .is_some_and(|own| own.value.reviewers.iter().any(|name| self.is_named(who, name)))
+    }
+
+    /// The team that must approve changes to a flag, unless `who` is one of its reviewers.
+    pub(crate) fn lacking_reviewer(&self, who: &Principal, flag: &str) -> Option<&str> {
+        let team = self.team_of(flag)?;
+        (self.stored::<Team>(CLUSTER, team)?.value.require_reviewer && !self.reviews_for(who, team))
+            .then_some(team)
+    }
+
+    /// A key's record in each environment that has it.
+    pub(crate) fn records_of_key<'s>(&'s self, flag: &str) -> impl Iterator<Item = &'s FlagRecord> {
+        let next =
+            |after: String| self.flags.range((after, String::new())..).next().map(|(id, _)| id.0.as_str());
+        let environments = std::iter::successors(next(String::new()), move |last| next(format!("{last}\0")));
+        environments.filter_map(move |environment| self.flags.get(&key(environment, flag)).map(AsRef::as_ref))
+    }
+
+    /// The team of a key, which is empty if it has none. `None`: no environment has the key.
+    #[must_use]
+    pub fn team_of(&self, flag: &str) -> Option<&str> {
+        self.records_of_key(flag).next().map(|own| own.team.as_str())
+    }
+
+    pub(crate) fn is_limited(&self, who: &Principal) -> bool {
+        let has = |token: &Token, role: Role| token.roles.contains(&role.into());
+        self.token_of(who).is_some_and(|token| has(token, Role::Member) && !has(token, Role::Admin))
+    }
+
+    /// Whether a key is one of these teams', or would become that.
+    pub(crate) fn is_owned_by(&self, teams: &[String], flag: &str) -> bool {
+        self.team_of(flag).map_or(!teams.is_empty(), |team| teams.iter().any(|own| own == team))
+    }
+
+    /// Refuses a limited member's command unless all that it concerns is their teams'.
+    pub(crate) fn check_teams(&self, ctx: &Context, command: &C) -> Result<(), Refusal> {
+        // The steps of a change are checked when they apply, and an assignment has rules of its own.
+        let is_checked_later = matches!(command, C::SubmitChange(_) | C::ReviewChange(_) | C::AssignTeam(_));
+        if is_checked_later || !self.is_limited(&ctx.principal) {
+            return Ok(());
+        }
+        let (teams, concerns) = (self.teams_of(&ctx.principal), self.concerns_with_imports(ctx, command));
+        let message = match concerns.flags.iter().find(|flag| !self.is_owned_by(&teams, flag)) {
+            _ if teams.is_empty() => {
+                "you change only what your teams own, and you are in none; ask an admin to add you to one"
+                    .to_owned()
+            }
+            Some(flag) => match self.team_of(flag).unwrap_or_default() {
+                "" => format!(
+                    "this affects the flag {flag}, which belongs to no team; ask an admin to give it to yours"
+                ),
+                team => {
+                    format!("this affects the flag {flag}, which belongs to the team {team}; ask that team")
+                }
+            },
+            None if concerns.is_shared => {
+                "this affects every team, and you change only what yours own; ask an admin".to_owned()
+            }
+            None => return Ok(()),
+        };
+        refuse(ErrorCode::NotPermitted, "", "", message)
+    }
+
+    /// The record of a flag that is new in its environment. A new key goes to its creator's team.
+    pub(crate) fn new_flag_record(&self, ctx: &Context, (environment, flag): Key) -> FlagRecord {
+        let has_teams = self.stored_count::<Team>() > 0;
+        let (team, creator) = match has_teams.then(|| self.records_of_key(&flag).next()) {
+            None => Default::default(),
+            Some(Some(other)) => (other.team.clone(), other.creator.clone()),
+            Some(None) => {
+                let mut teams = self.teams_of(&ctx.principal);
+                // Without a team, a limited member could not change their own flag.
+                teams.truncate(usize::from(teams.len() == 1 || self.is_limited(&ctx.principal)));
+                (teams.concat(), ctx.principal.id.clone())
+            }
+        };
+        FlagRecord { environment, flag, create_ms: ctx.now_ms, team, creator, ..FlagRecord::default() }
+    }
+}

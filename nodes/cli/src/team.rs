@@ -1,0 +1,170 @@
+//! `team list|set|assign|delete`.
+
+use clap::{Args, Subcommand};
+use featureops_api::internal::unary;
+use featureops_proto::v1;
+use featureops_text::format::plural;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, key_of};
+use crate::session::{Session, WriteArgs, rehearsed, verb};
+
+#[derive(Debug, Subcommand)]
+pub enum TeamCommand {
+    /// List teams with their members, reviewers and number of flags.
+    List,
+    /// Create a team, or change it. Members and settings that you do not name stay.
+    Set(SetArgs),
+    /// Give flags to a team, in all environments.
+    Assign {
+        /// The team, or '' for none.
+        team: String,
+        /// A flag. Repeatable.
+        #[arg(long, value_name = "KEY", value_delimiter = ',', required_unless_present = "owner")]
+        flag: Vec<String>,
+        /// Every flag that has no team and this text as its owner.
+        #[arg(long, value_name = "TEXT")]
+        owner: Option<String>,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+    /// Delete a team that owns no flags.
+    Delete {
+        team: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A person is a token's name, an email address, or group:NAME for a group of the single sign-on.
+
+Example:
+  featureops team set payments --member anna --member group:payments --reviewer ben@example.com --require-reviewer"
+)]
+pub struct SetArgs {
+    team: String,
+    /// Add a member. Repeatable.
+    #[arg(long, value_name = "PERSON")]
+    member: Vec<String>,
+    /// Add a reviewer, who is a member too. Repeatable.
+    #[arg(long, value_name = "PERSON")]
+    reviewer: Vec<String>,
+    /// Remove a member or a reviewer. Repeatable.
+    #[arg(long, value_name = "PERSON")]
+    remove: Vec<String>,
+    /// Whether only its reviewers can approve changes to its flags.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    require_reviewer: Option<bool>,
+    /// What the team looks after.
+    #[arg(long)]
+    description: Option<String>,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure> {
+    match command {
+        TeamCommand::List => {
+            let all = session.client.read(v1::ListTeamsRequest {}, unary).await?;
+            session.show(&all, |page| table(page, &all.teams))
+        }
+        TeamCommand::Set(args) => set(session, args).await,
+        TeamCommand::Assign { team, flag, owner, write } => {
+            let answer = assign(session, &team, (flag, owner.unwrap_or_default()), &write).await?;
+            let (verb, flags) =
+                (verb(write.dry_run, "gave", "would give"), plural(answer.changed.into(), "flag"));
+            let to = if team.is_empty() { "no team" } else { &team };
+            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {flags} to {to}")))
+        }
+        TeamCommand::Delete { team, write } => {
+            let id = write.id()?;
+            let request = v1::DeleteTeamRequest {
+                name: format!("teams/{team}"),
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            let answer = session.client.write(&id, request, unary).await?;
+            let verb = verb(write.dry_run, "deleted", "would delete");
+            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} the team {team}")))
+        }
+    }
+}
+
+pub async fn assign(
+    session: &Session,
+    team: &str,
+    (flags, owner): (Vec<String>, String),
+    write: &WriteArgs,
+) -> Result<v1::AssignTeamResponse, Failure> {
+    let id = write.id()?;
+    let request = v1::AssignTeamRequest {
+        team: team.to_owned(),
+        flags,
+        owner,
+        request_id: id.clone(),
+        validate_only: write.dry_run,
+    };
+    session.client.write(&id, request, unary).await
+}
+
+async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
+    let (name, id) = (format!("teams/{}", args.team), args.write.id()?);
+    let held = session
+        .client
+        .read(v1::ListTeamsRequest {}, unary)
+        .await?
+        .teams
+        .into_iter()
+        .find(|own| own.name == name);
+    let mut team = v1::Team { name, ..held.unwrap_or_default() };
+    if let Some(unknown) =
+        args.remove.iter().find(|own| !team.members.contains(own) && !team.reviewers.contains(own))
+    {
+        return Err(Failure::usage(format!(
+            "{unknown} is not in the team {}; see 'featureops team list'",
+            args.team
+        )));
+    }
+    for (all, added) in [(&mut team.members, args.member), (&mut team.reviewers, args.reviewer)] {
+        all.retain(|own| !args.remove.contains(own));
+        all.extend(added);
+        all.sort();
+        all.dedup();
+    }
+    team.require_reviewer = args.require_reviewer.unwrap_or(team.require_reviewer);
+    team.description = args.description.unwrap_or(team.description);
+    let etag = std::mem::take(&mut team.etag);
+    let request = v1::SetTeamRequest {
+        team: Some(team),
+        etag,
+        request_id: id.clone(),
+        validate_only: args.write.dry_run,
+    };
+    let team = session.client.write(&id, request, unary).await?;
+    session.show(&team, |page| {
+        table(page, std::slice::from_ref(&team));
+        rehearsed(page, &args.write);
+    })
+}
+
+fn table(page: &mut Page, teams: &[v1::Team]) {
+    let row = |team: &v1::Team| {
+        vec![
+            Cell::new(key_of(&team.name)),
+            Cell::number(count_text(team.flags)),
+            Cell::new(team.members.join(", ")),
+            Cell::new(team.reviewers.join(", ")),
+            Cell::new(if team.require_reviewer { "its reviewers" } else { "any approver" }),
+            Cell::new(&team.description),
+        ]
+    };
+    let headings = ["TEAM", "FLAGS", "MEMBERS", "REVIEWERS", "APPROVED BY", "DESCRIPTION"];
+    page.table(
+        &headings,
+        teams.iter().map(row).collect(),
+        "no teams; create one with: featureops team set NAME --member PERSON",
+    );
+}

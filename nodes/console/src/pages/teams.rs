@@ -1,0 +1,117 @@
+//! Teams, and the team of a flag.
+
+use crate::pages::prelude::*;
+
+const PEOPLE_HINT: &str = "Email addresses, names of tokens, or group:NAME for a group of the single sign-on. Separate them by commas.";
+
+/// None below their feature level.
+pub async fn all(cx: &Context) -> Result<Vec<v1::Team>> {
+    if !cx.has_teams() {
+        return Ok(Vec::new());
+    }
+    Ok(cx.read(v1::ListTeamsRequest {}).await?.teams)
+}
+
+/// Chooses one of these teams, or none. Nothing if there are no teams.
+pub fn field(cx: &Context, teams: &[v1::Team], (label, none): (&str, &str), initial: &str) -> Markup {
+    let ids = teams.iter().map(|team| (key_of(&team.name), key_of(&team.name)));
+    html! { @if !teams.is_empty() { (cx.field("team", label).initial(initial).select([("", none)].into_iter().chain(ids))) } }
+}
+
+pub async fn assign(cx: &Context, flags: Vec<String>, owner: String) -> Result<u32> {
+    Ok(cx
+        .write(v1::AssignTeamRequest { team: cx.form.text("team"), flags, owner, ..Default::default() })
+        .await?
+        .changed)
+}
+
+/// For a flag's settings.
+pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let teams = all(cx).await?;
+    Ok(
+        html! { @if !teams.is_empty() { (card("Team", cx.post(html! { fieldset.stack disabled[!cx.may_change(&flag.team)] {
+            (field(cx, &teams, ("Owned by", "No team"), &flag.team))
+            small { "In all environments. An admin or a reviewer of the present team can change it." }
+            (submit("team", "Save team", ""))
+        } }))) } },
+    )
+}
+
+fn editor(cx: &Context, team: &v1::Team) -> Markup {
+    let text_field = |name: &str, label: &str, value: &str, hint: &str| {
+        html! { label.field { span { (label) } input name=(name) value=(value); small { (hint) } } }
+    };
+    let is_new = team.name.is_empty();
+    cx.confirm("save", if is_new { "Create team" } else { "Edit" }, if is_new { "primary" } else { "" }, html! {
+        @if is_new { (cx.field("key", "Name").example("payments").required()) } @else {
+            p { strong { (key_of(&team.name)) } } (hidden("key", key_of(&team.name))) (hidden("etag", &team.etag))
+        }
+        (text_field("description", "Description", &team.description, ""))
+        (text_field("members", "Members", &team.members.join(", "), PEOPLE_HINT))
+        (text_field("reviewers", "Reviewers", &team.reviewers.join(", "), "They are members too, and need the role Approve."))
+        label.check { input type="checkbox" name="require_reviewer" checked[team.require_reviewer]; " Only its reviewers can approve changes to its flags" }
+    })
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let (teams, is_admin) = (all(cx).await?, cx.may(Role::Admin) && cx.has_teams());
+    let rows = teams.iter().map(|team| {
+        let id = key_of(&team.name);
+        let delete = html! { (hidden("key", id)) p { "The members of " strong { (id) } " keep their access." } };
+        row![
+            ui::titled(html! { strong { (id) } }, &team.description),
+            team.members.join(", "),
+            ui::titled(team.reviewers.join(", "), if team.require_reviewer { "One of them must approve" } else { "" }),
+            html! { a href=(cx.url_with("flags", &[("team", id)])) { (text::plural(team.flags, "flag")) } },
+            html! { @if is_admin { div.actions.end { (editor(cx, team)) (cx.confirm("delete", "Delete", "quiet", delete)) } } },
+        ]
+    });
+    let empty = ui::empty(
+        "No teams yet",
+        "A team owns flags. Its members see those first, and can be limited to them with the role Member.",
+    );
+    let content = html! {
+        @if is_admin { div.actions {
+            (editor(cx, &v1::Team::default()))
+            @if !teams.is_empty() { (cx.confirm("assign", "Assign flags by owner", "", html! {
+                (cx.field("owner", "Flags without a team whose owner is").required())
+                (field(cx, &teams, ("Go to", "Choose…"), ""))
+            })) }
+        } }
+        (card("", table(&["Team", "Members", "Reviewers", "Owns", "#Actions"], rows, empty)))
+    };
+    Ok(Page::new("Teams", content).summary("Who owns which flags, in all environments."))
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = || Ok::<_, Status>(format!("teams/{}", cx.form.key("key")?));
+    match cx.action() {
+        "save" => {
+            let team = v1::Team {
+                name: name()?,
+                description: cx.form.text("description"),
+                members: cx.form.list("members"),
+                reviewers: cx.form.list("reviewers"),
+                require_reviewer: cx.form.get("require_reviewer").is_some(),
+                ..Default::default()
+            };
+            let etag = cx.form.text("etag");
+            if etag.is_empty() && all(cx).await?.iter().any(|own| own.name == team.name) {
+                return Err(invalid("key", "A team has this name already."));
+            }
+            cx.write(v1::SetTeamRequest { team: Some(team), etag, ..Default::default() })
+                .await
+                .and(cx.done("Team saved"))
+        }
+        "delete" => cx
+            .write(v1::DeleteTeamRequest { name: name()?, ..Default::default() })
+            .await
+            .and(cx.done("Team deleted")),
+        "assign" if cx.form.raw("team").is_empty() => Err(invalid("team", "Choose a team.")),
+        "assign" => {
+            let changed = assign(cx, Vec::new(), cx.form.text("owner")).await?;
+            cx.done(&format!("{} assigned", text::plural(changed.into(), "flag")))
+        }
+        _ => unknown_action(),
+    }
+}

@@ -1,0 +1,76 @@
+//! Warns before something is full: a collection, the disk, or the history while experiments need its files.
+
+use featureops_automation::history::parts;
+use featureops_proto::unix_ms;
+use featureops_state::State;
+use featureops_text::format::{count_text, key_of};
+
+use super::{DAY_MS, Finding};
+use crate::host::Host;
+
+/// The share of a limit from which it is near.
+const NEAR: f64 = 0.8;
+/// A disk is nearly full with less than this share of it free, and fewer than these bytes.
+const FREE: (f64, u64) = (0.05, 1 << 30);
+/// How long before the retention ends an experiment's first files are announced.
+const NOTICE_DAYS: i64 = 7;
+
+/// The free and the total bytes of the data folder's disk. `None` in a simulation, or if they cannot be read.
+pub fn disk_bytes(host: &Host) -> Option<(u64, u64)> {
+    let disk = host.observe_process.then(|| rustix::fs::statvfs(host.history_store.data_folder()).ok())??;
+    Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+}
+
+pub(super) fn findings(host: &Host) -> Vec<Finding> {
+    let disk = disk_bytes(host).map(|(free, total)| {
+        let detail = format!("{} of {} MiB are free", count_text(free >> 20), count_text(total >> 20));
+        let is_low = free < FREE.1 && (free as f64) < FREE.0 * total as f64;
+        let remedy =
+            "free space or grow the volume; a node with a full disk takes no writes and falls behind";
+        Finding::new("disk space", false, is_low.then(|| detail.clone()), detail, remedy)
+    });
+    host.replica.read(|state| [Some(limits(state)), history(state), disk]).into_iter().flatten().collect()
+}
+
+fn limits(state: &State) -> Finding {
+    let near = state.capacities().into_iter().filter(|(_, held, most)| *held as f64 >= NEAR * *most as f64);
+    let near: Vec<String> = near
+        .map(|(name, held, most)| format!("{} of {} {name}", count_text(held), count_text(most)))
+        .collect();
+    Finding::new(
+        "limits",
+        false,
+        (!near.is_empty()).then(|| near.join("; ")),
+        "no collection has reached 80% of its limit".to_owned(),
+        "at the limit, new ones are refused; remove unused ones, as with 'featureops environment delete' or 'featureops token revoke'",
+    )
+}
+
+fn history(state: &State) -> Option<Finding> {
+    let settings = state.records_history().then(|| featureops_serving::history::settings(state))?;
+    let bytes: u64 = parts(state).map(|part| part.files.values().sum::<u64>()).sum();
+    let detail = format!("{} of {} MiB", count_text(bytes >> 20), count_text(settings.max_bytes >> 20));
+    let running =
+        state.running_experiments().into_iter().filter_map(|own| state.experiment_by_number(own.experiment));
+    let oldest = running.filter_map(|own| Some((unix_ms(own.start_time.as_ref()?), own.name))).min();
+    let fault = oldest.and_then(|(start_ms, name)| {
+        let days_left = i64::from(settings.retention_days) - (state.log_time_ms() - start_ms) / DAY_MS;
+        if bytes as f64 >= NEAR * settings.max_bytes as f64 {
+            Some(format!(
+                "{detail}; at the limit the oldest files go, which the running experiment {} may need",
+                key_of(&name)
+            ))
+        } else {
+            (days_left <= NOTICE_DAYS.min(i64::from(settings.retention_days) / 2)).then(|| {
+                format!(
+                    "the first files of the running experiment {} reach the retention of {} days",
+                    key_of(&name),
+                    settings.retention_days
+                )
+            })
+        }
+    });
+    let remedy =
+        "raise the limit with 'featureops history set --max-size' or '--retention', or stop the experiment";
+    Some(Finding::new("history size", false, fault, detail, remedy))
+}

@@ -1,0 +1,94 @@
+//! The team service. The state machine holds its rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use featureops_api::rpc::team_service_server::TeamService;
+use featureops_core::offload;
+use featureops_proto::log::entry::Command;
+use featureops_proto::log::{AssignTeam, Done};
+use featureops_proto::v1::{self, Team};
+use featureops_state::State;
+use featureops_state::store::{CLUSTER, Stored, delete_record, parse_record_name, put_record, record_name};
+use tonic::{Request, Response, Status};
+
+use crate::host::{Host, Write};
+use crate::refusal;
+use crate::services::required;
+use crate::services::sent::sent;
+
+pub(crate) struct Teams(pub Arc<Host>);
+
+fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Status> {
+    match parse_record_name::<Team>(name) {
+        Ok((CLUSTER, id)) => Ok(id),
+        _ => Err(refusal::invalid(field, name, "must be teams/{team}, with letters, digits and . _ - :")),
+    }
+}
+
+/// With their output fields.
+fn teams(state: &State) -> Vec<Team> {
+    let (environments, mut keys) = (state.environments(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    for flag in environments
+        .iter()
+        .flat_map(|id| state.environment_flags(id))
+        .filter(|own| !own.archived && !own.team.is_empty())
+    {
+        keys.entry(&flag.team).or_default().insert(&flag.flag);
+    }
+    let shown = |Stored { id, etag, value, .. }: Stored<Team>| {
+        let flags = keys.get(id.as_str()).map_or(0, BTreeSet::len) as u64;
+        Team { name: record_name::<Team>(CLUSTER, &id), etag, flags, ..value }
+    };
+    state.stored_in(CLUSTER, "").map(shown).collect()
+}
+
+#[tonic::async_trait]
+impl TeamService for Teams {
+    async fn list_teams(
+        &self,
+        _: Request<v1::ListTeamsRequest>,
+    ) -> Result<Response<v1::ListTeamsResponse>, Status> {
+        offload(&self.0, |host| {
+            Ok(Response::new(v1::ListTeamsResponse { teams: teams(&host.replica.copy()) }))
+        })
+        .await
+    }
+
+    async fn set_team(&self, request: Request<v1::SetTeamRequest>) -> Result<Response<Team>, Status> {
+        let (from, v1::SetTeamRequest { team, etag, request_id, validate_only }) = sent(request);
+        let team = Team { etag: String::new(), flags: 0, ..required(team, "team")? };
+        let command = put_record(CLUSTER, id_of(&team.name, "team.name")?, &team, &etag);
+        let answer = |state: &State, done: &Done| teams(state).into_iter().find(|own| own.name == done.name);
+        self.0
+            .write(Write { from: &from, request_id: &request_id, validate_only, command }, answer)
+            .await
+            .map(Response::new)
+    }
+
+    async fn delete_team(
+        &self,
+        request: Request<v1::DeleteTeamRequest>,
+    ) -> Result<Response<v1::DeleteTeamResponse>, Status> {
+        let (from, v1::DeleteTeamRequest { name, request_id, validate_only }) = sent(request);
+        let command = delete_record::<Team>(CLUSTER, id_of(&name, "name")?, "");
+        let write = Write { from: &from, request_id: &request_id, validate_only, command };
+        self.0.write(write, |_, _| Some(v1::DeleteTeamResponse {})).await.map(Response::new)
+    }
+
+    async fn assign_team(
+        &self,
+        request: Request<v1::AssignTeamRequest>,
+    ) -> Result<Response<v1::AssignTeamResponse>, Status> {
+        let (from, v1::AssignTeamRequest { team, flags, owner, request_id, validate_only }) = sent(request);
+        if !team.is_empty() {
+            featureops_proto::check_id(&team).map_err(refusal::bad_name("team"))?;
+        }
+        let command = Command::AssignTeam(AssignTeam { team, flags, owner });
+        let answer = |_: &State, done: &Done| Some(v1::AssignTeamResponse { changed: done.version as u32 });
+        self.0
+            .write(Write { from: &from, request_id: &request_id, validate_only, command }, answer)
+            .await
+            .map(Response::new)
+    }
+}

@@ -1,0 +1,91 @@
+//! Says in a few words what an edit does to a flag, and what a flag serves.
+
+use featureops_evaluation::lint::{self, Audience};
+use featureops_proto::internal::flag::{definition, differing, off_variant, on_variant};
+use featureops_proto::v1::{Flag, ValueType};
+
+use crate::format::{key_of, plural};
+use crate::words::{self, percent};
+
+/// Comparing the audiences of more rules would slow a write down.
+const MAX_RULES: usize = 20;
+const MAX_AUDIENCE_BYTES: usize = 120;
+
+/// As `Turn on checkout for 50% of users whose country is "FR"`.
+#[must_use]
+pub fn of_edit(before: Option<&Flag>, after: &Flag) -> String {
+    let key = key_of(&after.name);
+    let Some(before) = before.filter(|own| !own.archived) else { return format!("Create the flag {key}") };
+    if after.disabled && !before.disabled {
+        return format!("Turn off {key}");
+    }
+    let [before, after] = [before, after].map(definition);
+    let is_small = before.rules.len().max(after.rules.len()) <= MAX_RULES;
+    let all = if is_small { lint::literal_audiences(&before, &after) } else { Vec::new() };
+    let changed: Vec<&Audience> =
+        all.iter().filter(|own| own.before != own.after && !own.after.is_empty()).collect();
+    let Some(first) = changed.first() else {
+        let fields: Vec<&str> =
+            differing(&before, &after).iter().filter_map(|path| field_name(path)).collect();
+        return match fields.is_empty() {
+            true => format!("Save {key} with the same effect"),
+            false => format!("Change the {} of {key}", fields.join(" and ")),
+        };
+    };
+    // An audience of two rules changes along with one of them.
+    let is_within_first = |own: &&Audience| {
+        own.after == first.after && first.conditions.iter().all(|one| own.conditions.contains(one))
+    };
+    let who = match () {
+        () if all.iter().all(|own| own.after == first.after) => "all users".to_owned(),
+        () if !changed.iter().all(is_within_first) => {
+            return format!("Change {key} for {}", plural(changed.len() as u64, "audience"));
+        }
+        () if first.conditions.is_empty() => "the users whom no rule serves".to_owned(),
+        () => Some(words::conditions(&first.conditions))
+            .filter(|text| text.len() <= MAX_AUDIENCE_BYTES)
+            .map_or_else(|| "one audience".to_owned(), |text| format!("users where {text}")),
+    };
+    let on = on_variant(&after).filter(|_| after.r#type() == ValueType::Boolean && after.variants.len() == 2);
+    match on.map(|on| first.after.get(on).copied().unwrap_or(0.0)) {
+        None => format!("Serve {} of {key} to {who}", words::shares(&first.after)),
+        Some(share) if share <= 0.0 => format!("Turn off {key} for {who}"),
+        Some(share) if share >= 1.0 => format!("Turn on {key} for {who}"),
+        Some(share) => format!("Turn on {key} for {} of {who}", percent(share)),
+    }
+}
+
+fn field_name(path: &str) -> Option<&'static str> {
+    const PLAIN: [&str; 9] =
+        ["type", "variants", "rules", "description", "owner", "tags", "metadata", "purpose", "prerequisites"];
+    match path {
+        "default_variant" => Some("default"),
+        "safe_variant" => Some("safe variant"),
+        "stale_after_seconds" => Some("behavior in an outage"),
+        "targeting" => Some("JsonLogic targeting"),
+        "forced" => Some("overrides"),
+        "for_clients" => Some("visibility to browsers"),
+        "disabled" => Some("switch"),
+        _ => PLAIN.into_iter().find(|own| *own == path),
+    }
+}
+
+/// The variant that everyone gets, where the status Off or On would not tell it or would mislead.
+#[must_use]
+pub fn served(flag: &Flag, now_ms: i64) -> Option<String> {
+    use featureops_proto::v1::flag_status::Kind;
+    let kind = lint::status(flag, now_ms).kind();
+    let shares = matches!(kind, Kind::Off | Kind::On).then(|| lint::shares_of_everyone_else(flag))?;
+    let is_same_for_all =
+        flag.disabled || flag.rules.iter().all(|rule| lint::shares(flag, &rule.conditions) == shares);
+    if shares.len() != 1 || !is_same_for_all {
+        return (kind == Kind::On && flag.r#type() != ValueType::Boolean)
+            .then(|| "several variants".to_owned());
+    }
+    let variant = shares.into_keys().next().filter(|own| !own.is_empty())?;
+    let is_told = match flag.r#type() {
+        ValueType::Boolean => kind == Kind::On || Some(&variant) == off_variant(flag),
+        _ => variant == if kind == Kind::On { "on" } else { "off" },
+    };
+    (!is_told).then_some(variant)
+}

@@ -1,0 +1,271 @@
+"""Several teams on one cluster: what a member can change, who approves, and what each is told."""
+
+import json
+import random
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from local_cluster import wait_for
+
+from session import HERE, SEEDS, Forms, NodeTest, soon
+from test_approval import FLAGS, USERS, Catalogue, writes
+
+THEIRS = sorted(set(FLAGS) - {"new"})
+LISTS = [
+    ("FlagService/ListFlags", "flags"),
+    ("GuardrailService/ListGuards", "guards"),
+    ("ExperimentService/ListExperiments", "experiments"),
+    ("RolloutService/ListRollouts", "rollouts"),
+    ("ScheduleService/ListSchedules", "schedules"),
+    ("CampaignService/ListCampaigns", "campaigns"),
+    ("ChangeService/ListChanges", "changes"),
+    ("DecisionService/ListDecisions", "decisions"),
+]
+
+
+class Limits(Catalogue):
+    def theirs(self):
+        """All that the other team's flags are, serve and wait for."""
+        found = {"variants": {key: own for key, own in self.node.variants(USERS).items() if key in THEIRS}}
+        for method, field in LISTS:
+            for own in self.node.call(method, {"parent": HERE})[field]:
+                keys = {name.rsplit("/", 1)[-1] for name in own.get("flags") or [own.get("flag") or own["name"]]}
+                is_request = field == "changes" and own["author"]["id"] == "anna" and own["state"] != "APPLIED"
+                if keys & set(THEIRS) and not is_request:
+                    found[own["name"]] = [
+                        own.get(name) for name in ("etag", "state", "team", "trip", "autonomy", "rules")
+                    ]
+                    found[own["name"]] += [own["status"]] * (field == "decisions")
+        for method, name in (
+            ("MetricService/GetMetric", "metrics/order"),
+            ("SegmentService/GetSegment", "segments/blocked"),
+        ):
+            found[name] = self.node.call(method, {"name": f"{HERE}/{name}"})["etag"]
+        return found
+
+    def test_no_method_lets_a_member_change_another_teams_flag(self):
+        for seed in SEEDS:
+            self.setUp()
+            self.prepare(anna="member edit approve operate")
+            node, rng, accepted = self.node, random.Random(seed), set()
+            node.ok("team set ours --reviewer anna")
+            node.ok("team set theirs --member bot")
+            node.ok(f"team assign theirs --flag {','.join(THEIRS)}")
+            node.ok("change submit --request-approval --reason x -- flag on share")
+            node.ok("change submit --request-approval --reason x -- segment remove blocked --unit user-1")
+            before = self.theirs()
+            for method in rng.sample(sorted(writes()) * 4, 4 * len(set(writes()))):
+                request = self.requests(rng)[method]
+                if node.attempt(method, request, "anna")[0] == 200:
+                    accepted.add(method)
+                    self.assertEqual(self.theirs(), before, (seed, method, request))
+            self.assertIn("ChangeService/CommentOnChange", accepted)
+
+
+class Teams(NodeTest):
+    def setUp(self):
+        super().setUp()
+        node = self.node
+        node.add_people(anna="member edit", ben="member edit approve", cleo="member edit approve", lead="edit approve")
+        node.ok("team set pay --member anna --reviewer ben --require-reviewer")
+        node.ok("team set search --reviewer cleo")
+        node.ok("environment set staging")
+        node.ok("flag create checkout", "anna")
+        node.ok("flag create ranking", "cleo")
+
+    def keys(self, line, who="root"):
+        return [own["name"].rsplit("/", 1)[1] for own in self.node.json(f"flag list {line}", who)["flags"]]
+
+    def test_a_member_works_alone_on_what_the_team_owns(self):
+        node = self.node
+        self.assertEqual([node.flag("checkout", own)["team"] for own in ("production", "staging")], ["pay"] * 2)
+        for line in (
+            "segment set buyers --clause 'plan = \"pro\"'",
+            "flag on checkout --for 'in-segment(buyers)' --share 50%",
+            "segment add buyers --unit ann",
+            "flag create banner",
+            "experiment run banner --metric purchase",
+            "trip checkout --reason errors",
+            "audit list",
+            "flag get ranking",
+        ):
+            node.ok(line, "anna")
+        self.assertIn("belongs to the team search", node.refused("flag on ranking", "anna"))
+        node.refused("trip ranking --reason errors", "anna")
+        node.ok("flag on ranking --for 'in-segment(buyers)'", "cleo")
+        self.assertIn("ranking", node.refused("segment add buyers --unit bob", "anna"))
+        self.assertIn("banner", node.refused("metric set purchase --kind count", "cleo"))
+        self.assertEqual(
+            (self.keys("--team pay"), self.keys("--team pay --status rolled-back")),
+            (["banner", "checkout"], ["checkout"]),
+        )
+
+    def test_a_team_is_chosen_once_by_the_creator_and_then_by_its_reviewers(self):
+        node = self.node
+        node.ok("team set growth --member anna")
+        node.ok("flag create upsell --team pay", "anna")
+        node.refused("team assign growth --flag upsell", "anna")
+        node.refused("team assign search --flag upsell", "cleo")
+        node.ok("team assign search --flag upsell", "ben")
+        node.ok("flag create legacy --owner 'Project X'")
+        node.ok("flag set ranking --update --owner 'Project X'")
+        self.assertEqual(node.json("team assign pay --owner 'Project X'")["changed"], 1)
+        self.assertEqual(
+            (self.keys("--team pay"), self.keys("--team search")), (["checkout", "legacy"], ["ranking", "upsell"])
+        )
+        self.assertIn("owns flags", node.refused("team delete pay"))
+
+    def test_a_request_reaches_its_team_and_needs_its_reviewer(self):
+        node, events = self.node, []
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self):
+                events.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
+                self.send_response(204)
+                self.end_headers()
+
+            def log_message(self, *_):
+                pass
+
+        server = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        node.ok(f"webhook create pay --team pay --event change --url http://127.0.0.1:{server.server_port}/")
+        node.ok("change policy --require-approval")
+        node.ok("change submit --id theirs --reason x -- flag on ranking", "cleo")
+        node.ok("change submit --id ours --reason x -- flag on checkout", "anna")
+        node.ok("change submit --id asked --reason x --reviewer ben -- flag on ranking --share 5%", "cleo")
+        inbox = node.json("status", "ben")["inbox"]["items"]
+        self.assertEqual({own["name"].rsplit("/", 1)[1] for own in inbox if not own["ofOthers"]}, {"ours", "asked"})
+        etag = node.json("change show ours")["etag"]
+        node.ok("change comment ours '<b>approve</b> =1+1'", "cleo")
+        shown = node.json("change show ours")
+        self.assertEqual(
+            (shown["etag"], shown["state"], shown["comments"][0]["text"]), (etag, "PENDING", "<b>approve</b> =1+1")
+        )
+        self.assertIn("reviewer of the team pay", node.refused("change approve ours", "lead"))
+        node.refused("change cancel ours", "cleo")
+        node.ok("change approve ours", "ben")
+        wait_for("the team's events", lambda: len(events) >= 2)
+        self.assertEqual(
+            [(own["type"], own["data"]["flag"]) for own in events],
+            [("change.requested", "checkout"), ("change.applied", "checkout")],
+        )
+
+    def test_an_editor_of_staging_requests_a_change_of_production(self):
+        node = self.node
+        node.tokens["dev"] = node.json("token create dev --role view --role edit@staging")["secret"]
+        node.ok("flag set ranking --update --owner search --tag web --client")
+        node.ok("--environment staging flag on ranking", "dev")
+        promote = "environment promote --from staging --to production --flag ranking --keep-labels"
+        node.refused(promote, "dev")
+        self.assertEqual(node.json(f"change submit --id copy --reason Tested -- {promote}", "dev")["state"], "PENDING")
+        node.ok("change approve copy", "cleo")
+        flag = node.flag("ranking")
+        self.assertEqual(
+            [flag[name] for name in ("defaultVariant", "owner", "tags", "forClients")], ["on", "search", ["web"], True]
+        )
+        records = node.json("audit list --flag ranking --by dev")["records"]
+        self.assertLessEqual({"flag.promote", "flag.set"}, {own["action"] for own in records})
+        wait_for("the refusal", lambda: "PromoteFlags" in node.ok("audit list --by dev"))
+
+    def test_an_approved_launch_outlives_its_author(self):
+        node = self.node
+        node.ok(f"change submit --id launch --request-approval --reason x --at {soon(6)} -- flag on checkout", "anna")
+        node.ok(f"change submit --id alone --reason x --at {soon(6)} -- flag on ranking", "cleo")
+        node.ok("change approve launch", "ben")
+        for name in ("anna", "cleo"):
+            node.ok(f"token revoke {name}")
+        wait_for("both", lambda: all(own["state"] != "SCHEDULED" for own in node.json("change list")["changes"]))
+        self.assertEqual(
+            [node.json(f"change show {own}")["state"] for own in ("launch", "alone")], ["APPLIED", "FAILED"]
+        )
+        self.assertEqual([own["kind"] for own in node.json("status", "lead")["inbox"]["items"]], ["FAILED_CHANGE"])
+
+
+class WithoutTeams(NodeTest):
+    def gets(self, key, **attributes):
+        return self.node.variants([{"targetingKey": "u", **attributes}])[key][0]
+
+    def test_a_launch_that_would_reach_nobody_is_cancelled_or_fails(self):
+        node = self.node
+        for key in ("told", "direct"):
+            node.ok(f"flag create {key}")
+            node.ok(f"change submit --id {key} --reason x --at {soon(6)} -- flag on {key} --share 60%")
+        self.assertIn("cancel the scheduled change", node.ok("flag off told"))
+        node.ok("flag set direct --update --off")
+        wait_for("its time", lambda: node.json("change show direct")["state"] != "SCHEDULED")
+        self.assertEqual(
+            [node.json(f"change show {key}")["state"] for key in ("told", "direct")], ["CANCELLED", "FAILED"]
+        )
+        self.assertIn("nobody would have got it", node.json("status")["inbox"]["items"][0]["detail"])
+
+    def test_a_prerequisite_works_in_either_order(self):
+        for line in ("create parent", "create child", "on child", "set child --update --prerequisite parent=on"):
+            self.node.ok(f"flag {line}")
+        self.assertEqual(self.gets("child"), "off")
+        self.node.ok("flag on parent")
+        self.assertEqual(self.gets("child"), "on")
+
+    def test_a_status_says_what_is_served(self):
+        node = self.node
+        node.ok("flag set cache --type boolean --variant on=true --variant off=false --default on --safe on --off")
+        node.ok("flag create size --variant small=25 --variant large=100")
+        node.ok("flag create plain")
+        for text in (node.ok("flag list"), node.page("flags")):
+            self.assertEqual([own in text for own in ("Serves on", "Serves small", "Serves off")], [True, True, False])
+
+    def test_a_condition_of_another_type_than_the_traffic_warns_everywhere(self):
+        node = self.node
+        node.ok("flag create ranking")
+
+        def is_seen():
+            for number in range(50):
+                node.post(
+                    "/ofrep/v1/evaluate/flags/ranking", {"context": {"targetingKey": f"u{number}", "accountId": "1001"}}
+                )
+            return node.call("ImpactService/GetContextSample", {"parent": HERE})["seen"]
+
+        wait_for("the sample", is_seen)
+        for line in ("on ranking --for 'accountId not in [1001]'", "set ranking --update --rule 'accountId = 7 -> on'"):
+            ended = node.command(f"flag {line} --dry-run")
+            self.assertIn("clients send accountId as text", ended.stdout + ended.stderr, line)
+        self.assertNotIn("clients send", node.ok("flag on ranking --for 'accountId = \"7\"' --dry-run"))
+
+    def test_release_reads_ids_and_versions_as_the_rule_editor_does(self):
+        self.node.ok("flag create ranking")
+        rows = [("accountId", "NOT_IN", "1001,1002"), ("appVersion", "GREATER_OR_EQUAL", "2.10")]
+        fields = "".join(f"&audience.attribute={a}&audience.operator={b}&audience.values={c}" for a, b, c in rows)
+        form = Forms(self.node.page(f"flags/ranking/release?to=share&share=100{fields}")).having("reviewed")
+        self.node.page("flags/ranking/release", form, "save")
+        users = [("1001", "3.0.1"), ("7", "2.10.0"), ("7", "2.9.0")]
+        self.assertEqual([self.gets("ranking", accountId=a, appVersion=b) for a, b in users], ["off", "on", "off"])
+
+    def test_the_switch_takes_a_start_and_an_end_in_one_review(self):
+        self.node.ok("flag create sale")
+        form = Forms(self.node.page("flags/sale/release?to=on")).having("reviewed")
+        times = {"apply_time": soon(3), "end_time": soon(8)}
+        self.node.page(
+            "flags/sale/release",
+            [[name, times.get(name, "").removesuffix("Z") or value] for name, value in form],
+            "save",
+        )
+        for variant in ("on", "off"):
+            wait_for(variant, lambda variant=variant: self.gets("sale") == variant)
+
+    def test_titles_say_what_happened(self):
+        node = self.node
+        lines = {
+            "create pay": "Create the flag pay",
+            "on pay --for 'country = \"FR\"' --share 50%": 'Turn on pay for 50% of users where country is "FR"',
+            "on pay": "Turn on pay for all users",
+            "set pay --update --owner me --tag web": "Change the owner and tags of pay",
+            "off pay": "Turn off pay",
+        }
+        for line in lines:
+            node.ok(f"flag {line}")
+        records = node.json("audit list --flag pay")["records"]
+        self.assertEqual([own["title"] for own in records[::-1] if own["action"] == "flag.set"], list(lines.values()))
+        for name in ("audit.csv", "audit.jsonl"):
+            node.ok(f"audit export {node.folder}/{name}")
+            node.ok(f"audit verify {node.folder}/{name}")

@@ -1,0 +1,126 @@
+"""What a cluster needs after months: limits that warn, things that can leave, and backups that can be tried."""
+
+import subprocess
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+
+from local_cluster import free_address, spawn, wait_for
+
+from session import BINARY, HERE, NodeTest
+
+ALERTS = Path("nodes/deploy/monitoring/alerts.yml").resolve()
+
+
+class Upkeep(NodeTest):
+    def metrics(self):
+        with urllib.request.urlopen(f"http://{self.node.address}/metrics") as response:
+            return dict(
+                line.rsplit(" ", 1) for line in response.read().decode().splitlines() if not line.startswith("#")
+            )
+
+    def test_a_limit_warns_in_doctor_and_in_prometheus(self):
+        node = self.node
+        for number in range(52):
+            node.call(
+                "WebhookService/CreateWebhook",
+                {
+                    "webhook": {
+                        "name": f"{HERE}/webhooks/w{number}",
+                        "url": "http://127.0.0.1:9/",
+                        "events": ["digest"],
+                        "flags": ["none"],
+                    }
+                },
+            )
+        checks = node.call("AdministrationService/GetNodeHealth", {})["checks"]
+        series = self.metrics()
+        self.assertEqual(
+            [own["name"] for own in checks if f'featureops_check_failing{{check="{own["name"]}"}}' not in series], []
+        )
+        self.assertEqual(
+            [own["detail"] for own in checks if own["name"] == "limits" and not own["ok"]], ["52 of 64 webhooks"]
+        )
+        self.assertGreater(int(series["featureops_disk_free_bytes"]), 0)
+        stack, address = self.enterContext(ExitStack()), free_address()
+        Path(node.folder, "prometheus.yml").write_text(
+            f"global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [{ALERTS}]\n"
+            f"scrape_configs: [{{job_name: flags, static_configs: [{{targets: ['{node.address}']}}]}}]\n"
+        )
+        options = [f"--web.listen-address={address}", "--storage.tsdb.path=tsdb", "--config.file=prometheus.yml"]
+        spawn(stack, ["prometheus", *options, "--log.level=error"], node.folder)
+
+        def has_alerts():
+            try:
+                with urllib.request.urlopen(f"http://{address}/api/v1/alerts") as response:
+                    text = response.read().decode()
+            except OSError:
+                return False
+            return "The check 'limits' fails" in text and "FeatureOpsNoBackup" in text
+
+        wait_for("the alerts", has_alerts)
+
+    def test_a_deleted_environment_serves_nothing_and_gets_no_new_flags(self):
+        node = self.node
+        for line in ("environment set pr-7", "flag create old", "--environment pr-7 segment set beta"):
+            node.ok(line)
+        node.ok("--environment pr-7 flag on old --for 'in-segment(beta)'")
+        self.assertIn("default environment", node.refused("environment delete production"))
+        self.assertEqual(node.json("environment delete pr-7")["archivedFlags"], 1)
+        self.assertEqual(node.json("flag create new")["created"], ["production"])
+        self.assertNotIn("pr-7", node.ok("environment list"))
+        self.assertEqual(
+            node.post("/ofrep/v1/evaluate/flags/old", {"context": {}}, {"featureops-environment": "pr-7"})[0], 404
+        )
+        self.assertIn("environment.delete", node.ok("audit list --flag old"))
+        node.ok("environment set pr-7")
+        self.assertIn("pr-7", node.ok("environment list"))
+
+    def test_one_erasure_is_one_record(self):
+        Path(self.node.folder, "users.csv").write_text("user_id\n" + "".join(f"user-{n}\n" for n in range(30)))
+        self.node.ok("flag create any")
+        for _ in range(2):
+            self.node.ok(f"unit erase --file {self.node.folder}/users.csv")
+        records = [own for own in self.node.json("audit list")["records"] if own["action"] == "unit.erase"]
+        self.assertEqual([own["detail"].split(";")[0] for own in records], ["a list of 30 units"] * 2)
+
+    def test_a_drill_from_a_backup_tokens_file_leaves_the_store_and_the_webhooks_alone(self):
+        node, store = self.node, Path(self.node.folder, "store")
+        store.mkdir()
+        node.add_people(nightly="backup")
+        for line in (
+            f"history set --on --url {store}",
+            "metric set order --kind count",
+            "webhook create ops --url http://127.0.0.1:9/ --event digest --flag none",
+        ):
+            node.ok(line)
+        node.call("FactService/ReportOutcomes", {"parent": HERE, "outcomes": [{"unit": "u", "metric": "order"}]})
+        node.ok("history flush")
+        node.refused("flag list", "nightly")
+        for name, options in (("whole", "--with-history"), ("bare", "")):
+            node.ok(f"backup create {node.folder}/{name}.fobackup --with-unit-key {options}", "nightly")
+            node.ok(f"restore {node.folder}/{name}.fobackup --data {node.folder}/{name} --drill")
+            address = free_address()
+            spawn(
+                self.enterContext(ExitStack()),
+                [
+                    str(Path(BINARY).resolve()),
+                    "serve",
+                    "--data",
+                    name,
+                    "--listen",
+                    address,
+                    "--set",
+                    "log_filter=error",
+                ],
+                node.folder,
+            )
+
+            def drill(line, address=address):
+                words = [BINARY, "--server", address, "--token", node.tokens["root"], *line.split()]
+                return subprocess.run(words, capture_output=True, text=True, check=False)
+
+            wait_for("the drill", lambda: drill("history flush").returncode == 0)
+            self.assertNotIn("127.0.0.1:9", drill("webhook list").stdout)
+            self.assertNotIn(str(store), drill("history status").stdout)
+        self.assertEqual(len(list(store.iterdir())), 1)
