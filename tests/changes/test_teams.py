@@ -35,7 +35,7 @@ class Limits(Catalogue):
                     found[own["name"]] = [
                         own.get(name) for name in ("etag", "state", "team", "trip", "autonomy", "rules")
                     ]
-                    found[own["name"]] += [own["status"]] * (field == "decisions")
+                    found[own["name"]] += [own.get("status")] * (field == "decisions")
         for method, name in (
             ("MetricService/GetMetric", "metrics/order"),
             ("SegmentService/GetSegment", "segments/blocked"),
@@ -136,7 +136,7 @@ class Teams(NodeTest):
         node.ok("change submit --id ours --reason x -- flag on checkout", "anna")
         node.ok("change submit --id asked --reason x --reviewer ben -- flag on ranking --share 5%", "cleo")
         inbox = node.json("status", "ben")["inbox"]["items"]
-        self.assertEqual({own["name"].rsplit("/", 1)[1] for own in inbox if not own["ofOthers"]}, {"ours", "asked"})
+        self.assertEqual({own["name"].rsplit("/", 1)[1] for own in inbox if not own.get("ofOthers")}, {"ours", "asked"})
         etag = node.json("change show ours")["etag"]
         node.ok("change comment ours '<b>approve</b> =1+1'", "cleo")
         shown = node.json("change show ours")
@@ -265,7 +265,9 @@ class WithoutTeams(NodeTest):
         for line in lines:
             node.ok(f"flag {line}")
         records = node.json("audit list --flag pay")["records"]
-        self.assertEqual([own["title"] for own in records[::-1] if own["action"] == "flag.set"], list(lines.values()))
+        self.assertEqual(
+            [own.get("title") for own in records[::-1] if own["action"] == "flag.set"], list(lines.values())
+        )
         for name in ("audit.csv", "audit.jsonl"):
             node.ok(f"audit export {node.folder}/{name}")
             node.ok(f"audit verify {node.folder}/{name}")

@@ -69,9 +69,8 @@ class Upkeep(NodeTest):
         self.assertEqual(node.json("environment delete pr-7")["archivedFlags"], 1)
         self.assertEqual(node.json("flag create new")["created"], ["production"])
         self.assertNotIn("pr-7", node.ok("environment list"))
-        self.assertEqual(
-            node.post("/ofrep/v1/evaluate/flags/old", {"context": {}}, {"featureops-environment": "pr-7"})[0], 404
-        )
+        answer = node.attempt("EvaluationService/Evaluate", {"environment": "pr-7", "flag": "old"})[1]
+        self.assertIn("NOT_FOUND", str(answer))
         self.assertIn("environment.delete", node.ok("audit list --flag old"))
         node.ok("environment set pr-7")
         self.assertIn("pr-7", node.ok("environment list"))
@@ -94,7 +93,8 @@ class Upkeep(NodeTest):
             "webhook create ops --url http://127.0.0.1:9/ --event digest --flag none",
         ):
             node.ok(line)
-        node.call("FactService/ReportOutcomes", {"parent": HERE, "outcomes": [{"unit": "u", "metric": "order"}]})
+        Path(node.folder, "orders.csv").write_text("unit,metric\nu,order\n")
+        node.command(f"outcome send --file {node.folder}/orders.csv")
         node.ok("history flush")
         node.refused("flag list", "nightly")
         for name, options in (("whole", "--with-history"), ("bare", "")):

@@ -29,7 +29,7 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
       sub,
       email: `${sub}@example.com`,
       email_verified: sub !== "unverified",
-      groups: { operator: ["sre"], developer: ["dev"] }[sub] ?? [],
+      groups: { operator: ["sre"], developer: ["dev"], teammate: ["search"] }[sub] ?? [],
     }),
   }),
 });
@@ -54,7 +54,7 @@ await node.start(
   "oidc.client_id=featureops",
   "oidc.client_secret_file=secret",
   "oidc.token_file=token",
-  "oidc.roles=group:sre=operate,group:dev=edit@staging,*@example.com=view",
+  "oidc.roles=group:sre=operate,group:dev=edit@staging,group:search=member,*@example.com=view",
 );
 const tab = await Tab.open(browser, node.url);
 beforeEach(() => tab.page.context().clearCookies());
@@ -122,6 +122,24 @@ test("a group edits staging and only views production, until an admin changes th
   assert.deepEqual([await archive("production"), await archive("staging")], [false, true]);
   node.run("token update sso:developer:example.com --role edit");
   assert.equal(await archive("production"), true);
+});
+
+test("a group of the sign-on makes a person a member of its team", async () => {
+  accountId = "teammate";
+  for (const team of ["search", "billing"]) {
+    await node.setFlag(`of-${team}`);
+    node.run(`team set ${team} --member group:${team}`);
+    node.run(`team assign ${team} --flag of-${team}`);
+  }
+  await tab.go("flags/of-search");
+  await tab.follow("Continue with single sign-on");
+  const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
+  const trip = async (key: string) => {
+    const form = { csrf, action: "trip", reason: "test" };
+    await tab.page.request.post(`${node.url}/console/flags/${key}?env=production`, { form });
+    return Boolean((await node.call("FlagService/GetFlag", { name: `${PRODUCTION}/flags/${key}` })).trip);
+  };
+  assert.deepEqual([await trip("of-billing"), await trip("of-search")], [false, true]);
 });
 
 test("an unverified address gets no access", async () => {

@@ -283,7 +283,7 @@ fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Envir
         environment.evaluators.insert(name.to_owned(), rule.to_string());
         named = true;
     }
-    let creates = args.id.is_some() && environment.environment_version == 0;
+    let creates = args.id.is_some() && environment.update_time.is_none();
     if !named && before == environment && !creates {
         return Err(Failure::usage("nothing to change; see environment set --help"));
     }

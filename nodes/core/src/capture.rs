@@ -29,6 +29,7 @@ pub(crate) fn divert(entry: &Entry) -> Result<(), Status> {
     let kept = || Entry {
         command: entry.command.clone(),
         compiled_against: entry.compiled_against.clone(),
+        title: entry.title.clone(),
         ..Entry::default()
     };
     CAPTURED

@@ -21,12 +21,15 @@ pub(crate) fn of(vendor: Vendor, flag: &Value, environment: &str) -> Map<String,
         Vendor::GrowthBook if flag.at("neverStale") == true => ("never stale", "permanent"),
         Vendor::GrowthBook | Vendor::Flipt => ("", ""),
     };
+    // Unleash puts a flag into the project `default` unless somebody chooses another.
+    let project = Some(flag.at("project")).filter(|project| *project != "default");
     let owners = [
         flag.at("_maintainer").at("email"),
         flag.at("maintainerTeamKey"),
         flag.at("_maintainerTeam").at("key"),
         flag.at("ownerEmail"),
         flag.at("owner"),
+        project.unwrap_or(&Value::Null),
         flag.at("createdBy").at("name"),
         flag.at("createdBy"),
     ];
@@ -57,5 +60,18 @@ fn unleash_purpose(kind: &str) -> &str {
         "kill-switch" | "permission" => "permanent",
         "release" | "experiment" | "operational" => kind,
         _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chosen_project_owns_a_flag_that_names_no_owner() {
+        let owner = |flag: Value| of(Vendor::Unleash, &flag, "production").remove("owner");
+        assert_eq!(owner(json!({"project": "search", "createdBy": "admin"})), Some("search".into()));
+        assert_eq!(owner(json!({"project": "search", "owner": "ranking"})), Some("ranking".into()));
+        assert_eq!(owner(json!({"project": "default"})), None);
     }
 }

@@ -16,22 +16,35 @@ const MAX_AUDIENCE_BYTES: usize = 120;
 pub fn of_edit(before: Option<&Flag>, after: &Flag) -> String {
     let key = key_of(&after.name);
     let Some(before) = before.filter(|own| !own.archived) else { return format!("Create the flag {key}") };
-    if after.disabled && !before.disabled {
-        return format!("Turn off {key}");
-    }
     let [before, after] = [before, after].map(definition);
+    let (paths, effect) = (differing(&before, &after), effect(key, &before, &after));
+    // An effect on audiences tells what became of these.
+    let is_told = |path: &&String| {
+        effect.is_some()
+            && (["rules", "default_variant", "disabled"].contains(&path.as_str())
+                || *path == "safe_variant" && before.safe_variant.is_none())
+    };
+    let fields =
+        Vec::from_iter(paths.iter().filter(|path| !is_told(path)).filter_map(|path| field_name(path)))
+            .join(" and ");
+    match (effect, fields.is_empty()) {
+        (Some(effect), true) => effect,
+        (Some(effect), false) => format!("{effect}, and change its {fields}"),
+        (None, true) => format!("Save {key} with the same effect"),
+        (None, false) => format!("Change the {fields} of {key}"),
+    }
+}
+
+/// `None` if no audience is known to get other shares.
+fn effect(key: &str, before: &Flag, after: &Flag) -> Option<String> {
+    if after.disabled && !before.disabled {
+        return Some(format!("Turn off {key}"));
+    }
     let is_small = before.rules.len().max(after.rules.len()) <= MAX_RULES;
-    let all = if is_small { lint::literal_audiences(&before, &after) } else { Vec::new() };
+    let all = is_small.then(|| lint::literal_audiences(before, after))?;
     let changed: Vec<&Audience> =
         all.iter().filter(|own| own.before != own.after && !own.after.is_empty()).collect();
-    let Some(first) = changed.first() else {
-        let fields: Vec<&str> =
-            differing(&before, &after).iter().filter_map(|path| field_name(path)).collect();
-        return match fields.is_empty() {
-            true => format!("Save {key} with the same effect"),
-            false => format!("Change the {} of {key}", fields.join(" and ")),
-        };
-    };
+    let first = changed.first()?;
     // An audience of two rules changes along with one of them.
     let is_within_first = |own: &&Audience| {
         own.after == first.after && first.conditions.iter().all(|one| own.conditions.contains(one))
@@ -39,20 +52,20 @@ pub fn of_edit(before: Option<&Flag>, after: &Flag) -> String {
     let who = match () {
         () if all.iter().all(|own| own.after == first.after) => "all users".to_owned(),
         () if !changed.iter().all(is_within_first) => {
-            return format!("Change {key} for {}", plural(changed.len() as u64, "audience"));
+            return Some(format!("Change {key} for {}", plural(changed.len() as u64, "audience")));
         }
         () if first.conditions.is_empty() => "the users whom no rule serves".to_owned(),
         () => Some(words::conditions(&first.conditions))
             .filter(|text| text.len() <= MAX_AUDIENCE_BYTES)
             .map_or_else(|| "one audience".to_owned(), |text| format!("users where {text}")),
     };
-    let on = on_variant(&after).filter(|_| after.r#type() == ValueType::Boolean && after.variants.len() == 2);
-    match on.map(|on| first.after.get(on).copied().unwrap_or(0.0)) {
+    let on = on_variant(after).filter(|_| after.r#type() == ValueType::Boolean && after.variants.len() == 2);
+    Some(match on.map(|on| first.after.get(on).copied().unwrap_or(0.0)) {
         None => format!("Serve {} of {key} to {who}", words::shares(&first.after)),
         Some(share) if share <= 0.0 => format!("Turn off {key} for {who}"),
         Some(share) if share >= 1.0 => format!("Turn on {key} for {who}"),
         Some(share) => format!("Turn on {key} for {} of {who}", percent(share)),
-    }
+    })
 }
 
 fn field_name(path: &str) -> Option<&'static str> {

@@ -68,9 +68,12 @@ impl State {
             state.before.push(Before::Environment(id.to_owned(), before));
             // Only what is left behind needs the mark, which bounds the number of marks.
             if state.environments().iter().any(|own| own == id) {
-                let (environment, update_ms) = (id.to_owned(), ctx.now_ms);
-                let mark =
-                    EnvironmentRecord { environment, definition: None, version, update_ms, deleted: true };
+                let mark = EnvironmentRecord {
+                    environment: id.to_owned(),
+                    version,
+                    deleted: true,
+                    ..Default::default()
+                };
                 state.environments.insert(id.to_owned(), Arc::new(mark));
             }
             effects.push(Effect::EnvironmentChanged { environment: id.to_owned() });

@@ -110,7 +110,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
                 (changes::obstacles(cx, &change).await?)
                 (changes::submit::review(cx, &change))
             };
-            (evidence, changes::actions(cx, &change))
+            (evidence, changes::actions(cx, &change).await?)
         }
         Kind::Proposal => {
             let decision = cx.read(v1::GetDecisionRequest { name }).await?;

@@ -413,9 +413,10 @@ async fn no_method_lets_a_token_out_of_its_environment() {
             .iter()
             .any(|open| path.contains(open))
     });
-    // The clock and the models belong to no environment.
-    passed
-        .retain(|path| !["/GetClock:", "/ListModels:", "/GetModel:"].iter().any(|open| path.contains(open)));
+    // The clock, the models and the teams belong to no environment.
+    passed.retain(|path| {
+        !["/GetClock:", "/ListModels:", "/GetModel:", "/ListTeams:"].iter().any(|open| path.contains(open))
+    });
     // These show only the token's environments, as tests/changes checks.
     passed.retain(|path| !["/ListFlagStatuses:", "/GetInbox:"].iter().any(|open| path.contains(open)));
     assert!(passed.is_empty(), "{passed:#?}");

@@ -104,7 +104,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
             } }))
         }
     };
-    Ok(Page::new(summary(&change), content).status(badge(&change)).actions(actions(cx, &change)).live())
+    Ok(Page::new(summary(&change), content)
+        .status(badge(&change))
+        .actions(actions(cx, &change).await?)
+        .live())
 }
 
 fn comments(cx: &Context, change: &v1::ChangeRequest) -> Markup {
@@ -131,11 +134,21 @@ pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Marku
     })
 }
 
-pub fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+/// Whether the caller's teams keep them from acting on a change, as far as its first flag tells.
+async fn is_of_others(cx: &Context, change: &v1::ChangeRequest) -> Result<bool> {
+    let Some(key) = change.flags.first().filter(|_| cx.may(Role::Member)) else { return Ok(false) };
+    let flag = cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?;
+    Ok(flag.is_some_and(|flag| !cx.may_change(&flag.team)))
+}
+
+pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
     // Without authentication everybody in the console is the same person.
     let me = if cx.caller.id.is_empty() { "local" } else { &cx.caller.id };
     let (is_own, is_pending) =
         (change.author.as_ref().is_some_and(|author| author.id == me), change.state() == State::Pending);
+    if !is_own && is_of_others(cx, change).await? {
+        return Ok(html! {});
+    }
     let dialog = |action, label, style, explanation: &str| {
         cx.confirm(
             action,
@@ -144,7 +157,7 @@ pub fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
             html! { (hidden("etag", &change.etag)) p { strong { (summary(change)) } } p { (explanation) } (cx.field("comment", "Comment")) },
         )
     };
-    html! {
+    Ok(html! {
         @if is_pending && is_own {
             span.muted { "Another person must approve it." }
             @if !change.conflict.is_empty() { (cx.post(html! { (hidden("etag", &change.etag)) (submit("refresh", "Refresh", "primary")) })) }
@@ -158,7 +171,7 @@ pub fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
                 (dialog("approve", "Approve", "primary", if change.apply_time.is_some() { "It is applied at its time." } else { "It is applied at once." }))
             }
         }
-    }
+    })
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {

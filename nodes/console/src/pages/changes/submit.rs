@@ -134,6 +134,9 @@ pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
     let review = change.review.clone().unwrap_or_default();
     let is_rollout =
         change.operations.iter().any(|step| matches!(step.request, Some(Operation::StartRollout(_))));
+    // The audiences tell all that a switch or a share does. Another edit may also change a variant's value.
+    let is_switch = !change.operations.is_empty()
+        && change.operations.iter().all(|step| matches!(step.request, Some(Operation::EditFlag(_))));
     let rows = review.audiences.iter().take(200).map(|own| {
         let audience = html! { @if change.flags.len() > 1 { (ui::chip(&own.flag)) " " } (own.audience) };
         let after = html! { @if own.before == own.after && !own.after.is_empty() { span.muted { "No change" } } @else { strong { (words::shares(&own.after)) } } };
@@ -144,7 +147,7 @@ pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
         @if is_rollout { p { (review.summary) } }
         (table(&["Audience", "Before", if is_rollout { "At the last stage" } else { "After" }], rows, ""))
         @if review.audiences.len() > 200 { p.muted { (text::plural(review.audiences.len() as u64 - 200, "more audience")) " are not shown." } }
-        @if review.diff.is_empty() { p { (review.summary) } } @else if review.audiences.is_empty() { (ui::diff(&review.diff)) } @else {
+        @if review.diff.is_empty() { p { (review.summary) } } @else if review.audiences.is_empty() || !is_switch { (ui::diff(&review.diff)) } @else {
             details { summary { "All changed settings" } (ui::diff(&review.diff)) }
         }
         (super::evidence::show(cx, &review))
