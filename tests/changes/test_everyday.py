@@ -94,7 +94,7 @@ class Everyday(NodeTest):
         node = self.node
         for line in ("create new", "on new", "create old", "create banner", "on banner"):
             node.ok(f"flag {line}")
-        self.assertIn("get its default", node.command("flag set banner --update --prerequisite new=on").stderr)
+        self.assertIn("fail a prerequisite", node.command("flag set banner --update --prerequisite new=on").stderr)
         node.ok("flag set old --update --prerequisite new=off")
         self.assertIn("If new is rolled back", node.ok("flag on old"))
         self.assertIn("Required by", node.page("flags/new"))
@@ -202,11 +202,17 @@ class Everyday(NodeTest):
         self.assertEqual(node.json("flag create other", "anna")["created"], ["staging"])
         node.ok("--environment staging flag on cart", "anna")
         promote = "environment promote --from staging --to production"
+        before = node.flag("cart")
         for line in ("flag on cart", "flag set cart --update --default on", promote):
-            self.assertIn("lacks the required role", node.refused(line, "anna"))
+            # Whoever edits another environment can only ask for a review.
+            self.assertRegex(node.refused(line, "anna"), "lacks the required role|tell the reviewer why")
+            node.command(f"{line} --reason release", "anna")
+        self.assertEqual(node.flag("cart"), before)
         node.ok("token update anna --role view --role edit@production")
         node.ok(promote, "anna")
-        self.assertIn("lacks the required role", node.refused("--environment staging flag off cart", "anna"))
+        before = node.flag("cart", "staging")
+        node.refused("--environment staging flag off cart", "anna")
+        self.assertEqual(node.flag("cart", "staging"), before)
 
     def test_a_limited_token_sees_only_its_own_statuses_and_inbox(self):
         node = self.node

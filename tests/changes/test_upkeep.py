@@ -96,6 +96,12 @@ class Upkeep(NodeTest):
         Path(node.folder, "orders.csv").write_text("unit,metric\nu,order\n")
         node.command(f"outcome send --file {node.folder}/orders.csv")
         node.ok("history flush")
+
+        def stored():
+            return sorted(store.iterdir()), {own: own.read_bytes() for own in store.rglob("*.parquet")}
+
+        before = stored()
+        self.assertTrue(before[1])
         node.refused("flag list", "nightly")
         for name, options in (("whole", "--with-history"), ("bare", "")):
             node.ok(f"backup create {node.folder}/{name}.fobackup --with-unit-key {options}", "nightly")
@@ -122,5 +128,7 @@ class Upkeep(NodeTest):
 
             wait_for("the drill", lambda: drill("history flush").returncode == 0)
             self.assertNotIn("127.0.0.1:9", drill("webhook list").stdout)
-            self.assertNotIn(str(store), drill("history status").stdout)
-        self.assertEqual(len(list(store.iterdir())), 1)
+            self.assertNotRegex(drill("history status").stdout, f"location +{store}")
+            self.assertEqual(drill("unit erase --key u").returncode, 0)
+            drill("history check")
+        self.assertEqual(stored(), before)

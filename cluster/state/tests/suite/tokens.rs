@@ -193,6 +193,25 @@ fn only_an_admin_of_everything_manages_tokens() {
 }
 
 #[test]
+fn a_token_leaves_thirty_days_after_it_expired() {
+    const DAY_MS: i64 = 86_400_000;
+    let mut d = Driver::new();
+    d.raise(7);
+    d.done(create(token("root", &[Role::Admin])));
+    for (id, days) in [("old", 1), ("recent", 3)] {
+        let expire_time = Some(timestamp(d.now_ms + days * DAY_MS));
+        done(
+            d.command_as(verified(human("root")), create(Token { expire_time, ..token(id, &[Role::View]) })),
+        );
+    }
+    for _ in 0..32 {
+        d.tick(DAY_MS);
+    }
+    done(d.command_as(verified(human("root")), create(token("new", &[Role::View]))));
+    assert_eq!(["old", "recent", "root"].map(|id| d.state.token(id).is_some()), [false, true, true]);
+}
+
+#[test]
 fn what_cannot_be_kept_is_refused_by_its_field() {
     let mut d = with_root();
     let base = || token("x", &[Role::Edit]);

@@ -157,12 +157,20 @@ impl RoleMap {
             })?;
             for name in roles.split('+') {
                 match featureops_proto::internal::token::parse_role(name) {
-                    Ok(role @ (Role::View | Role::Edit | Role::Approve | Role::Operate | Role::Admin, _)) => {
-                        grants.push((who.trim().to_owned(), role))
-                    }
+                    Ok(
+                        role @ (
+                            Role::View
+                            | Role::Edit
+                            | Role::Approve
+                            | Role::Operate
+                            | Role::Admin
+                            | Role::Member,
+                            _,
+                        ),
+                    ) => grants.push((who.trim().to_owned(), role)),
                     _ => {
                         return Err(format!(
-                            "oidc.roles: '{name}' must be view, edit, approve, operate or admin, and all but admin may end in @ENVIRONMENT"
+                            "oidc.roles: '{name}' must be view, edit, approve, operate, member or admin, and the first four may end in @ENVIRONMENT"
                         ));
                     }
                 }
