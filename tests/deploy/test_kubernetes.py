@@ -29,8 +29,9 @@ class Upgrade(unittest.TestCase):
                 f"--listen-peer-urls http://{peer} --log-level error"
             ),
             (
-                f"kube-apiserver --etcd-servers http://{etcd} --bind-address 127.0.0.1 --secure-port {api.split(':')[1]} "
-                "--advertise-address 192.0.2.1 --endpoint-reconciler-type none --cert-dir . --token-auth-file tokens.csv "
+                f"kube-apiserver --etcd-servers http://{etcd} --bind-address 127.0.0.1 "
+                f"--secure-port {api.split(':')[1]} --token-auth-file tokens.csv "
+                "--advertise-address 192.0.2.1 --endpoint-reconciler-type none --cert-dir . "
                 "--service-account-issuer test --service-account-key-file account.key "
                 "--service-account-signing-key-file account.key --service-cluster-ip-range 10.0.0.0/24"
             ),

@@ -110,7 +110,7 @@ class Agreement(WorldTest):
                     decisions = world.listed("Decision")
                     reasons = [own["reason"] for own in decisions]
                     self.assertEqual(world.rollout()["state"] == "COMPLETED", not case.who, reasons)
-                    self.assertNotIn(world, self.worlds, (reasons, world.rollout()["status"]))
+                    self.assertNotIn(world, self.worlds, (reasons, world.rollout().get("status")))
                     for decision in decisions:
                         self.assertTrue(world.call("DecisionService/ReplayDecision", name=decision["name"])["same"])
             self.worlds.clear()
