@@ -62,16 +62,3 @@ fn unleash_purpose(kind: &str) -> &str {
         _ => "",
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_chosen_project_owns_a_flag_that_names_no_owner() {
-        let owner = |flag: Value| of(Vendor::Unleash, &flag, "production").remove("owner");
-        assert_eq!(owner(json!({"project": "search", "createdBy": "admin"})), Some("search".into()));
-        assert_eq!(owner(json!({"project": "search", "owner": "ranking"})), Some("ranking".into()));
-        assert_eq!(owner(json!({"project": "default"})), None);
-    }
-}

@@ -272,7 +272,7 @@ fn type_owner_and_dates_are_kept() {
     let unleash = |name: &str, kind: &str| {
         json!({
             "name": name, "type": kind, "enabled": true, "strategies": [], "createdAt": "2021-05-04T10:00:00.000Z",
-            "createdBy": {"id": 1, "name": "Grace"},
+            "createdBy": {"id": 1, "name": "Grace"}, "project": if name == "b" { "search" } else { "default" },
         })
     };
     let growthbook = json!({
@@ -292,7 +292,7 @@ fn type_owner_and_dates_are_kept() {
             json!({"features": features}),
             &[
                 "PERMANENT Grace Unleash, kill-switch, created 2021-05-04",
-                "EXPERIMENT Grace Unleash, experiment, created 2021-05-04",
+                "EXPERIMENT search Unleash, experiment, created 2021-05-04",
                 "PURPOSE_UNSPECIFIED Grace Unleash, sunset, created 2021-05-04",
             ],
         ),

@@ -33,6 +33,22 @@ class NodeAnswers(NodeTest):
         self.cli("trip beta --reason test")
         eventually(lambda: serve(client, "beta", ["kim"]), {"kim": "a"})
 
+    def test_a_trip_that_a_node_answered_holds_before_the_rules_have_it(self) -> None:
+        self.cli("segment set testers")
+        self.cli("segment add testers --unit kim")
+        self.cli(f"""flag set ahead {VARIANTS} --rule 'in-segment(testers) -> b' --rule 'plan = "team" -> b'""")
+        node, team = self.relay(), EvaluationContext("ada", {"plan": "team"})
+        _, client = self.connect(node.url, in_process=True)
+        self.assertEqual(client.get_string_value("ahead", "fallback", team), "b")
+        node.mode = "down"
+        eventually(lambda: client.get_provider_status().value, "STALE")
+        self.cli("trip ahead --reason test")
+        node.mode = "up"
+        eventually(lambda: serve(client, "ahead", ["kim"]), {"kim": "a"})
+        self.assertEqual(client.get_string_value("ahead", "fallback", team), "a")
+        self.cli("resume ahead --reason test")
+        eventually(lambda: client.get_string_value("ahead", "fallback", team), "b")
+
     def test_a_list_that_changes_only_the_reason_takes_a_node_while_one_answers(self) -> None:
         self.cli("segment set blocked")
         self.cli("segment add blocked --unit kim")

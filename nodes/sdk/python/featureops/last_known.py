@@ -70,6 +70,13 @@ class LastKnown:
             if len(known.content) + ENTRY_BYTES <= self._answers.maxsize:
                 self._answers.update({(read.flag, place): known for place in places})
 
+    def for_everyone(self, flag: str) -> Known | None:
+        """Most reads find none, and need no lock for that."""
+        if (flag, EVERYONE) not in self._answers:
+            return None
+        with self._lock:
+            return self._answers.get((flag, EVERYONE))
+
     def get(self, read: Read, *, shared: bool = True) -> Known | None:
         """An answer for a wider audience is the newer one, so a trip also holds for users who have not seen it yet."""
         audiences = _audiences(read)[0 if shared else -1 :]

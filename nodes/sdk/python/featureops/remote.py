@@ -143,6 +143,15 @@ class Remote:
             return None
         return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
 
+    def newer_than(self, read: Read, held: "Snapshot") -> Details | None:
+        """A node's answer for every context, such as a trip, that has not arrived in these rules yet."""
+        known = self._last_known.for_everyone(read.flag)
+        if not known or known.stamp.position <= held.stamp.position:
+            return None
+        if held.stamp.seen > known.stamp.seen and held.stamp.may_replace(known.stamp):
+            return None
+        return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
+
     def resolve(self, read: Read, deadline: float, rules: "Callable[[], Snapshot | None]") -> Details:
         """`rules` is asked again after the request, because a trip may have arrived while that waited."""
         held = rules()
