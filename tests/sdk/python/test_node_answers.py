@@ -35,16 +35,18 @@ class NodeAnswers(NodeTest):
 
     def test_a_trip_that_a_node_answered_holds_before_the_rules_have_it(self) -> None:
         self.cli("segment set testers")
-        self.cli("segment add testers --unit kim")
+        self.cli("segment add testers --unit kim --unit lee")
         self.cli(f"""flag set ahead {VARIANTS} --rule 'in-segment(testers) -> b' --rule 'plan = "team" -> b'""")
         node, team = self.relay(), EvaluationContext("ada", {"plan": "team"})
         _, client = self.connect(node.url, in_process=True)
         self.assertEqual(client.get_string_value("ahead", "fallback", team), "b")
+        self.assertEqual(serve(client, "ahead", ["kim"]), {"kim": "b"})
         node.mode = "down"
         eventually(lambda: client.get_provider_status().value, "STALE")
         self.cli("trip ahead --reason test")
         node.mode = "up"
-        eventually(lambda: serve(client, "ahead", ["kim"]), {"kim": "a"})
+        eventually(lambda: serve(client, "ahead", ["lee"]), {"lee": "a"})
+        self.assertEqual(serve(client, "ahead", ["kim"]), {"kim": "a"})
         self.assertEqual(client.get_string_value("ahead", "fallback", team), "a")
         self.cli("resume ahead --reason test")
         eventually(lambda: client.get_string_value("ahead", "fallback", team), "b")

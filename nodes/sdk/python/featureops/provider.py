@@ -382,9 +382,10 @@ class FeatureOpsProvider(AbstractProvider):
         if in_process and not _in_asyncio():
             in_process.catch_up()
         if in_process and (held := in_process.sync.snapshot):
-            if not (answer := held.answer(read.flag, read.fields)):
-                return self._remote.reuse(read, held)
-            return self._remote.newer_than(read, held) or self._usage.from_rules(read, answer, held.rules)
+            if details := self._remote.newer_than(read, held):
+                return details
+            answer = held.answer(read.flag, read.fields)
+            return self._usage.from_rules(read, answer, held.rules) if answer else self._remote.reuse(read, held)
         if self._local:
             resolve = getattr(self._local, f"resolve_{read.kind}_details")
             call = partial(resolve, read.flag, read.default, with_text_keys(context, read.fields))

@@ -146,7 +146,7 @@ class Remote:
     def newer_than(self, read: Read, held: "Snapshot") -> Details | None:
         """A node's answer for every context, such as a trip, that has not arrived in these rules yet."""
         known = self._last_known.for_everyone(read.flag)
-        if not known or known.stamp.position <= held.stamp.position:
+        if not known or known.stamp.position < held.stamp.position:
             return None
         if held.stamp.seen > known.stamp.seen and held.stamp.may_replace(known.stamp):
             return None
