@@ -114,14 +114,15 @@ test("a group edits staging and only views production, until an admin changes th
   await tab.go("flags/banner");
   await tab.follow("Continue with single sign-on");
   const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
-  const archive = async (environment: string) => {
-    const form = { csrf, action: "archive", reason: "test" };
+  const archive = async (environment: string, reason = "test") => {
+    const form = { csrf, action: "archive", reason };
     await tab.page.request.post(`${node.url}/console/flags/banner?env=${environment}`, { form });
     return (await node.call("FlagService/GetFlag", { name: `environments/${environment}/flags/banner` })).archived;
   };
   assert.deepEqual([await archive("production"), await archive("staging")], [false, true]);
   node.run("token update sso:developer:example.com --role edit");
-  assert.equal(await archive("production"), true);
+  // The same form again would lead to the request that waits for approval.
+  assert.equal(await archive("production", "now allowed"), true);
 });
 
 test("a group of the sign-on makes a person a member of its team", async () => {
@@ -140,6 +141,8 @@ test("a group of the sign-on makes a person a member of its team", async () => {
     return Boolean((await node.call("FlagService/GetFlag", { name: `${PRODUCTION}/flags/${key}` })).trip);
   };
   assert.deepEqual([await trip("of-billing"), await trip("of-search")], [false, true]);
+  // The live page would reload after the trip, and interrupt the next test.
+  await tab.page.goto("about:blank");
 });
 
 test("an unverified address gets no access", async () => {
