@@ -57,7 +57,11 @@ await node.start(
   "oidc.roles=group:sre=operate,group:dev=edit@staging,group:search=member,*@example.com=view",
 );
 const tab = await Tab.open(browser, node.url);
-beforeEach(() => tab.page.context().clearCookies());
+beforeEach(async () => {
+  // The last test's live page could reload, and interrupt a navigation.
+  await tab.page.goto("about:blank");
+  await tab.page.context().clearCookies();
+});
 after(async () => {
   await browser.close();
   await node.stop();
@@ -141,8 +145,6 @@ test("a group of the sign-on makes a person a member of its team", async () => {
     return Boolean((await node.call("FlagService/GetFlag", { name: `${PRODUCTION}/flags/${key}` })).trip);
   };
   assert.deepEqual([await trip("of-billing"), await trip("of-search")], [false, true]);
-  // The live page would reload after the trip, and interrupt the next test.
-  await tab.page.goto("about:blank");
 });
 
 test("an unverified address gets no access", async () => {
