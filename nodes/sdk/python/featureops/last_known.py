@@ -33,7 +33,7 @@ class Known(NamedTuple):
         return answer
 
 
-def _is_for_everyone(answer: Mapping[str, Any]) -> bool:
+def is_for_everyone(answer: Mapping[str, Any]) -> bool:
     """A flag that is static, off, tripped or gone gives every context the same answer."""
     return (
         answer.get("reason") in ("STATIC", "DISABLED")
@@ -62,7 +62,7 @@ class LastKnown:
         """An `audience` shares the value but perhaps not the reason, so the context keeps an entry of its own too."""
         audiences, shared = _audiences(read), answer.get("featureops", {}).get("audience")
         places = [own for own in audiences if own in (shared, audiences[-1])]
-        if _is_for_everyone(answer):
+        if is_for_everyone(answer):
             places = [EVERYONE]
         with self._lock:
             for outdated in [*audiences, WITH_KEY] if EVERYONE in places else audiences:

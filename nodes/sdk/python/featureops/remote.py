@@ -17,7 +17,7 @@ from requests import Response
 from .answers import Read
 from .context import RECEIPT, encode
 from .freshness import Stamp
-from .last_known import Known, LastKnown
+from .last_known import Known, LastKnown, is_for_everyone
 from .nodes import Nodes, Unavailable, pauses
 from .process import is_uwsgi_loader
 from .reporter import Reporter
@@ -149,6 +149,9 @@ class Remote:
         if not known or known.stamp.position < held.stamp.position:
             return None
         if held.stamp.seen > known.stamp.seen and held.stamp.may_replace(known.stamp):
+            return None
+        # Other answers that everyone shares have the same value, but perhaps another reason.
+        if not is_for_everyone(json.loads(known.content)):
             return None
         return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
 
