@@ -16,6 +16,24 @@ const unsynced = await node.createToken("unsynced --role browser --in production
 const EVALUATE = "/ofrep/v1/evaluate";
 
 describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
+  test("serves a trip that a node answered before the rules have it", async (t) => {
+    const [flag, relay, rules] = ["ahead", await node.relay(), '--rule plan="team"->b --rule in-segment(early)->b'];
+    await node.list("early", ["kim"]);
+    await node.cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a ${rules}`);
+    const { client } = await connected(t, { url: relay.url, inProcess: true });
+    const ofTeam = (): Promise<string> => client.getStringValue(flag, "fallback", { targetingKey: "ada", plan: "team" });
+    assert.equal(await ofTeam(), "b");
+    relay.withholdsRules = true;
+    relay.set("down");
+    relay.set("up");
+    await node.cli(`trip ${flag} --reason test`);
+    await eventually(() => client.getStringValue(flag, "fallback", { targetingKey: "kim" }), "a");
+    assert.equal(await ofTeam(), "a");
+    relay.withholdsRules = false;
+    await node.cli(`resume ${flag} --reason test`);
+    await eventually(ofTeam, "b");
+  });
+
   for (const inProcess of [false, true]) {
     const where = inProcess ? "in-process" : "remote";
 

@@ -52,6 +52,8 @@ export class Relay {
   connections = 0;
   /** How many of the next requests have their connection closed. */
   breaks = 0;
+  /** Requests for the rules fail, while all others pass. */
+  withholdsRules = false;
   /** What clients have sent, and what the node has. */
   sent = "";
   received = "";
@@ -75,6 +77,7 @@ export class Relay {
     node.on("data", (data) => (this.received += data));
     client.on("data", (data) => {
       this.sent += data;
+      if (this.withholdsRules && data.includes("SyncFlags")) client.destroy();
       if (this.breaks === 0) return;
       this.breaks -= 1;
       client.destroy();

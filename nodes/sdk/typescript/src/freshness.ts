@@ -11,7 +11,7 @@ export interface Freshness {
 /** A server sends a status at least every 2 s, so one that is silent for this long is dead. */
 export const SILENCE_MS = 6_000;
 /** A current server that stays behind for this long was restored from a backup. */
-const RESTORED_MS = 5_000;
+export const RESTORED_MS = 5_000;
 
 export function freshnessOf({ headers }: Response, url: string): Freshness {
   return { url, position: Number(headers.get("featureops-position")) || 0, isCurrent: headers.get("featureops-stale") !== "true" };

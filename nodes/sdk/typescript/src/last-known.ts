@@ -14,10 +14,14 @@ export interface Known {
   digest?: string;
 }
 
-/** A flag that is static, off, tripped or gone gives every context the same answer. A node names other such flags. */
-function audience({ reason, errorCode, metadata, featureops }: Answer): string | undefined {
-  const isForEveryone = reason === "STATIC" || reason === "DISABLED" || errorCode === "FLAG_NOT_FOUND" || metadata?.featureopsReason === "TRIPPED";
-  return isForEveryone ? "everyone" : featureops?.audience;
+/** A flag that is static, off, tripped or gone gives every context the same answer. */
+function isForEveryone({ reason, errorCode, metadata }: Answer): boolean {
+  return reason === "STATIC" || reason === "DISABLED" || errorCode === "FLAG_NOT_FOUND" || metadata?.featureopsReason === "TRIPPED";
+}
+
+/** A node names other flags whose value is shared. */
+function audience(answer: Answer): string | undefined {
+  return isForEveryone(answer) ? "everyone" : answer.featureops?.audience;
 }
 
 /** Whose answers hold for this context, from the widest audience to the context itself. */
@@ -38,6 +42,13 @@ export class LastKnown {
     const [prefix, replaced, shared] = [JSON.stringify(flag), audiences(context, hasKey), audience(known.answer)];
     for (const one of replaced) this.answers.delete(prefix + one);
     this.answers.set(prefix + (replaced.find((one) => one === shared) ?? context), JSON.stringify(known));
+  }
+
+  /** The answer that every context gets, with the same reason. */
+  forEveryone(flag: string): Known | undefined {
+    const text = this.answers.get(JSON.stringify(flag) + "everyone");
+    const known: Known | undefined = text === undefined ? undefined : JSON.parse(text);
+    return known && isForEveryone(known.answer) ? known : undefined;
   }
 
   /** An answer for a wider audience is newer than any other, so a trip also holds for users who have not seen it yet. */

@@ -18,6 +18,7 @@ import { type Bootstrap, details } from "./ofrep.js";
 import { Log, type Options, timeout } from "./options.js";
 import { Remote } from "./remote.js";
 import { Reporter } from "./reporter.js";
+import type { LocalAnswer } from "./rules.js";
 import { RulesFile } from "./rules-file.js";
 import { Status } from "./status.js";
 import { Sync } from "./sync.js";
@@ -144,7 +145,9 @@ export class FeatureOpsProvider implements Provider {
     this.open();
     const [fields, local] = [flatten(context, this.log), this.local];
     if ((this.isInProcess || local) && ++this.evaluations % YIELD_EVERY === 0) await delay(0);
-    const answer = this.isInProcess ? (this.sync.answer(flag, fields) ?? this.sync.notReady(flag)) : undefined;
+    const answer: LocalAnswer | undefined = this.isInProcess
+      ? (this.remote.aheadOfRules(flag) ?? this.sync.answer(flag, fields) ?? this.sync.notReady(flag))
+      : undefined;
     if (!answer && !local) {
       // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
       const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);

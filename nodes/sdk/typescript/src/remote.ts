@@ -1,7 +1,7 @@
 // Evaluates each flag on a node through OFREP, and from the last known values and the rules while none answers.
 import type { ResolutionDetails } from "@openfeature/server-sdk";
 import { type Fields, RECEIPT, text } from "./context.js";
-import { type Freshness, Timeline } from "./freshness.js";
+import { type Freshness, RESTORED_MS, Timeline } from "./freshness.js";
 import type { Known, LastKnown } from "./last-known.js";
 import { BRIEFLY, type Nodes, pause, type Reply, sleep, type Unavailable } from "./nodes.js";
 import { type Answer, details, expired, failure, PATH, TYPE_HEADER } from "./ofrep.js";
@@ -93,6 +93,13 @@ export class Remote {
     const reply = await this.nodes.post(call).catch((error: Unavailable) => void this.failed(error));
     if (reply) this.evaluated(reply);
     return reply?.value;
+  }
+
+  /** A node's answer for every context, such as a trip, that has not arrived in the rules yet. */
+  aheadOfRules(flag: string): Answer | undefined {
+    const [known, { held }] = [this.lastKnown.forEveryone(flag), this.sync];
+    const isAhead = known && held && known.position >= held.position && held.at < known.at + RESTORED_MS;
+    return isAhead && !this.sync.isExpired(flag) ? known.answer : undefined;
   }
 
   async resolve<T>(flag: string, fallback: T, type: string, fields: Fields): Promise<ResolutionDetails<T>> {
