@@ -4,6 +4,7 @@
 //! services, of its audience and of each route are also compared with their past. That is not randomized, so it never
 //! rolls back: it keeps the rollout at its stage, or steps it back.
 
+mod bursts;
 mod day;
 mod mix;
 mod reference;
@@ -99,6 +100,7 @@ impl<'a> Comparison<'a> {
             settled: (situation.last - HORIZON).max(record.until),
             longest: if is_stepped_back { HORIZON } else { HOUR },
             is_due: stage.next_basis_points == 0 && stage.due_ms <= inputs.log_time_ms,
+            may_be_outage: course.breach.as_ref().is_some_and(|own| !own.of_audience),
         };
         let (variant, basis_points) = (stage.variant.clone(), stage.basis_points);
         Some(Self { situation, variant, basis_points, course, record, frame, series: Vec::new(), has_news })
@@ -131,18 +133,33 @@ impl<'a> Comparison<'a> {
         // Other rules may serve the variant too. Their users cannot be told from the audience at 100%, so they always count.
         let (mut unharmed, last) = (Periods::new(), self.frame.last);
         add_variant(&mut unharmed, split, self.situation.control(), |period| period <= last);
-        let mut periods = unharmed.clone();
-        add_variant(&mut periods, split, &self.variant, |period| period <= last);
-        add_variant(&mut periods, other, &self.variant, |period| period <= last);
+        let (mut periods, mut exposed) = (unharmed.clone(), Periods::new());
+        for traffic in [split, other] {
+            add_variant(&mut periods, traffic, &self.variant, |period| period <= last);
+            if quantile_of(rule).is_none() {
+                add_variant(&mut exposed, traffic, &self.variant, |period| period <= last);
+            }
+        }
         let is_split = |period: i64| (period - 1..=period + 1).all(|own| self.share(own) < ALL);
         add_variant(&mut unharmed, other, &self.variant, |period| period <= last && is_split(period));
         unharmed.retain(|period, _| self.is_calm(*period));
-        self.series.push(Series { rule: rule.clone(), of_audience: true, periods, unharmed });
+        self.series.push(Series {
+            rule: rule.clone(),
+            of_audience: true,
+            periods,
+            unharmed,
+            exposed: Some(exposed),
+        });
     }
 
     fn add_all_traffic(&mut self, rule: GuardRule, source: &impl Source) {
-        let mut series =
-            Series { rule, of_audience: false, periods: Periods::new(), unharmed: Periods::new() };
+        let mut series = Series {
+            rule,
+            of_audience: false,
+            periods: Periods::new(),
+            unharmed: Periods::new(),
+            exposed: None,
+        };
         let Frame { start, last, .. } = self.frame;
         let is_known = self
             .record

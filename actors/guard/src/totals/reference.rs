@@ -35,7 +35,7 @@ pub struct Reference {
 }
 
 /// Whether the values are failure rates that are small enough to double.
-fn counts_failures(rule: &GuardRule, tally: &Tally) -> bool {
+pub fn counts_failures(rule: &GuardRule, tally: &Tally) -> bool {
     let is_declared = rule.statistic == "rate" || rule.metric.ends_with(".error");
     is_declared && quantile_of(rule).is_none() && (0.0..0.5).contains(&failure_rate(rule, tally.mean()))
 }

@@ -10,8 +10,9 @@ use featureops_proto::v1::rollout_baseline::{Day, Series as Stored};
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{GuardEvidence, GuardReading, GuardRule, TotalsCheck};
 
+use super::bursts::{self, BLOCK, Bursts};
 use super::day;
-use super::reference::{Allowance, Reference, excess_of_share};
+use super::reference::{Allowance, Reference, counts_failures, excess_of_share};
 use super::tally::{Periods, Tally};
 use crate::compare::{failure_rate, sign};
 use crate::exact;
@@ -38,8 +39,8 @@ const GROSS: [Allowance; 2] =
     [Allowance { factors: (2.0, 2.3), slack: 0.0 }, Allowance { factors: (1.4, 1.8), slack: 0.0 }];
 /// A series is silent if it lacks this many more periods than its traffic explains, and this many standard errors.
 const SILENCE: (f64, f64) = (6.0, 3.5);
-/// Bursts are sought in blocks of this many periods. The worst quarter of them must stand out by these standard errors.
-const BURSTS: (i64, f64) = (5, 3.2);
+/// The worst quarter of an hour's blocks must stand out by these standard errors. Earlier bursts count if it has these events.
+const BURSTS: (f64, f64) = (3.2, 20.0);
 /// A tail has grown if this part of it lies beyond this multiple of its usual place, by these standard errors.
 const GROWN_TAIL: (f64, f64, f64) = (0.3, 2.0, 2.0);
 /// A route without a baseline is harmed from this many points above the usual failure rate, with this many failures.
@@ -52,6 +53,8 @@ pub struct Series {
     pub periods: Periods,
     /// What the baseline may be made of.
     pub unharmed: Periods,
+    /// The variant's own events, if `periods` has those of control too.
+    pub exposed: Option<Periods>,
 }
 
 /// Which periods a check reads.
@@ -69,6 +72,8 @@ pub struct Frame {
     pub longest: i64,
     /// The watch has lasted long enough to end.
     pub is_due: bool,
+    /// The rollout is stepped back, because all traffic is worse.
+    pub may_be_outage: bool,
 }
 
 /// Some last periods that are worse than a reference.
@@ -127,6 +132,21 @@ impl Series {
         }
         stage.add(&self.pooled(until.max(frame.stage) + 1..=frame.settled));
         (stored.usual, stored.stage) = (Some(usual.stored()), Some(stage.stored()));
+        // A rare route would need hours to outweigh an outage that hit all routes.
+        stored.bursts = match frame.may_be_outage && !self.rule.route.is_empty() {
+            true => 0.0,
+            false => self.burst_evidence(stored.bursts, &usual, until.max(frame.start) + 1..=frame.settled),
+        };
+    }
+
+    fn burst_evidence(&self, sum: f64, usual: &Tally, periods: RangeInclusive<i64>) -> f64 {
+        let (rule, is_rate) = (&self.rule, counts_failures(&self.rule, usual));
+        let bursts = Bursts { rule, periods: self.exposed.as_ref().unwrap_or(&self.periods), usual, is_rate };
+        if usual.events < BURSTS.1 || (!is_rate && !super::is_mean(rule)) {
+            sum
+        } else {
+            bursts.add(sum, periods)
+        }
     }
 
     /// All events since the stage began.
@@ -324,21 +344,26 @@ impl Series {
     /// Harm that comes and goes during a watch. It is diluted in long spans, and may be absent from the short ones.
     fn bursts(&self, stored: &Stored, frame: &Frame) -> Option<Finding> {
         let (rule, first) = (&self.rule, frame.first.max(frame.stage + 1).max(frame.last - HOUR + 1));
-        let block = |start: i64| self.pooled(start..=(start + BURSTS.0 - 1).min(frame.last));
-        let mut blocks: Vec<Tally> = (first..=frame.last).step_by(BURSTS.0 as usize).map(block).collect();
+        let block = |start: i64| self.pooled(start..=(start + BLOCK - 1).min(frame.last));
+        let mut blocks: Vec<Tally> = (first..=frame.last).step_by(BLOCK as usize).map(block).collect();
         let all = Tally::pooled(&blocks).value(rule);
         blocks.sort_by_cached_key(|own| {
             (-1e6 * own.events * sign(rule) * (own.value(rule) - all) / all.abs().max(1e-9)) as i64
         });
         let (worst, rest) = blocks.split_at(blocks.len() / 4);
-        let usual =
-            Reference::new(rule, Tally::load(stored.usual.as_ref()), 1.0, USUAL).filter(Reference::is_rate);
+        let usual = Tally::load(stored.usual.as_ref());
+        let evidence = self.burst_evidence(stored.bursts, &usual, frame.settled + 1..=frame.last);
+        let doubt = if rule.route.is_empty() { bursts::DOUBT.0 } else { bursts::DOUBT.1 };
+        let has_events = blocks.iter().map(|own| own.events).sum::<f64>() >= BURSTS.1;
+        let usual = Reference::new(rule, usual, 1.0, USUAL).filter(Reference::is_rate);
         let (now, reference) = (
             Tally::pooled(worst),
             usual.or_else(|| Reference::new(rule, Tally::pooled(rest), 1.0, BETWEEN_BURSTS))?,
         );
-        let clarity =
-            reference.clarity(rule, &now, BURSTS.1, 1.0).max(self.tail_growth(stored, frame).unwrap_or(0.0));
+        let clarity = reference
+            .clarity(rule, &now, BURSTS.0, 1.0)
+            .max(self.tail_growth(stored, frame).unwrap_or(0.0))
+            .max(if has_events { evidence / doubt } else { 0.0 });
         (worst.len() > 1 && clarity > 1.0).then_some(Finding {
             from: first,
             now,

@@ -1,7 +1,7 @@
 //! Completed means healthy: whole rollouts with the default stages and guardrails, for generated harm.
 //!
 //! `FEATUREOPS_LONG=1` runs enough of them to check the rates. `ROLLOUT_SEEDS=A..B` chooses others; the constants were
-//! chosen on seeds below 2,000. `ROLLOUT_VALUE=Tail` keeps only the cases with that value.
+//! chosen on seeds below 110,000. `ROLLOUT_VALUE=Tail` keeps only the cases with that value.
 
 mod case;
 mod owner;
@@ -24,7 +24,7 @@ fn seeds(quick: u64, full: u64) -> Range<u64> {
         let (first, end) = text.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let first = featureops_testkit::count(10_008, 100_008);
+    let first = featureops_testkit::count(10_008, 200_016);
     chosen.unwrap_or(first..first + featureops_testkit::count(quick, full))
 }
 
@@ -196,6 +196,15 @@ fn a_slow_tail_in_bursts_does_not_complete() {
     for seed in [70_078, 72_469] {
         let outcome = roll_out(Case::harmful(seed), 400);
         assert_eq!((outcome.share, outcome.end == End::Completed), (10_000, false), "{seed}: {outcome:?}");
+    }
+}
+
+/// A job and thin traffic, where single hours look normal by chance.
+#[test]
+fn bursts_that_no_single_hour_shows_do_not_complete() {
+    for seed in [101_451, 101_685, 100_065, 100_609] {
+        let outcome = roll_out(Case::harmful(seed), 720);
+        assert_ne!(outcome.end, End::Completed, "{seed}: {outcome:?}");
     }
 }
 

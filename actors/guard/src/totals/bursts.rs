@@ -1,0 +1,87 @@
+//! Adds up the evidence, over a whole rollout, that gross harm comes and goes.
+//!
+//! An hour of thin traffic often hides such harm, and a watch ends in the first hour that does. So each block of periods adds
+//! a log likelihood ratio to a sum that never falls below zero: gross harm in a quarter of the blocks, against none.
+
+use std::ops::RangeInclusive;
+
+use featureops_proto::v1::GuardRule;
+
+use super::tally::{Periods, Tally};
+use crate::compare::{failure_rate, sign};
+use crate::measure::quantile_of;
+
+/// The periods of a block.
+pub const BLOCK: i64 = 5;
+/// The sum from which a watch does not end, and the same for one of many routes. No single block reaches it.
+pub const DOUBT: (f64, f64) = (3.5, 5.0);
+/// The most that a block adds, and the largest sum. They bound the delay that an unrelated outage causes.
+const MOST: (f64, f64) = (3.0, 12.0);
+/// The share of blocks with harm.
+const HARMED: f64 = 0.25;
+/// The harm that is sought: added failures, and the factor of a mean. A burst may fill only part of a block.
+const HARM: (f64, f64) = (0.08, 2.5);
+/// A mean is compared with the fifth best of twelve blocks, which follows a daily peak. It wanders by this share.
+const LEVEL: (i64, f64) = (12, 0.15);
+/// The standard errors that are added to a baseline's failures, and the variance that a mean's level adds to a block's.
+const NOISE: (f64, f64) = (0.8, 0.3);
+/// The events that a block needs for its mean.
+const MIN_EVENTS: f64 = 3.0;
+
+/// One series, with its baseline.
+pub struct Bursts<'a> {
+    pub rule: &'a GuardRule,
+    pub periods: &'a Periods,
+    pub usual: &'a Tally,
+    pub is_rate: bool,
+}
+
+impl Bursts<'_> {
+    fn block(&self, end: i64) -> Tally {
+        let mut block = Tally::default();
+        self.periods.range(end - BLOCK + 1..=end).for_each(|(_, own)| block.add(own));
+        block
+    }
+
+    fn of_rate(&self, block: &Tally) -> f64 {
+        // A thin baseline may be low by chance, or have no failure at all.
+        let failures = self.usual.events * failure_rate(self.rule, self.usual.mean()) + 1.0;
+        let usual = ((failures + NOISE.0 * failures.sqrt()) / self.usual.events).min(0.5);
+        let (harmed, rate) = (usual + HARM.0, failure_rate(self.rule, block.mean()).clamp(0.0, 1.0));
+        block.events
+            * (rate * libm::log(harmed / usual) + (1.0 - rate) * libm::log((1.0 - harmed) / (1.0 - usual)))
+    }
+
+    fn of_mean(&self, block: &Tally, end: i64) -> Option<f64> {
+        let log = |own: &Tally| {
+            (own.events >= MIN_EVENTS && own.mean() > 0.0).then(|| sign(self.rule) * libm::log(own.mean()))
+        };
+        let now = log(block)?;
+        let mut past: Vec<f64> =
+            (1..=LEVEL.0).filter_map(|back| log(&self.block(end - back * BLOCK))).collect();
+        past.sort_by(f64::total_cmp);
+        let level = *past.get(2 * past.len() / 5).filter(|_| past.len() >= 3)?;
+        let spread = |own: &Tally| own.variance() / own.mean().powi(2);
+        let variance =
+            (1.0 + NOISE.1) * spread(block).max(spread(self.usual)) / block.events + LEVEL.1 * LEVEL.1;
+        let harm = libm::log(HARM.1);
+        Some(harm * (now - level - harm / 2.0) / variance).filter(|ratio| ratio.is_finite())
+    }
+
+    /// The sum after the blocks that end in these periods.
+    pub fn add(&self, sum: f64, periods: RangeInclusive<i64>) -> f64 {
+        let Some((&first, _)) = self.periods.first_key_value().filter(|_| quantile_of(self.rule).is_none())
+        else {
+            return sum;
+        };
+        let ends = (first.max(*periods.start())..=*periods.end()).filter(|end| end % BLOCK == 0);
+        let ratios = ends.filter_map(|end| {
+            let block = self.block(end);
+            if self.is_rate { Some(self.of_rate(&block)) } else { self.of_mean(&block, end) }
+        });
+        ratios.fold(sum, |sum, ratio| {
+            let evidence = libm::log(1.0 - HARMED + HARMED * libm::exp(ratio));
+            (sum + evidence.min(MOST.0)).clamp(0.0, MOST.1)
+        })
+    }
+}
