@@ -65,6 +65,10 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             await self.call(client, "create_flag", flag="gift-cards")
             await self.call(client, "queue_change", text="turn on gift-cards", reason="The code is deployed")
             self.assertIn("The code is deployed", str(await self.call(client, "list_changes", flag="gift-cards")))
+            waiting = (await self.call(client, "list_changes", flag="gift-cards"))["changes"][0]["name"]
+            self.node.run(f"change comment {waiting.rsplit('/', 1)[1]} Wait")
+            (comment,) = (await self.call(client, "list_changes", flag="gift-cards"))["changes"][0]["untrustedComments"]
+            self.assertEqual(comment["text"], "Wait")
             design = {"flag": "checkout", "variants": ["off", "on"], "metric": "purchase", "hypothesis": "More sales"}
             self.assertEqual(
                 (await self.call(client, "draft_experiment", experiment="trial", **design))["state"], "DRAFT"

@@ -18,16 +18,13 @@ OTHER_SERVICES = (
 )
 
 
-def writes():
+def writes(skipped=OTHER_SERVICES):
     """Every method of the API that has a request id."""
     text = "".join(path.read_text() for path in Path("proto/featureops/v1").glob("*.proto"))
     messages = dict(re.findall(r"^message (\w+) \{(.*?)(?=^message|^service|^enum|\Z)", text, re.DOTALL | re.MULTILINE))
     for service, body in re.findall(r"^service (\w+) \{(.*?)^\}", text, re.DOTALL | re.MULTILINE):
         for method, request in re.findall(r"rpc (\w+)\((\w+)\)", body):
-            if (
-                "string request_id" in messages[request]
-                and service.removesuffix("Service") not in OTHER_SERVICES.split()
-            ):
+            if "string request_id" in messages[request] and service.removesuffix("Service") not in skipped.split():
                 yield f"{service}/{method}"
 
 

@@ -1,16 +1,19 @@
 """Several teams on one cluster: what a member can change, who approves, and what each is told."""
 
+import csv
 import json
 import random
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 from local_cluster import wait_for
 
 from session import HERE, SEEDS, Forms, NodeTest, soon
-from test_approval import FLAGS, USERS, Catalogue, writes
+from test_approval import EXPERIMENTS, FLAGS, USERS, Catalogue, writes
 
 THEIRS = sorted(set(FLAGS) - {"new"})
+PROPOSES = {"protection": "A2_RECOMMEND"}
 LISTS = [
     ("FlagService/ListFlags", "flags"),
     ("GuardrailService/ListGuards", "guards"),
@@ -60,6 +63,64 @@ class Limits(Catalogue):
                     accepted.add(method)
                     self.assertEqual(self.theirs(), before, (seed, method, request))
             self.assertIn("ChangeService/CommentOnChange", accepted)
+
+    def test_the_other_services_refuse_a_member_too(self):
+        self.prepare(anna="member edit approve operate")
+        node, flag = self.node, {"name": f"{HERE}/flags/share"}
+        node.ok("team set ours --reviewer anna")
+        node.ok("team set theirs --member bot")
+        node.ok(f"team assign theirs --flag {','.join(THEIRS)}")
+        node.ok("webhook create ops --url http://127.0.0.1:9/ --event digest --flag none")
+        token, hook = {"name": "tokens/anna", "roles": ["ADMIN"]}, {"name": f"{HERE}/webhooks/ops"}
+        memory, scan = {"name": f"{HERE}/memory-imports/old"}, {"name": f"{HERE}/scans/shop"}
+        incident = self.names("IncidentService/ListIncidents", "incidents")[0]
+        requests = {
+            "BackupService/RecordBackup": {"backup": {"position": 1}},
+            "ClockService/ConfirmTime": {"time": soon(0)},
+            "ClusterService/InitializeCluster": {},
+            "ClusterService/JoinCluster": {},
+            "ClusterService/RebalanceOwners": {},
+            "ClusterService/ReplaceMember": {"oldNode": 1, "newNode": 2},
+            **{
+                f"ClusterService/{name}": {"node": 1}
+                for name in [
+                    "AddLearner",
+                    "PromoteMember",
+                    "RemoveMember",
+                    "TransferLeadership",
+                    "DrainMember",
+                    "SetOwnerWeight",
+                ]
+            },
+            "ConnectorService/ResetConnector": {"name": "connectors/kafka"},
+            "HistoryService/SetHistory": {"settings": {"retentionDays": 1}},
+            "ImpactService/SetContextSample": {"parent": HERE, "sample": {"disabled": True}},
+            "IncidentService/ResolveIncident": {"name": incident, "resolution": "x"},
+            "IncidentService/RecordIncidentEvent": {"parent": HERE, "event": {"kind": "deploy", "description": "x"}},
+            "MemoryService/ImportMemory": {**memory, "entries": [{"id": "a", "description": "x"}]},
+            "MemoryService/DeleteMemoryImport": memory,
+            **{f"ModelService/{verb}Model": {"name": "models/stale"} for verb in ("Train", "Rollback")},
+            "StaleFlagService/KeepFlag": {**flag, "reason": "x"},
+            "StaleFlagService/UploadCodeScan": {**scan, "scan": {}},
+            "StaleFlagService/DeleteCodeScan": scan,
+            "TelemetryService/SetTelemetrySettings": {"settings": {"periodSeconds": 5}},
+            **{f"TokenService/{verb}Token": {"token": token} for verb in ("Create", "Update")},
+            "TokenService/RevokeToken": {"name": "tokens/bot"},
+            "UpgradeService/RaiseLevel": {},
+            "UpliftService/TrainUplift": {"name": f"{HERE}/experiments/{EXPERIMENTS[0]}"},
+            "WebhookService/CreateWebhook": {"webhook": {"name": f"{HERE}/webhooks/new", "url": "http://127.0.0.1:9/"}},
+            **{f"WebhookService/{verb}Webhook": hook for verb in ("Delete", "Ping")},
+        }
+        self.assertEqual(set(requests), set(writes(skipped="")) - set(writes()))
+        before = self.theirs()
+        answers = {method: node.attempt(method, request, "anna") for method, request in requests.items()}
+        # These find no data to work on, before they would write. A model changes no flag.
+        for method in ("ModelService/RollbackModel", "UpliftService/TrainUplift"):
+            self.assertEqual(answers.pop(method)[1]["reason"], "WRONG_STATE")
+        # Every team announces its own deploys.
+        self.assertEqual(answers.pop("IncidentService/RecordIncidentEvent")[0], 200)
+        self.assertEqual({method: own[1].get("message") for method, own in answers.items() if own[0] != 403}, {})
+        self.assertEqual(self.theirs(), before)
 
 
 class Teams(NodeTest):
@@ -131,6 +192,8 @@ class Teams(NodeTest):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.addCleanup(server.shutdown)
         node.ok(f"webhook create pay --team pay --event change --url http://127.0.0.1:{server.server_port}/")
+        self.assertIn("those of team pay", node.ok("webhook list"))
+        self.assertIn("webhook pay", node.refused("team delete pay"))
         node.ok("change policy --require-approval")
         node.ok("change submit --id theirs --reason x -- flag on ranking", "cleo")
         node.ok("change submit --id ours --reason x -- flag on checkout", "anna")
@@ -151,6 +214,57 @@ class Teams(NodeTest):
             [(own["type"], own["data"]["flag"]) for own in events],
             [("change.requested", "checkout"), ("change.applied", "checkout")],
         )
+
+    def test_a_segment_belongs_to_the_flags_that_will_use_it(self):
+        node = self.node
+        node.ok("segment set inner --clause 'plan = \"gold\"'", "anna")
+        node.ok("segment set gold --clause 'in-segment(inner)'", "anna")
+        node.ok("flag on checkout --for 'in-segment(gold)' --at +1h", "anna")
+        for segment in ("gold", "inner"):
+            self.assertIn("team pay", node.refused(f"segment add {segment} --unit kim", "cleo"))
+        asked = node.json("change submit --request-approval --reason x -- segment add inner --unit kim", "anna")
+        self.assertEqual(asked["flags"], ["checkout"])
+        self.assertIn("a scheduled change of checkout", str(asked["review"]["warnings"]))
+
+    def test_a_flags_audit_filter_finds_each_kind_of_refusal(self):
+        node = self.node
+        node.tokens["guest"] = node.json("token create guest --role view")["secret"]
+        flag = {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "on"}
+        Path(node.folder, "flagd.json").write_text(json.dumps({"flags": {"checkout": flag}}))
+        Path(node.folder, "flags.yaml").write_text("flags: {checkout: {variants: {'on': true}, defaultVariant: 'on'}}")
+        lines = ["flag on checkout", f"apply {node.folder}/flags.yaml", f"flag import {node.folder}/flagd.json"]
+        attempts = [(line, "cleo") for line in lines] + [("resume checkout --reason x", "anna"), (lines[0], "guest")]
+        for line, who in attempts:
+            node.refused(line, who)
+        self.assertEqual(node.attempt("FlagService/ArchiveFlag", {"name": f"{HERE}/flags/checkout"}, "guest")[0], 403)
+
+        def callers():
+            rows = csv.DictReader(node.ok("audit list --flag checkout --refused --csv").splitlines())
+            return sorted(own["principal_id"] for own in rows)
+
+        wait_for("the records", lambda: len(callers()) > len(attempts))
+        self.assertEqual(callers(), sorted([who for _, who in attempts] + ["guest"]))
+
+    def test_a_request_that_nobody_can_approve_says_so(self):
+        request = "change submit --request-approval --reason x -- flag on checkout"
+        self.assertNotIn("Nobody else", self.node.ok(request, "lead"))
+        self.assertIn("approve this for pay and search", self.node.ok(f"{request} + flag on ranking", "lead"))
+        self.assertIn("approve this for pay.", self.node.ok(request, "ben"))
+
+    def test_turning_on_a_flag_that_has_an_end_names_the_end(self):
+        self.node.ok("flag on checkout --until +1h")
+        self.assertIn("has a scheduled change", self.node.ok("flag on checkout"))
+
+    def test_an_automatic_proposal_needs_the_teams_reviewer_too(self):
+        node = self.node
+        node.ok("flag on checkout", "anna")
+        node.call("AdministrationService/SetFlagAutonomy", {"name": f"{HERE}/flags/checkout", "autonomy": PROPOSES})
+        node.ok("alarm checkout --source monitor --reason errors")
+        (decision,) = node.call("DecisionService/ListDecisions", {"parent": HERE})["decisions"]
+        number = decision["name"].rsplit("/", 1)[1]
+        self.assertIn("reviewer of the team pay", node.refused(f"decision approve {number}", "lead"))
+        node.ok(f"decision approve {number}", "ben")
+        self.assertTrue(node.flag("checkout")["trip"])
 
     def test_an_editor_of_staging_requests_a_change_of_production(self):
         node = self.node

@@ -1,5 +1,6 @@
 """What a cluster needs after months: limits that warn, things that can leave, and backups that can be tried."""
 
+import random
 import subprocess
 import urllib.request
 from contextlib import ExitStack
@@ -59,6 +60,26 @@ class Upkeep(NodeTest):
             return "The check 'limits' fails" in text and "FeatureOpsNoBackup" in text
 
         wait_for("the alerts", has_alerts)
+
+    def test_doctor_warns_before_the_files_of_a_running_experiment_go(self):
+        node, rng = self.node, random.Random(1)
+        node.ok("history set --on")
+        node.ok("flag create banner")
+        node.ok("experiment run banner --metric order")
+        rows = (f"{rng.getrandbits(64)},order,{rng.random()}\n" for _ in range(80_000))
+        Path(node.folder, "orders.csv").write_text("unit,metric,value\n" + "".join(rows))
+        node.command(f"outcome send --file {node.folder}/orders.csv")
+        node.ok("history flush")
+
+        def check():
+            checks = node.call("AdministrationService/GetNodeHealth", {})["checks"]
+            return next(own for own in checks if own["name"] == "history size")
+
+        self.assertTrue(check()["ok"])
+        size = sum(own.stat().st_size for own in Path(node.folder).rglob("*.parquet"))
+        node.call("HistoryService/SetHistory", {"settings": {"enabled": True, "maxBytes": int(size / 0.9)}})
+        self.assertFalse(check()["ok"])
+        self.assertIn("the running experiment banner", check()["detail"])
 
     def test_a_deleted_environment_serves_nothing_and_gets_no_new_flags(self):
         node = self.node
@@ -128,7 +149,6 @@ class Upkeep(NodeTest):
 
             wait_for("the drill", lambda: drill("history flush").returncode == 0)
             self.assertNotIn("127.0.0.1:9", drill("webhook list").stdout)
-            self.assertNotRegex(drill("history status").stdout, f"location +{store}")
             self.assertEqual(drill("unit erase --key u").returncode, 0)
-            drill("history check")
+            self.assertNotIn(str(store), drill("history check").stdout + drill("history status").stdout)
         self.assertEqual(stored(), before)

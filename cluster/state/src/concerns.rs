@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use featureops_proto::log::entry::Command as C;
-use featureops_proto::log::{ChangeRecord, SetMetric, change_campaign};
-use featureops_proto::v1::{Campaign, Experiment, GuardRule, Incident};
+use featureops_proto::log::{ChangeRecord, ScheduleRecord, SetMetric, change_campaign};
+use featureops_proto::v1::{Campaign, CleanupDecision, Experiment, GuardRule, Incident, schedule};
+use prost::Message as _;
 
 use crate::State;
 use crate::apply::{Context, described};
@@ -34,7 +35,8 @@ impl State {
     pub fn flags_of_resource(&self, name: &str) -> Option<BTreeSet<String>> {
         let (environment, id) = (part(name, 1), part(name, 3));
         let one = match part(name, 2) {
-            "flags" | "guards" | "rollouts" | "cleanups" | "stale" => Some(id.to_owned()),
+            "flags" | "guards" | "rollouts" => Some(id.to_owned()),
+            "cleanups" => self.stored::<CleanupDecision>(environment, id).map(|own| own.value.flag),
             "experiments" | "experiment-guards" | "uplifts" => {
                 self.experiment(environment, id).map(|own| own.flag)
             }
@@ -65,11 +67,28 @@ impl State {
         own.filter_map(|own| own.definition.as_ref())
     }
 
-    /// Also those whose experiment has it as its audience.
+    /// The flags whose pending schedules will use a segment, directly or indirectly.
+    #[doc(hidden)]
+    pub fn flags_scheduled_with<'s>(
+        &'s self,
+        environment: &'s str,
+        segment: &'s str,
+    ) -> impl Iterator<Item = String> {
+        let is_pending =
+            move |own: &&ScheduleRecord| own.environment == environment && own.finish_position == 0;
+        self.schedules.all().filter(is_pending).filter_map(move |own| {
+            let schedule = own.definition.as_ref()?;
+            let schedule::Action::Change(change) = schedule.action.as_ref()? else { return None };
+            self.segments_asked(environment, &change.flag).contains(segment).then(|| schedule.flag.clone())
+        })
+    }
+
+    /// Also those whose experiment has it as its audience, or that will use it by a schedule.
     fn flags_with_segment(&self, environment: &str, segment: &str) -> BTreeSet<String> {
         let asks = |experiment: &&Experiment| experiment.audience == segment;
         let mut flags = self.flags_asking(environment, segment);
         flags.extend(self.live_experiments(environment).filter(asks).map(|own| own.flag.clone()));
+        flags.extend(self.flags_scheduled_with(environment, segment));
         flags
     }
 
@@ -115,6 +134,10 @@ impl State {
                 Some(change_campaign::Change::Create(campaign)) => vec![campaign.flag.clone()],
                 _ => Vec::new(),
             },
+            // Its id is a hash of the flag's key.
+            C::PutRecord(put) if part(&put.name, 2) == "cleanups" => {
+                CleanupDecision::decode(put.value.as_slice()).into_iter().map(|own| own.flag).collect()
+            }
             C::SubmitChange(submit) => {
                 submit.record.iter().flat_map(|own| &own.request).flat_map(|own| own.flags.clone()).collect()
             }
@@ -124,6 +147,13 @@ impl State {
         let (is_shared, mut flags) = (known.is_none(), known.unwrap_or_default());
         flags.extend(named);
         Concerns { is_shared: flags.remove("") || is_shared, flags }
+    }
+
+    /// The keys of the flags that a command affects, as far as is known before it applies.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flags_of_command(&self, command: &C) -> BTreeSet<String> {
+        self.concerns(command).flags
     }
 
     /// The same, after trying an import on a copy.

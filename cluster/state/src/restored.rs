@@ -13,7 +13,7 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::{MembersRecord, ReceiptKey, Refusal, RestoredRecord};
 use featureops_proto::v1::{Principal, principal};
 
-use featureops_proto::log::{HistoryPart, HistoryProgress, StoredRecord};
+use featureops_proto::log::{HistoryCheck, HistoryPart, HistoryProgress, StoredRecord};
 use featureops_proto::v1::{HistorySettings, Webhook};
 
 use crate::State;
@@ -72,6 +72,8 @@ impl State {
     #[doc(hidden)]
     pub fn isolate(&mut self) {
         self.store.tables.remove(Webhook::COLLECTION);
+        // The checks remember the original's folders, which would then be reported as leftovers.
+        self.store.tables.remove(HistoryCheck::COLLECTION);
         let is_elsewhere = self.all_stored::<HistoryPart>().any(|own| !own.value.root.is_empty());
         if is_elsewhere {
             let deleted_ms = self.all_stored::<HistoryPart>().map(|own| own.value.last_ms).max().unwrap_or(0);

@@ -3,7 +3,7 @@
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Principal, Team, Token};
+use featureops_proto::v1::{Principal, Team, Token, Webhook, principal};
 use featureops_proto::{ErrorCode, check_id};
 
 use crate::State;
@@ -38,6 +38,11 @@ impl Resource for Team {
             refuse(ErrorCode::InvalidArgument, field, value, message)
         };
         let Some(team) = change.new else {
+            if let Some(hook) = change.state.all_stored::<Webhook>().find(|own| own.value.team == change.id) {
+                let message =
+                    format!("it has the webhook {} in {}; delete that first", hook.id, hook.environment);
+                return refuse(ErrorCode::WrongState, "name", change.id, message);
+            }
             let owned = change.state.flags.values().find(|own| own.team == change.id && !own.archived);
             return owned.map_or(Ok(()), |own| {
                 let message = format!("it owns flags, such as {}; give them to another team first", own.flag);
@@ -113,11 +118,32 @@ impl State {
             .is_some_and(|own| own.value.reviewers.iter().any(|name| self.is_named(who, name)))
     }
 
-    /// The team that must approve changes to a flag, unless `who` is one of its reviewers.
-    pub(crate) fn lacking_reviewer(&self, who: &Principal, flag: &str) -> Option<&str> {
-        let team = self.team_of(flag)?;
-        (self.stored::<Team>(CLUSTER, team)?.value.require_reviewer && !self.reviews_for(who, team))
-            .then_some(team)
+    /// Refuses an approval that the flag's team reserves for its reviewers.
+    pub(crate) fn check_team_reviewer(&self, who: &Principal, flag: &str) -> Result<(), Refusal> {
+        let team = self.team_of(flag).unwrap_or_default();
+        if self.stored::<Team>(CLUSTER, team).is_some_and(|own| own.value.require_reviewer)
+            && !self.reviews_for(who, team)
+        {
+            let message = format!("only a reviewer of the team {team} can approve a change to {flag}");
+            return refuse(ErrorCode::NotPermitted, "", "", message);
+        }
+        Ok(())
+    }
+
+    /// Whether someone besides the author has a token that may approve a change to all of these flags.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_approver(&self, author: &Principal, environment: &str, flags: &[&String]) -> bool {
+        let may_approve = |who: Principal| {
+            flags.iter().all(|flag| {
+                self.may(&who, Role::Approve, &key(environment, flag))
+                    && self.check_team_reviewer(&who, flag).is_ok()
+            })
+        };
+        let others = self.tokens.keys().filter(|id| **id != author.id);
+        let person =
+            |id: &String| Principal { kind: principal::Kind::Human.into(), id: id.clone(), verified: true };
+        self.tokens.is_empty() || others.map(person).any(may_approve)
     }
 
     /// A key's record in each environment that has it.

@@ -15,7 +15,9 @@ impl Resource for Webhook {
     const ESSENTIAL: bool = true;
 
     fn audited(&self) -> Vec<String> {
-        vec![format!("events [{}]", self.events.join(",")), format!("flags [{}]", self.flags.join(","))]
+        let lists =
+            [format!("events [{}]", self.events.join(",")), format!("flags [{}]", self.flags.join(","))];
+        lists.into_iter().chain((!self.team.is_empty()).then(|| format!("team {}", self.team))).collect()
     }
 }
 

@@ -67,6 +67,12 @@ pub struct ListArgs {
     /// Only records from before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     until: Option<Timestamp>,
+    /// Only records of what was refused.
+    #[arg(long)]
+    refused: bool,
+    /// Print the records as CSV. To verify them, use 'audit export' instead.
+    #[arg(long)]
+    csv: bool,
 }
 
 const MAX_FLAGS: usize = 5;
@@ -168,6 +174,7 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
         principal: args.by.unwrap_or_default().replace('@', ":"),
         start_time: args.since,
         end_time: args.until,
+        refused: args.refused,
         ..Default::default()
     };
     let empty =
@@ -177,6 +184,15 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
         session.client.read(request, unary).await
     })
     .await?;
+    if args.csv {
+        if !all.next_page_token.is_empty() {
+            crate::session::progress(&format!(
+                "warning: more than {} records match; raise --limit",
+                args.limit
+            ));
+        }
+        return export::print_csv(&all.records);
+    }
     session.show(&all, |page| page.table(&HEADINGS, all.records.iter().map(row).collect(), empty))
 }
 

@@ -166,7 +166,11 @@ fn row(webhook: &v1::Webhook) -> Vec<Cell> {
         Cell::new(&webhook.url),
         Cell::new(word_of(format, "")),
         list(&webhook.events, "default"),
-        list(&webhook.flags, "all"),
+        match webhook.team.as_str() {
+            "" => list(&webhook.flags, "all"),
+            team if webhook.flags.is_empty() => Cell::new(format!("those of team {team}")),
+            team => Cell::new(format!("{}, if of team {team}", webhook.flags.join(", "))),
+        },
         Cell::number(count_text(delivery.delivered)),
         Cell::number(count_text(delivery.failed)),
         Cell::new(format!("{retrying}{}", delivery.last_error)).tone(Tone::Warn),

@@ -68,6 +68,21 @@ async fn change(
     Ok(reply)
 }
 
+/// Adds the comments of the requests that still wait. The field's name tells the agent that others wrote them.
+async fn add_comments(
+    server: &Server,
+    reply: &mut Value,
+    authorization: Option<AsciiMetadataValue>,
+) -> Result<(), String> {
+    let changes = reply.get_mut("changes").and_then(Value::as_array_mut).into_iter().flatten();
+    for change in changes.filter(|own| field(own, "/state") == "PENDING").filter_map(Value::as_object_mut) {
+        let request = json!({"name": change.get("name")});
+        let whole = rpc::call(server, "ChangeService/GetChange", request, authorization.clone()).await?;
+        change.insert("untrustedComments".to_owned(), field(&whole, "/comments"));
+    }
+    Ok(())
+}
+
 pub async fn run(
     server: &Server,
     tool: &Tool,
@@ -114,7 +129,7 @@ pub async fn run(
         };
         plan.extend(reason.map(|reason| ("reason".to_owned(), reason.into())));
         let request = json!({"parent": format!("environments/{}", server.environment), "plan": plan, "request_approval": tool.name == "queue_change"});
-        let done = rpc::call(server, "AskService/ApplyPlan", request, authorization).await?;
+        let done = rpc::call(server, "AskService/ApplyPlan", request, authorization.clone()).await?;
         reply = json!({
             "applied": field(&done, "/applied"),
             "pendingChange": field(&done, "/pendingChange"),
@@ -131,6 +146,9 @@ pub async fn run(
         flags.retain(|flag| {
             matches!(flag.get("category").and_then(Value::as_str), Some("SAFE_TO_REMOVE" | "REVIEW"))
         });
+    }
+    if tool.name == "list_changes" {
+        add_comments(server, &mut reply, authorization).await?;
     }
     if COMPACT.contains(&tool.name) {
         drop_empty(&mut reply);

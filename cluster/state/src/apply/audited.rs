@@ -94,7 +94,17 @@ impl State {
         let caller = Context { principal: c.caller.clone().unwrap_or_default(), ..ctx.clone() };
         let (detail, code) =
             (format!("{}: {}{earlier}", c.method, c.message), ErrorCode::NotPermitted.as_str());
-        self.record(&caller, "request.refuse", c.resource.clone(), detail, code.to_owned(), effects);
+        let flags =
+            c.other_resources.iter().filter_map(|name| self.flags_of_resource(name)).flatten().collect();
+        let about = About { flags, title: String::new() };
+        self.record_about(
+            &caller,
+            ("request.refuse", c.resource.clone()),
+            about,
+            detail,
+            code.to_owned(),
+            effects,
+        );
         Ok(Outcome::default())
     }
 }

@@ -142,12 +142,10 @@ impl State {
                 .flat_map(|entry| &entry.command)
                 .any(|command| self.needs_approval_for(&ctx.principal, command));
         if needs_approval && given.reason.trim().is_empty() {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "change.reason",
-                "",
-                "is missing; tell the reviewer why",
+            let message = format!(
+                "is missing; this change needs an approval in {environment}, so tell the reviewer why"
             );
+            return refuse(ErrorCode::InvalidArgument, "change.reason", "", message);
         }
         if needs_approval && earlier.is_none() {
             self.check_room_to_wait(ctx, environment)?;
@@ -277,6 +275,9 @@ impl State {
                 Some("this change is already approved; cancel it instead")
             }
             _ if is_own => Some("you cannot review your own change; ask another person"),
+            _ if !has_role(Role::Approve) && self.is_limited(&ctx.principal) => Some(
+                "you need the approve role for everything that it changes, and as a member you have it only for your teams' flags",
+            ),
             _ if !has_role(Role::Approve) => Some("you need the approve role for everything that it changes"),
             Verdict::Approve if c.etag.is_empty() => Some("send the etag of the version that you reviewed"),
             Verdict::Unspecified => Some("approve, reject or cancel it"),
@@ -323,14 +324,8 @@ impl State {
             self.check_teams(ctx, &command)?;
             flags.extend(self.concerns_with_imports(ctx, &command).flags);
         }
-        let lacking = flags
-            .iter()
-            .filter(|_| verdict == Verdict::Approve)
-            .find_map(|flag| Some((flag, self.lacking_reviewer(&ctx.principal, flag)?)));
-        lacking.map_or(Ok(()), |(flag, team)| {
-            let message = format!("only a reviewer of the team {team} can approve a change to {flag}");
-            refuse(ErrorCode::NotPermitted, "", "", message)
-        })
+        let mut approved = flags.iter().filter(|_| verdict == Verdict::Approve);
+        approved.try_for_each(|flag| self.check_team_reviewer(&ctx.principal, flag))
     }
 
     /// Why a pending change could not be applied now. It may alter this state, which must be a copy.
@@ -408,7 +403,7 @@ impl State {
             request.reviewer.as_ref().map(|by| format!(", approved by {}", by.id)).unwrap_or_default();
         let mut touched = Vec::new();
         for (command, title) in &commands {
-            let (mut about, first_effect) = (self.about(command, title.clone()), effects.len());
+            let (mut about, first_effect) = (self.about(&author, command, title.clone()), effects.len());
             let outcome = self.execute(&author, command, effects)?;
             about.flags.extend(changed_flags(effects.get(first_effect..).unwrap_or_default()));
             let (action, resource) = described(command);

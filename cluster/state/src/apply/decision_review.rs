@@ -50,6 +50,7 @@ impl State {
                         "its author cannot approve it",
                     );
                 }
+                self.check_team_reviewer(&ctx.principal, &flag.1)?;
                 self.approve(ctx, &flag, experiment, number, &decision, effects)?;
                 self.resolve(ctx, number, Status::Applied, &c.note, effects);
                 self.cool_down(ctx, &flag);

@@ -278,7 +278,8 @@ impl State {
             return Ok(refused(refusal));
         }
         let is_audited = !self.is_unaudited(command);
-        let (about, first_effect) = (is_audited.then(|| self.about(&command.kind, title)), effects.len());
+        let (about, first_effect) =
+            (is_audited.then(|| self.about(&ctx, &command.kind, title)), effects.len());
         let is_announced =
             matches!(&command.kind, entry::Command::EraseUnit(erase) if self.is_announced(erase));
         let result = self.dispatch(&ctx, &command.kind, effects);
@@ -340,11 +341,17 @@ impl State {
     }
 
     /// What a command's audit record will say of flags. A change request is known by its summary.
-    fn about(&self, command: &entry::Command, title: String) -> About {
+    fn about(&self, ctx: &Context, command: &entry::Command, title: String) -> About {
         if self.feature_level() < crate::teams::LEVEL {
             return About::default();
         }
-        About { flags: self.concerns(command).flags, title: self.summary_of(command).unwrap_or(title) }
+        // A member's import may be refused, and then has no effects that would name its flags.
+        let concerns = if self.is_limited(&ctx.principal) {
+            self.concerns_with_imports(ctx, command)
+        } else {
+            self.concerns(command)
+        };
+        About { flags: concerns.flags, title: self.summary_of(command).unwrap_or(title) }
     }
 
     fn execute(

@@ -262,6 +262,14 @@ fn csv_line<T: AsRef<[u8]>>(fields: &[T]) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|error| fault(error.to_string()))
 }
 
+/// Prints some records, which need not form a chain.
+pub fn print_csv(records: &[AuditRecord]) -> Result<(), Failure> {
+    let mut lines = [csv_line(&COLUMNS)].into_iter().chain(records.iter().map(|own| csv_line(&csv_row(own))));
+    lines.try_for_each(|line| {
+        std::io::stdout().write_all(line?.as_bytes()).map_err(|error| Failure::output(&error))
+    })
+}
+
 /// Checks an export, by itself and against a head that was kept elsewhere.
 pub fn verify(session: &Session, path: &Path, head: Option<&str>) -> Result<(), Failure> {
     let refused = |why: String| Failure::new(Exit::Refused, format!("{}: {why}", shown(path)));

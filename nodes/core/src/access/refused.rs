@@ -12,6 +12,7 @@ use crate::{Core, store};
 
 /// One node records this many in this time, and counts the rest.
 const RATE: (u32, u64) = (20, 5 * 60_000);
+const MAX_NAMES: usize = 500;
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
@@ -36,9 +37,9 @@ impl Window {
 }
 
 impl Core {
-    /// Records a refusal if it is one of a write for lack of a right. `path` is the method's.
+    /// Records a refusal if it is one of a write for lack of a right. `path` is the method's, and the first of the `names` is its resource.
     #[doc(hidden)]
-    pub fn note_refusal(&self, grant: &Grant, path: &str, resource: &str, status: &Status) {
+    pub fn note_refusal(&self, grant: &Grant, path: &str, names: &[String], status: &Status) {
         let is_write = rules::of(path).is_some_and(|rule| rule.kind() == Kind::Write);
         let (Some(caller), Some(method)) = (grant.principal(), path.strip_prefix("/featureops.v1.")) else {
             return;
@@ -52,11 +53,13 @@ impl Core {
         }
         let Some(unrecorded) = self.access.refused.lock().admit(self.clock.monotonic_ms()) else { return };
         // A secret that was sent as a name must not reach the log.
-        let resource = if resource.contains(super::secret::PREFIX) { String::new() } else { clip(resource) };
+        let mut names =
+            names.iter().filter(|name| !name.contains(super::secret::PREFIX)).map(|name| clip(name));
         let note = NoteRefusal {
             caller: Some(caller.clone()),
             method: method.to_owned(),
-            resource,
+            resource: names.next().unwrap_or_default(),
+            other_resources: names.take(MAX_NAMES).collect(),
             message: status.message().to_owned(),
             unrecorded,
         };

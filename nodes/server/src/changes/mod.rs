@@ -7,7 +7,7 @@ mod review;
 pub mod rollout;
 pub mod share;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::capture::capture;
 use featureops_core::{definition, rebase};
@@ -55,6 +55,21 @@ fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
         _ => None,
     }
     .unwrap_or_default()
+}
+
+/// A change's name, and the resources that its operations name.
+pub fn resources(change: &ChangeRequest) -> Vec<String> {
+    let mut names = vec![change.name.clone()];
+    for operation in change.operations.iter().filter_map(|step| step.request.as_ref()) {
+        let parent = operation::target(operation).map(|(_, name)| name).unwrap_or_default();
+        let keys: Vec<&str> = match operation {
+            Operation::ImportFlags(import) => import.flags.iter().map(|own| key_of(&own.name)).collect(),
+            Operation::PromoteFlags(promote) => promote.flags.iter().map(String::as_str).collect(),
+            _ => Vec::new(),
+        };
+        names.extend(keys.into_iter().map(|key| format!("{parent}/flags/{key}")).chain([parent.to_owned()]));
+    }
+    names
 }
 
 /// Checks that the caller may make the operation, and returns its step without the command.
@@ -428,6 +443,13 @@ fn reviewed(
         record.steps.iter_mut().filter_map(|step| step.schedule.as_mut()).filter(|own| own.time.is_none())
     {
         schedule.description = review::schedule_description(&review, &request.reason);
+    }
+    // A team also hears of a change to a segment or a metric that its flag uses.
+    let affected = commands.iter().flat_map(|command| before.flags_of_command(command));
+    let owned = affected.filter(|flag| before.team_of(flag).is_some_and(|team| !team.is_empty()));
+    request.flags = Vec::from_iter(BTreeSet::from_iter(owned.take(review::MAX_FLAGS).chain(request.flags)));
+    if request.needs_approval {
+        review.warnings.extend(review::lacking_approver(caller, before, &request.flags));
     }
     request.review = Some(review);
     Ok((ChangeRecord { request: Some(request), ..record }, drafts))

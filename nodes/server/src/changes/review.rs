@@ -1,12 +1,13 @@
 //! What a reviewer reads: the change in words, each audience's share before and after, and warnings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
     AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, OnHarm,
@@ -21,7 +22,7 @@ use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
-const MAX_FLAGS: usize = 200;
+pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
 const USAGE_DAYS: i64 = 7;
 
@@ -91,7 +92,10 @@ pub fn of(
             [&old, &new].map(|own| own.as_ref().map(words::segment)),
         );
         add_list_change(&mut review, key, [before, after].map(|state| state.segment_units(environment, key)));
-        let users = old.map(|old| [old.used_by_flags, old.used_by_segments].concat()).unwrap_or_default();
+        let mut users = old.map(|old| [old.used_by_flags, old.used_by_segments].concat()).unwrap_or_default();
+        users.extend(
+            before.flags_scheduled_with(environment, key).map(|flag| format!("a scheduled change of {flag}")),
+        );
         if !users.is_empty() {
             review.warnings.push(format!("The segment {key} is used by {}.", users.join(", ")));
         }
@@ -145,6 +149,20 @@ pub fn of(
         ));
     }
     review
+}
+
+/// A warning if teams leave nobody who could approve a change to these flags.
+pub fn lacking_approver(caller: &Caller, state: &State, flags: &[String]) -> Option<String> {
+    let by_team: BTreeMap<&str, &String> =
+        flags.iter().map(|flag| (state.team_of(flag).unwrap_or_default(), flag)).collect();
+    let teams: Vec<&str> = by_team.keys().copied().filter(|team| !team.is_empty()).collect();
+    let remedy = if by_team.len() > 1 { "Split it by team, or add" } else { "Add" };
+    (!teams.is_empty() && !state.has_approver(&caller.principal, &caller.environment, &Vec::from_iter(by_team.into_values()))).then(|| {
+        format!(
+            "Nobody else who has signed in can approve this for {}. {remedy} a reviewer with 'featureops team set'.",
+            teams.join(" and ")
+        )
+    })
 }
 
 /// What keeps a new rollout from reaching its whole audience, or from protecting it.
@@ -375,7 +393,13 @@ fn conflicts(
             ));
         }
     }
-    if old.rules == new.rules
+    // Turning on what is on changes nothing now, but a scheduled change may still undo it.
+    let is_switched = change
+        .operations
+        .iter()
+        .any(|step| matches!(&step.request, Some(Operation::EditFlag(edit)) if edit.name == new.name));
+    if !is_switched
+        && old.rules == new.rules
         && old.disabled == new.disabled
         && old.default_variant == new.default_variant
         && !new.archived

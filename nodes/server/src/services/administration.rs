@@ -287,6 +287,7 @@ fn matching_audit(
     let records = std::iter::successors(Some(state.audit(before, BATCH)), next).flatten();
     let matching = records.take_while(|record| time_ms(record) >= start_ms).filter(|record| {
         (end_ms.is_none() || time_ms(record) < end_ms)
+            && !(request.refused && record.refused.is_empty())
             && record.flags.iter().chain([&record.resource]).any(|own| own.to_lowercase().contains(&resource))
             // Records from before feature level 7 have the key only in their resource.
             && (request.flag.is_empty() || record.flags.contains(&request.flag) || record.resource.ends_with(&of_flag))

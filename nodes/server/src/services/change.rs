@@ -144,10 +144,10 @@ impl ChangeService for Changes {
                     "is in the past; choose a later time, or none",
                 ));
             }
-            let name = change.name.clone();
+            let names = changes::resources(&change);
             changes::prepare(&caller, change).await.inspect_err(|status| {
                 let grant = caller.grant().filter(|_| !request.validate_only);
-                grant.into_iter().for_each(|grant| self.0.note_refusal(grant, SUBMIT_PATH, &name, status));
+                grant.into_iter().for_each(|grant| self.0.note_refusal(grant, SUBMIT_PATH, &names, status));
             })?
         };
         let command = Command::SubmitChange(log::SubmitChange { record: Some(record), etag: request.etag });

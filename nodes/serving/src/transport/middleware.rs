@@ -46,6 +46,7 @@ use crate::services::evaluation::Evaluations;
 use crate::telemetry::receivers;
 use crate::transport::budget::{Account, Connection};
 use crate::transport::console;
+use crate::transport::denied::Denied;
 use crate::transport::json::{self, Call};
 use crate::transport::meter::{Form, Metered, meter};
 use crate::transport::outgoing::{Lasting, Outgoing};
@@ -132,7 +133,10 @@ impl Front {
     pub fn call_api(&self, mut request: Request<Body>) -> console::Reply {
         let middleware = self.clone();
         Box::pin(async move {
-            if let Err(refusal) = middleware.admit(&mut request, None) {
+            if let Err(mut refusal) = middleware.admit(&mut request, None) {
+                if let Some(denied) = refusal.extensions_mut().remove::<Denied>() {
+                    drop(denied.record(&middleware.host, axum::body::Body::new(request.into_body())).await);
+                }
                 return *refusal;
             }
             middleware.through_router(request.map(axum::body::Body::new)).await
@@ -171,9 +175,14 @@ impl Front {
                 cors::preflight_of(&request, page.as_ref())
             } else {
                 match self.admit(&mut request, json.as_ref()) {
-                    Err(refusal) => {
-                        if json.is_some() || !is_grpc(request.headers()) {
-                            pass_over(axum::body::Body::new(request.into_body())).await;
+                    Err(mut refusal) => {
+                        let must_read = json.is_some() || !is_grpc(request.headers());
+                        let mut body = axum::body::Body::new(request.into_body());
+                        if let Some(denied) = refusal.extensions_mut().remove::<Denied>() {
+                            body = Box::pin(denied.record(&host, body)).await;
+                        }
+                        if must_read {
+                            pass_over(body).await;
                         }
                         *refusal
                     }
@@ -250,13 +259,15 @@ impl Front {
             Err(_) if is_blank => return Err(no_state()),
             Err(status) => {
                 self.host.observation.turned_away.fetch_add(1, Ordering::Relaxed);
+                let mut response = turned_away(&status, uri.path(), headers);
                 if status.code() == tonic::Code::PermissionDenied
+                    && rule.is_some_and(|rule| rule.kind() == rules::Kind::Write)
                     && let Ok(Admitted::Granted(grant)) =
                         self.host.access.admit(None, uri, headers, None, now)
                 {
-                    self.host.note_refusal(&grant, uri.path(), "", &status);
+                    response.extensions_mut().insert(Denied { grant, path: uri.path().to_owned(), status });
                 }
-                return Err(Box::new(turned_away(&status, uri.path(), headers)));
+                return Err(Box::new(response));
             }
             Ok(Admitted::Open) => None,
             Ok(Admitted::Granted(grant)) => Some(grant),

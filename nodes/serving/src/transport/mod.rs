@@ -2,6 +2,7 @@
 
 pub mod budget;
 pub mod console;
+mod denied;
 mod json;
 pub mod meter;
 pub mod middleware;

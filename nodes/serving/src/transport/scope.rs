@@ -11,7 +11,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use featureops_core::refusal;
 use featureops_proto::{Collection, Name};
-use prost_reflect::{DescriptorPool, DynamicMessage, Value};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
 use tonic::Status;
 
 use crate::host::Host;
@@ -19,7 +19,7 @@ use featureops_core::access::grant::{Grant, granted};
 use featureops_core::access::rules::{self, At, Flags, Rule};
 
 /// Bytes before a message: whether it is compressed, and its length.
-const HEAD_BYTES: usize = 5;
+pub(super) const HEAD_BYTES: usize = 5;
 
 /// Checks a gRPC request against the caller's scope, and passes it on.
 pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) -> Response {
@@ -31,7 +31,7 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
     let fields = match rule.at {
         At::Nothing | At::Listed | At::Handler => return next.run(request).await,
         At::Whole if grant.is_scoped() => {
-            host.note_refusal(&grant, request.uri().path(), "", &whole(&grant));
+            host.note_refusal(&grant, request.uri().path(), &[], &whole(&grant));
             return refused(whole(&grant));
         }
         At::Whole => return next.run(request).await,
@@ -48,7 +48,7 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
         let resource = || fields.last().map(|field| text(&message, field)).unwrap_or_default();
         let is_request = rules::is_request(path) && grant.has_somewhere(rule.roles);
         fits(&host, &grant, (rule, is_request), fields, &message)
-            .inspect_err(|status| host.note_refusal(&grant, path, &resource(), status))
+            .inspect_err(|status| host.note_refusal(&grant, path, &[resource()], status))
     });
     match checked {
         Ok(()) => next.run(Request::from_parts(parts, Body::from(bytes))).await,
@@ -71,16 +71,17 @@ fn whole(grant: &Grant) -> Status {
 static MESSAGES: LazyLock<Option<DescriptorPool>> =
     LazyLock::new(|| DescriptorPool::decode(featureops_proto::COMPACT_DESCRIPTORS).ok());
 
+/// The type of a method's request.
+pub(super) fn input_of(path: &str) -> Option<MessageDescriptor> {
+    let (service, method) = path.trim_start_matches('/').split_once('/')?;
+    let service = MESSAGES.as_ref()?.get_service_by_name(service)?;
+    service.methods().find(|known| known.name() == method).map(|method| method.input())
+}
+
 /// Decodes a request's single message using the API's descriptors.
 fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
     let unreadable = || refusal::invalid("request", "", "cannot be read: send one uncompressed message");
-    let mut parts = path.trim_start_matches('/').splitn(2, '/');
-    let (service, method) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let service = MESSAGES.as_ref().and_then(|pool| pool.get_service_by_name(service));
-    let input = service
-        .and_then(|service| service.methods().find(|known| known.name() == method))
-        .map(|method| method.input())
-        .ok_or_else(unreadable)?;
+    let input = input_of(path).ok_or_else(unreadable)?;
     let (head, message) = bytes.split_at_checked(HEAD_BYTES).ok_or_else(unreadable)?;
     let length = head.get(1..).and_then(|length| <[u8; 4]>::try_from(length).ok()).map(u32::from_be_bytes);
     // Require exactly one message, so that the handler reads what was checked.
