@@ -1,6 +1,6 @@
 """What the console shows of requests, reviews, statuses and environments."""
 
-from session import Forms, NodeTest
+from session import Forms, NodeTest, soon
 
 USERS = [{"targetingKey": f"user-{n}"} for n in range(3)]
 
@@ -18,6 +18,34 @@ class Pages(NodeTest):
         node.ok("--principal human:ben change reject start --comment 'Not before Monday'")
         for path in ("", "flags/cart/history"):
             self.assertIn("Not before Monday", node.page(path))
+
+    def send(self, path, action, **fields):
+        form = Forms(self.node.page(path)).having(next(iter(fields)))
+        return self.node.page(path, [[name, fields.get(name, value)] for name, value in form], action)
+
+    def test_a_renamed_variant_keeps_its_users_and_a_duplicate_is_off(self):
+        node, users = self.node, [{"targetingKey": f"user-{n}", "plan": "ab"[n % 2]} for n in range(200)]
+        node.ok("flag create size --variant small=1 --variant large=2 --variant huge=3")
+        for shares in ("small=50%,large=10%,huge=40%", "small=30%,large=45%,huge=25%"):
+            rules = f"--rule 'a: plan = \"a\" -> sticky {shares}' --rule 'always -> split large=50%,huge=50%'"
+            node.ok(f"flag set size --update {rules}")
+        before = node.variants(users)["size"]
+        self.assertIn("Another variant", self.send("flags/size/settings", "rename", old_name="large", new_name="huge"))
+        for old, new in (("large", "wide"), ("small", "a")):
+            self.send("flags/size/settings", "rename", old_name=old, new_name=new)
+        self.assertEqual(
+            node.variants(users)["size"], [{"large": "wide", "small": "a"}.get(own, own) for own in before]
+        )
+        self.send("flags/size/settings", "duplicate", new_key="copy")
+        self.assertEqual((set(node.variants(users)["copy"]), len(node.flag("copy")["rules"])), ({"a"}, 2))
+        self.assertIn("already exists", self.send("flags/copy/settings", "duplicate", new_key="size"))
+
+    def test_a_scheduled_change_gets_another_time(self):
+        node, time = self.node, soon(7_200)
+        node.ok("flag create sale")
+        node.ok("change submit --id launch --reason x --at +1h -- flag on sale")
+        self.send("changes/launch", "move", new_time=time.removesuffix("Z"))
+        self.assertEqual([own["time"] for own in node.json("schedule list")["schedules"]], [time])
 
     def test_the_tab_off_lists_flags_that_serve_off(self):
         for line in ("create unreleased", "create released", "on released"):

@@ -165,6 +165,12 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
         @if (is_pending || change.state() == State::Scheduled) && (is_own || cx.may(Role::Edit) || cx.may(Role::Operate)) {
             (dialog("cancel", "Withdraw", "", "Nothing of it will be applied."))
         }
+        @if (is_pending || change.state() == State::Scheduled) && is_own && change.apply_time.is_some() {
+            (cx.confirm("move", "Change its time", "", html! { (hidden("etag", &change.etag))
+                (cx.field("new_time", "New time").kind("datetime-local").required())
+                @if change.needs_approval { p { "It does not apply until another person has approved the new time." } }
+            }))
+        }
         @if is_pending && !is_own && cx.may(Role::Approve) {
             (dialog("reject", "Reject", "danger", "Its author can submit another."))
             @if change.conflict.is_empty() {
@@ -174,8 +180,18 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
     })
 }
 
+/// Submits a timed change again, which replaces its schedules.
+async fn set_time(cx: &Context) -> Result<Outcome> {
+    let stored = cx.read(v1::GetChangeRequest { name: cx.resource() }).await?;
+    let apply_time = cx.form.time("new_time")?.ok_or_else(|| invalid("new_time", "Enter a time."))?;
+    let change = Some(v1::ChangeRequest { apply_time: Some(apply_time), ..stored });
+    let request = v1::SubmitChangeRequest { change, etag: cx.form.text("etag"), ..Default::default() };
+    cx.write(request).await.and(cx.done("Time changed"))
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let (method, notice) = match cx.action() {
+        "move" => return set_time(cx).await,
         "approve" => ("ChangeService/ApproveChange", "Change approved"),
         "reject" => ("ChangeService/RejectChange", "Change rejected"),
         "cancel" => ("ChangeService/CancelChange", "Change withdrawn"),

@@ -121,7 +121,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 /// `SetFlag` alone would replace a flag with the same key.
-async fn check_free(cx: &Context, name: &str) -> Result<()> {
+pub async fn check_free(cx: &Context, name: &str) -> Result<()> {
     let Some(existing) = cx.optional(v1::GetFlagRequest { name: name.to_owned() }).await? else {
         return Ok(());
     };

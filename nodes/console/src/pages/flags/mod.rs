@@ -1,6 +1,7 @@
 //! One flag: its heading, environments, tabs and kill switch.
 
 pub mod bulk;
+mod copy_and_rename;
 pub mod create;
 mod exceptions;
 mod explain;
@@ -106,6 +107,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         (_, "team") => super::teams::assign(cx, vec![cx.key().to_owned()], String::new())
             .await
             .and(cx.done("Team saved")),
+        (_, "duplicate") => copy_and_rename::duplicate(cx).await,
+        (_, "rename") => copy_and_rename::rename(cx).await,
         (_, "labels") => settings::copy_labels(cx).await,
         (_, "autonomy") => {
             let autonomy = Some(v1::AutonomyLevels {

@@ -105,6 +105,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             p.muted { "Each environment has its own description, owner, tags and purpose." }
             div.actions { (submit("labels", "Use the saved ones everywhere", "")) }
         }))) }
+        (super::copy_and_rename::show(cx, flag))
         (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
             (cx.field("growth", "Growth").initial(levels.growth).hint("Giving a variant more traffic.").select(text::AUTONOMY))
             (cx.field("protection", "Protection").initial(levels.protection).hint("Reducing traffic and rolling back.").select(text::AUTONOMY))

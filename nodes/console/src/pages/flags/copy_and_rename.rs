@@ -1,0 +1,84 @@
+//! Duplicating a flag, and renaming a variant that its rules use.
+
+use featureops_proto::internal::flag::{clear_maps, definition};
+use v1::rule::Serve;
+
+use crate::pages::changes::{self, submit::Change};
+use crate::pages::prelude::*;
+
+pub fn show(cx: &Context, flag: &v1::Flag) -> Markup {
+    html! { @if !flag.archived && cx.may_request(&cx.environment) { (card("Copy and rename", html! { div.actions {
+        (cx.confirm("duplicate", "Duplicate flag", "", html! {
+            p { "The copy has the same variants and rules, and is off. Its percentages choose other users." }
+            (cx.field("new_key", "Key of the copy").required())
+            (changes::submit::reason(cx))
+        }))
+        (cx.confirm("rename", "Rename a variant", "", html! { (hidden("etag", &flag.etag))
+            p { "Users keep their values. Code that reads the variant's name gets the new one, and past usage stays under the old one." }
+            (cx.field("old_name", "Variant to rename").select(flag.variants.keys().map(|name| (name, name))))
+            (cx.field("new_name", "New name").required())
+            (changes::submit::reason(cx))
+        }))
+    } })) } }
+}
+
+pub async fn duplicate(cx: &Context) -> Result<Outcome> {
+    let (original, key) =
+        (cx.read(v1::GetFlagRequest { name: cx.resource() }).await?, cx.form.key("new_key")?);
+    let disabled_serves_safe = original.safe_variant.is_some();
+    let mut flag = v1::Flag {
+        name: cx.name("flags", &key),
+        disabled: true,
+        disabled_serves_safe,
+        ..definition(&original)
+    };
+    clear_maps(&mut flag.rules);
+    super::create::check_free(cx, &flag.name).await?;
+    let set = Operation::SetFlag(v1::SetFlagRequest { flag: Some(flag), ..Default::default() });
+    Change::new(cx, [set])?.submit(cx, &format!("flags/{key}"), "Flag duplicated").await
+}
+
+/// Every place in a definition that names a variant, besides the list of variants.
+fn uses(flag: &mut v1::Flag) -> Vec<&mut String> {
+    let mut names: Vec<&mut String> = flag
+        .default_variant
+        .iter_mut()
+        .chain(&mut flag.safe_variant)
+        .chain(flag.forced.values_mut())
+        .collect();
+    for serve in flag.rules.iter_mut().filter_map(|rule| rule.serve.as_mut()) {
+        match serve {
+            Serve::Variant(name) => names.push(name),
+            Serve::Split(split) => names.extend(split.variants.iter_mut().map(|own| &mut own.variant)),
+            Serve::Ramp(ramp) => names.extend([&mut ramp.variant, &mut ramp.otherwise]),
+        }
+    }
+    names
+}
+
+pub async fn rename(cx: &Context) -> Result<Outcome> {
+    let current = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
+    let (old, new) = (cx.form.raw("old_name"), cx.form.text("new_name"));
+    let guard = cx.optional(v1::GetGuardRequest { name: cx.name("guards", cx.key()) }).await?;
+    let obstacles = [
+        (current.allocation.is_some() || !current.held_variants.is_empty(), "an experiment"),
+        (current.rollout_basis_points.is_some(), "a rollout"),
+        (!current.targeting.is_empty(), "its JsonLogic targeting"),
+        (!changes::schedules(cx, cx.key()).await?.is_empty(), "a scheduled change"),
+        (guard.is_some_and(|own| own.control == old), "its guardrails' control"),
+    ];
+    if let Some((_, user)) = obstacles.iter().find(|(applies, _)| *applies) {
+        return Err(invalid("new_name", format!("The name cannot change while {user} may use it.")));
+    }
+    let mut flag = definition(&current);
+    let value = flag
+        .variants
+        .remove(old)
+        .ok_or_else(|| invalid("old_name", "The flag has no such variant any more."))?;
+    if flag.variants.insert(new.clone(), value).is_some() {
+        return Err(invalid("new_name", format!("Another variant is named {new}. Choose another name.")));
+    }
+    uses(&mut flag).into_iter().filter(|name| *name == old).for_each(|name| name.clone_from(&new));
+    let set = v1::SetFlagRequest { flag: Some(flag), etag: cx.form.text("etag"), ..Default::default() };
+    changes::submit::one(cx, Operation::SetFlag(set), "Variant renamed").await
+}
