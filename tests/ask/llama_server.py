@@ -3,6 +3,8 @@
 The model is too small to answer well, so this asserts that replies match the schema and are validated, not that they are right.
 """
 
+import os
+import subprocess
 import sys
 
 from node import PARENT, free_port, is_up, running, serve, wait_for
@@ -28,6 +30,8 @@ def main(model: str) -> None:
             assert response["source"] == "model" or ("was rejected" in note and "schema" not in note), response
             assert not (text.endswith("?") and "plan" in response), response
         assert node.flags() == before
+        variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask"}
+        subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
 
     with running(*llama, "--embeddings", "--pooling", "mean"), serve(*settings, "llm.embedding_model=test") as node:
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)

@@ -2,8 +2,12 @@
 
 import json
 import socket
+import subprocess
+import tempfile
 import unittest
+from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import httpx2
 from mcp import Client, MCPError, StdioServerParameters
@@ -12,6 +16,21 @@ from node import BINARY, Node, free_port, running, serve, wait_for
 
 # JSON of this kind has more than 3.5 characters to a token, so this is below 4,000 tokens.
 MAX_LIST_CHARACTERS = 14_000
+SAMPLE = {
+    "shop.py": """from legacy import three_steps
+
+
+def pay(client):
+    if client.get_boolean_value("quick-pay", False):
+        return "one step"
+    return three_steps()
+""",
+    "legacy.py": 'def three_steps():\n    return "three steps"\n',
+    "test_shop.py": "from legacy import three_steps\n\nassert three_steps()\n",
+    "deploy.ini": "[service]\nport = 80\nforced = 'quick-pay'\n",
+    "receipts.py": "class QuickPay:\n    pass\n",
+    "README.md": "`quick-pay` shortened the checkout.\n",
+}
 
 
 class Mcp(unittest.IsolatedAsyncioTestCase):
@@ -47,6 +66,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
         async with Client(StdioServerParameters(command=BINARY, args=self.arguments)) as client:
             tools = (await client.list_tools()).tools
             names = [name for name, _, _ in calls] + ["analyze_experiment", "get_incident", "list_changes"]
+            names += ["get_rollout", "compare_environments", "get_removal_task", "check_removal"]
             self.assertEqual(
                 {tool.name: tool.annotations and tool.annotations.read_only_hint for tool in tools},
                 dict.fromkeys(names, True),
@@ -139,6 +159,81 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             await change("archive_flag", name="page-size")
             self.assertNotIn("page-size", (await call("find_flags"))["flags"])
         self.assertEqual(len(admin.flags()), 1)
+
+    async def test_an_agent_works_alone_where_a_person_may(self) -> None:
+        admin = self.node.with_token("root", "ADMIN")
+        variables = {"FEATUREOPS_TOKEN": admin.with_token("coder", "AGENT").token}
+        admin.run("--environment staging metric set purchase --kind proportion")
+        admin.run("--environment staging flag create base --here")
+        arguments = [*self.arguments, "--allow-writes", "--apply-in", "staging"]
+        async with Client(StdioServerParameters(command=BINARY, args=arguments, env=variables)) as client:
+
+            async def call(tool: str, **arguments: Any) -> Any:
+                return await self.call(client, tool, environment="staging", **arguments)
+
+            async def refused(tool: str, **arguments: Any) -> str:
+                result = await client.call_tool(tool, {"environment": "staging", **arguments})
+                self.assertTrue(result.is_error, result.content)
+                return str(result.content)
+
+            self.assertNotIn('"type": [', json.dumps([tool.input_schema for tool in (await client.list_tools()).tools]))
+            labels = {"description": "Rows", "owner": "web", "tags": ["list"]}
+            await call("create_flag", flag="rows", variants=["10", "25"], json=True, everywhere=True, **labels)
+            flag = await self.call(client, "get_flag", flag="rows")
+            self.assertEqual({name: flag[name] for name in (*labels, "variants")}, labels | {"variants": {"10": 10, "25": 25}})
+            write = {"operation": "set_flag", "flag": {"name": "rows", "default_variant": "25"}, "update_mask": "default_variant"}
+            await call("apply_change", operations=[write])
+            self.assertIn("rows differs in: default variant", (await call("compare_environments", other="production"))["text"])
+            await call("apply_change", text="gradually roll out base by time")
+            self.assertEqual((await call("get_rollout", flag="base"))["status"]["wait"], "TIME")
+            design = {"flag": "rows", "variants": ["25", "10"], "metric": "purchase", "hypothesis": "Less is more"}
+            await call("draft_experiment", experiment="short", even_split=True, **design)
+            await call("apply_change", operations=[{"operation": "start_experiment", "name": "short"}])
+            self.assertEqual((await call("get_flag", flag="rows"))["allocation"]["weightsBasisPoints"], [5_000, 5_000])
+
+            guard = {"operation": "set_guard", "guard": {"name": "base", "rules": [{"metric": "purchase"}]}}
+            skip = {"operation": "change_rollout", "name": "base", "action": "ADVANCE"}
+            for operation in (guard, skip):
+                self.assertIn("a person must", await refused("apply_change", operations=[operation]))
+            self.assertIn("only in staging", await refused("apply_change", text="turn on checkout in production"))
+            self.assertIn("only in staging", await refused("apply_change", operations=[write], environment="production"))
+            admin.run("--environment staging change policy --require-approval")
+            self.assertIn("requires approval", await refused("apply_change", text="tag base with web"))
+
+            queued = await call("queue_change", text="turn off base")
+            self.assertEqual((await call("withdraw_change", change=queued["pendingChange"]))["state"], "CANCELLED")
+            admin.run("--environment staging change submit --id theirs --reason test -- flag off base")
+            self.assertIn("someone else's", await refused("withdraw_change", change="theirs"))
+
+    async def test_an_agent_removes_a_flag_by_the_task_alone(self) -> None:
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name, text in SAMPLE.items():
+            (folder / name).write_text(text)
+        self.node.run("flag create quick-pay")
+        self.node.run("flag on quick-pay")
+        async with Client(StdioServerParameters(command=BINARY, args=self.arguments, cwd=folder)) as client:
+
+            async def check() -> Any:
+                return await self.call(client, "check_removal", flag="quick-pay")
+
+            task = await self.call(client, "get_removal_task", flag="quick-pay")
+            self.assertEqual((task["valueToKeep"], task["objections"], (await check())["verdict"]), ("true", [], "not gone"))
+            self.assertIn("test_shop.py", task["testsToReview"][0])
+            subprocess.run(["git", "apply"], input=task["patch"], text=True, cwd=folder, check=True)
+            for reference in (await check())["references"]:
+                name, line, _ = reference.split(":", 2)
+                self.assertIn(f"{name}:{line}:", str(task["references"]))
+                lines = (folder / name).read_text().splitlines(keepends=True)
+                (folder / name).write_text("".join(lines[: int(line) - 1] + lines[int(line) :]))
+            done = await check()
+            self.assertEqual((done["verdict"], len(done["inProse"]), len(done["lookalikes"]) > 0), ("gone", 1, True))
+            total = subprocess.check_output(["python3", "-B", "-c", "import shop; print(shop.pay(None))"], cwd=folder)
+            self.assertEqual(total.strip(), b"one step")
+            (folder / "worker.rb").write_text("charge if Gate.open?('quick-pay')\n")
+            self.assertEqual([(await check())[name] for name in ("verdict", "references")], ["not gone", [ANY]])
+            task = await self.call(client, "get_removal_task", flag="checkout")
+            self.assertEqual((task["valueToKeep"], task["patch"]), (None, ""))
+            self.assertTrue((await client.call_tool("check_removal", {"flag": "a", "path": ".."})).is_error)
 
     def send_users(self, node: Node) -> None:
         """The second variant helps on iOS, and harms on the web."""

@@ -2,6 +2,7 @@
 
 import math
 import random
+import re
 import shlex
 from collections import Counter
 
@@ -34,9 +35,15 @@ def rules(rng, variants):
     return " ".join(options)
 
 
-def named(text):
-    """The conditions in an audience's description."""
-    return frozenset(own for own in AUDIENCES if f'{own[0]} is "{own[1]}"' in text)
+def is_in(user, audience):
+    """Reads an audience's description literally."""
+
+    def holds(conditions):
+        found = [re.fullmatch(r'(\w+) is (not )?"(\w+)"', own) for own in conditions.split(" and ")]
+        return all((user[own[1]] == own[3]) != bool(own[2]) for own in found)
+
+    conditions, _, exceptions = audience.removeprefix("If ").partition(", except if ")
+    return holds(conditions) and not any(holds(own) for own in exceptions.split(", or if ") if own)
 
 
 class Agreement(NodeTest):
@@ -49,20 +56,24 @@ class Agreement(NodeTest):
         )
 
     def assert_as_reviewed(self, review, before, after, is_small):
-        audiences = {named(own["audience"]): own for own in review.get("audiences", [])}
+        audiences = review.get("audiences", [])
         if not audiences:
             return self.assertTrue(before == after or not is_small, "users moved, although the review shows no change")
         cells = {}
         for at, user in enumerate(USERS):
-            met = frozenset(own for own in frozenset().union(*audiences) if user[own[0]] == own[1])
-            cells.setdefault(met, []).append(at)
-        for met, members in cells.items():
-            rows = [audiences[met]] if met in audiences else [audiences[frozenset([own])] for own in met]
+            rows = [row for row in audiences if row["audience"].startswith("If ") and is_in(user, row["audience"])]
+            rows = rows or [row for row in audiences if row["audience"].startswith("Everyone")]
+            self.assertEqual(len(rows), 1, (user, audiences))
+            cells.setdefault((audiences.index(rows[0]), user["country"], user["plan"]), []).append(at)
+        for (place, *cell), members in cells.items():
+            row = audiences[place]
             for side, variants in (("before", before), ("after", after)):
                 got = [variants[at] for at in members]
-                self.assertTrue(any(self.fits(got, row[side]) for row in rows), (side, met, Counter(got), rows))
-            if is_small and all(row["before"] == row["after"] for row in rows):
-                self.assertEqual([before[at] for at in members], [after[at] for at in members], met)
+                self.assertTrue(self.fits(got, row[side]), (side, cell, Counter(got), row))
+            if is_small and row["before"] == row["after"]:
+                self.assertEqual([before[at] for at in members], [after[at] for at in members], cell)
+        changes = [row["before"] != row["after"] for row in audiences]
+        self.assertEqual(changes, sorted(changes, reverse=True))
         return None
 
     def by_api(self, rng, key, time):

@@ -133,9 +133,77 @@ class Sentences(NodeTest):
         before, french = self.holders("tours"), self.among("country", "FR")
         self.say("turn off tours for Germany", "turn tours back on for Germany")
         self.assertEqual(self.holders("tours"), before)
-        self.say("set tours to 0%", "turn tours back on at 10%")
+        self.say("turn off tours", "turn tours back on at 10%")
         self.assertTrue(self.among("plan", "pro") - french < self.holders("tours") < before)
         self.assertEqual(self.ask("turn tours back on for France")["kind"], "CLARIFICATION")
+
+    def test_a_sentence_and_its_undoing_move_nobody(self):
+        serves, undone = ["on", "off", "sticky off=70%,on=30%"], 0
+        for seed in SEEDS:
+            rng = random.Random(seed)
+            for number in range(6):
+                key = f"round-{seed}-{number}"
+                rules = [f"{clause} -> {rng.choice(serves)}" for clause in rng.sample(CLAUSES, 3)]
+                self.create(key, *rules, 'plan = "enterprise" and country = "US" -> on', f"always -> {serves[2]}")
+                who, (attribute, values) = rng.choice([own for own in AUDIENCES.items() if len(own[1][1]) == 1])
+                before, named = self.holders(key), self.among(attribute, *values)
+                if before & named and "plan" in self.ask(f"turn off {key} for {who}"):
+                    self.say(f"turn off {key} for {who}")
+                    self.say(rng.choice([f"turn {key} back on for {who}", f"remove the exclusion of {who} from {key}"]))
+                    self.assertEqual(self.holders(key), before, (who, rules))
+                    undone += 1
+                by_rule = {at for at in range(len(USERS)) if any(matches(own, USERS[at]) for own in self.named(key))}
+                for share in (0, 60):
+                    if "plan" in (response := self.ask(f"set {key} to {share}%")):
+                        self.node.call("AskService/ApplyPlan", {"parent": HERE, "plan": response["plan"]})
+                    self.assertEqual(self.holders(key) & by_rule, before & by_rule, (share, rules))
+                before = self.holders(key)
+                self.say(f"enable {key} for everyone except {who}")
+                self.assertEqual((before - named - self.holders(key), self.holders(key) & named), (set(), set()), rules)
+        self.assertGreater(undone, 3 * len(SEEDS))
+
+    def named(self, key):
+        return [rule for rule in self.node.flag(key)["rules"] if rule.get("conditions")]
+
+    def test_an_exclusion_is_lifted_exactly_from_the_command_line_too(self):
+        self.create("reels", 'plan = "pro" -> on')
+        before = self.holders("reels")
+        self.node.ok("""flag off reels --for 'country in ["DE", "FR"]'""")
+        self.node.ok("""flag on reels --restore --for 'country = "FR"'""")
+        self.assertEqual(self.holders("reels"), before - self.among("country", "DE"))
+        self.assertIn("excludes exactly", self.node.refused("""flag on reels --restore --for 'country = "US"'"""))
+
+    def test_a_share_of_accounts_keeps_colleagues_together(self):
+        self.create("boards")
+        self.assertIn("Which attribute", self.ask("enable boards for 30% of tenants")["text"])
+        self.create("other", 'tenant_id = "t0" -> on')
+        self.say("enable boards for 30% of tenants")
+        variants = self.node.variants([{"targetingKey": f"u{n}", "tenant_id": f"t{n // 3}"} for n in range(150)])["boards"]
+        self.assertEqual((variants[::3], set(variants)), (variants[1::3], {"on", "off"}))
+
+    def test_a_rollout_guesses_no_guardrail_and_says_what_it_waits_for(self):
+        self.create("feeds")
+        self.node.ok("metric set sync-failures --kind count --direction lower")
+        self.assertIn("by time", self.ask("roll feeds out gradually")["text"])
+        self.say("roll feeds out gradually by time")
+        status = self.node.json("rollout status feeds")
+        self.assertNotIn("guardrails", status)
+        self.assertIn(status["status"]["nextStep"][:20], self.ask("status of feeds")["text"])
+
+    def test_an_answer_is_to_the_question_that_was_asked(self):
+        self.node.ok("--environment staging flag create notice --here")
+        self.node.ok("flag create notice --here")
+        self.node.ok("flag create theme --variant a --variant b --variant c --variant d --here")
+        self.create("older", 'app_version = "1.0.0" -> on')
+        self.say("turn on notice", "split theme equally between all four variants")
+        self.assertEqual(set(self.node.variants(USERS)["theme"]), set("abcd"))
+        compared = self.ask("how do production and staging differ?")
+        self.assertIn("notice differs in: default variant", compared["text"])
+        self.assertIn("theme is only in production", compared["text"])
+        self.assertNotEqual(self.ask("show the notice flag tomorrow from 1am to 3am")["kind"], "ANSWER")
+        self.say("disable notice for app versions below 2.1.0")
+        self.assertEqual(self.node.variants([{"app_version": "2.0.9"}, {"app_version": "2.1.0"}])["notice"], ["off", "on"])
+        self.assertNotIn("nearest", str(self.ask("notice seems great, let us make it seventy-ish")))
 
     def test_a_share_without_an_audience_asks_once_its_rollout_is_complete(self):
         self.create("drafts", 'country = "FR" -> split on=30%,off=70%')
@@ -155,7 +223,7 @@ class Sentences(NodeTest):
         self.say("keep sale on for the next 5 hours")
         self.assertTrue(self.pending()[0]["change"]["flag"]["disabled"])
         self.say("turn on sale")
-        self.say("gradually roll out wishlist to premium users or users in Germany", "turn off wishlist for user 7")
+        self.say("gradually roll out wishlist to premium users or users in Germany by time", "turn off wishlist for user 7")
         self.assertEqual(len(self.pending()), 3)
         self.run_pending()
         users = [{"targetingKey": key, "country": "DE"} for key in ("7", *(f"d{n}" for n in range(20)))]
@@ -192,14 +260,14 @@ class Sentences(NodeTest):
             self.assertEqual(self.holders(key), users, key)
 
     def test_undoing_a_label_keeps_a_rollout(self):
-        self.say("gradually roll out badges to free users", "tag badges with web")
+        self.say("gradually roll out badges to free users by time", "tag badges with web")
         self.assertNotIn("ends", str(self.ask("undo the last change to badges").get("notes")))
         self.say("undo the last change to badges")
         self.assertEqual(self.node.json("rollout status badges")["state"], "RUNNING")
 
     def test_a_rollout_with_a_later_start_has_all_its_stages(self):
         self.create("atlas", 'country = "FR" -> off')
-        self.say("gradually roll out atlas to users in Germany starting tomorrow")
+        self.say("gradually roll out atlas to users in Germany starting tomorrow, by time")
         self.assertEqual(len(self.pending()), 4)
         self.assertEqual(self.holders("atlas"), set())
 

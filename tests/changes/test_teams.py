@@ -209,11 +209,14 @@ class Teams(NodeTest):
         self.assertIn("reviewer of the team pay", node.refused("change approve ours", "lead"))
         node.refused("change cancel ours", "cleo")
         node.ok("change approve ours", "ben")
-        wait_for("the team's events", lambda: len(events) >= 2)
-        self.assertEqual(
-            [(own["type"], own["data"]["flag"]) for own in events],
-            [("change.requested", "checkout"), ("change.applied", "checkout")],
-        )
+
+        # The flag's creation is announced too, if it has the same log time as the webhook's.
+        def heard():
+            return [own["type"] for own in events if own["data"]["resource"].endswith("/ours")]
+
+        wait_for("the team's events", lambda: len(heard()) >= 2)
+        self.assertEqual(heard(), ["change.requested", "change.applied"])
+        self.assertEqual({own["data"]["flag"] for own in events}, {"checkout"})
 
     def test_a_segment_belongs_to_the_flags_that_will_use_it(self):
         node = self.node

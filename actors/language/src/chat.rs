@@ -22,7 +22,7 @@ fn wording(question: String) -> Clarification {
 }
 
 /// Without greetings and emoji, and with "could someone" as "could you".
-fn tidy(text: &str) -> String {
+pub(crate) fn tidy(text: &str) -> String {
     let original = token::split(text);
     let mut tokens = original.clone();
     tokens.retain(|token| {
@@ -79,6 +79,11 @@ pub(crate) fn direction(step: &Step, tokens: &[Token]) -> Option<Direction> {
         }
         _ => step.direction,
     }
+}
+
+/// The word for the groups of users that a share is of.
+pub(crate) fn unit(tokens: &[Token]) -> String {
+    tokens.iter().find(|token| token.is("task_unit")).map(|token| token.word.clone()).unwrap_or_default()
 }
 
 impl Parser {
@@ -140,6 +145,25 @@ impl Parser {
         named
             .pop_first()
             .filter(|name| named.is_empty() && *name != self.catalog.environment && existing.contains(name))
+    }
+
+    /// The environments whose flags a question compares, if they are not all the catalog's, and the flags that it names.
+    #[doc(hidden)]
+    pub fn comparison(&self, text: &str, existing: &[String]) -> Option<(Vec<String>, Vec<String>)> {
+        let tokens = self.tokens(text.get(..crate::MAX_TEXT_BYTES).unwrap_or(text)).ok()?;
+        let says_environment = tokens.iter().any(|token| token.word.starts_with("env"));
+        let name = |token: &Token| match &token.kind {
+            Kind::Environment(name) => Some(name.clone()),
+            Kind::Word => existing.contains(&token.raw).then(|| token.raw.clone()),
+            Kind::Quoted => says_environment.then(|| token.raw.clone()),
+            _ => (says_environment && existing.contains(&token.raw)).then(|| token.raw.clone()),
+        };
+        let mut named: Vec<String> = tokens.iter().filter_map(name).collect();
+        named.dedup();
+        let is_asked =
+            tokens.has("ask_comparing") && !tokens.has("imperative") && !tokens.has("ask_not_environments");
+        let flags = tokens.iter().filter_map(Token::flag).map(str::to_owned).collect();
+        (is_asked && named.iter().any(|own| *own != self.catalog.environment)).then_some((named, flags))
     }
 
     /// The change that a message asks for, with or without reasons; otherwise what the message is as one clause.
@@ -223,6 +247,14 @@ impl Parser {
 
     /// One operation or question, without anything around it.
     fn step(&self, text: &str, names: &Names) -> Result<Step, Clarification> {
+        let mut plain = token::split(text);
+        if remove(&mut plain, "task_by_time") {
+            let step =
+                self.step(&sentence(&plain), names).ok().filter(|own| own.intent.action == Action::Rollout);
+            if let Some(step) = step {
+                return Ok(Step { by_time: true, ..step });
+            }
+        }
         let is_instruction = self.prepare(text).is_ok_and(|(_, is_question)| !is_question);
         // "Don't let anybody have it" is a request, which a language model may be able to read.
         let parsed = self.parse(text).map_err(|back| Clarification {
@@ -249,6 +281,10 @@ impl Parser {
         crate::reasons::Reasons::take(&mut tokens);
         remove(&mut tokens, "guardrail");
         let step = Step {
+            is_zero_share: intent.action == Action::Disable
+                && tokens.numbers() == [0.0]
+                && !tokens.has("says_off"),
+            unit: unit(&tokens),
             intent,
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),

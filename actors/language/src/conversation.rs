@@ -9,6 +9,7 @@ use crate::token::Token;
 use crate::validation::validate;
 use crate::{Action, Condition, Intent, Operator, Parser, SEGMENT, USER, chat};
 
+const NO_CHANGE: &str = "A question or a prohibition never becomes a change.";
 const MAX_NAMES: usize = 50;
 const MAX_TEXT_BYTES: usize = 2_000;
 const MAX_FLAGS: usize = 10;
@@ -244,7 +245,9 @@ impl Parser {
         let tokens = self.tokens(text)?;
         let named: Vec<&str> =
             tokens.iter().filter(|token| token.raw.contains(['-', '_'])).filter_map(Token::flag).collect();
+        let restraint = self.restraint(text);
         if fields.action == "operations" {
+            restraint.map_or(Ok(()), |_| Err(NO_CHANGE.to_owned()))?;
             let operations = fields.operations().ok_or("It does not match the schema.")?;
             let written = Value::from(operations.clone()).to_string();
             return match named.is_empty() || named.iter().any(|key| written.contains(key)) {
@@ -265,6 +268,9 @@ impl Parser {
             request.steps.truncate(1);
             return Ok(Reply::Request(request));
         }
+        if restraint.is_some_and(|may_withdraw| !may_withdraw || !request.steps.iter().all(Step::withdraws)) {
+            return Err(NO_CHANGE.to_owned());
+        }
         if !named.is_empty() && !request.steps.iter().any(|step| named.contains(&step.intent.flag.as_str())) {
             return Err("Its flag differs from the request.".to_owned());
         }
@@ -276,6 +282,20 @@ impl Parser {
             );
         }
         Ok(Reply::Request(request))
+    }
+
+    /// `None` for an instruction. Otherwise whether it may still take a flag away, as "no more dark-mode" does.
+    fn restraint(&self, text: &str) -> Option<bool> {
+        let text = chat::tidy(text);
+        let tokens = self.tokens(&text).unwrap_or_default();
+        let (is_question, is_negated) = match self.prepare(&text) {
+            Ok((_, is_question)) => (is_question, false),
+            Err(error) => {
+                (text.contains(['?', '？']) && !tokens.has("polite_request"), error == crate::NEGATED)
+            }
+        };
+        let is_forbidden = is_question || tokens.has("task_prohibition");
+        (is_forbidden || is_negated).then(|| !is_forbidden && !tokens.has("says_off"))
     }
 
     fn model_step(
@@ -329,6 +349,7 @@ impl Parser {
             value: fields.value.clone(),
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),
+            unit: chat::unit(tokens),
             ..Step::default()
         };
         let is_known_flag = self.catalog.flags.contains_key(flag);
@@ -389,6 +410,7 @@ impl Parser {
         if intent.action == Action::Create && !intent.audience.is_empty() {
             intent.percent.get_or_insert(100.0);
         }
+        step.is_zero_share = step.intent.percent == Some(0.0) && !tokens.has("says_off");
         step.intent = validate(step.intent, &self.catalog)?;
         Ok(Step { direction: chat::direction(&step, tokens), ..step })
     }
@@ -405,7 +427,7 @@ mod tests {
         let outside = json!([{"attribute": "country", "operator": "not_in", "values": ["DE"]}]);
         for (text, reply) in [
             (
-                "is it ok if the night theme goes to all but Germany?",
+                "the night theme is fine for all but Germany now",
                 json!({"action": "enable", "flag": "dark-mode", "audience": outside}),
             ),
             (
@@ -424,6 +446,31 @@ mod tests {
         }
         assert!(read("sunset dark-mode", json!({"action": "archive", "flag": "apple-pay"})).is_err());
         assert!(read("end it", json!({"action": "stop_experiment", "key": "none"})).is_err());
+    }
+
+    #[test]
+    fn a_question_or_a_prohibition_never_becomes_a_change() {
+        let parser = Parser::new(crate::corpus::catalog().unwrap());
+        let edit =
+            json!([{"operation": "edit_flag", "arguments": "{\"name\": \"apple-pay\", \"turn_off\": {}}"}]);
+        for text in [
+            "what would break without apple-pay?",
+            "please don't switch apple-pay off",
+            "never ship apple-pay",
+            "wait, do not touch apple-pay",
+        ] {
+            for reply in [
+                json!({"action": "disable", "flag": "apple-pay"}),
+                json!({"action": "enable", "flag": "apple-pay"}),
+                json!({"action": "operations", "operations": edit}),
+            ] {
+                assert_eq!(
+                    parser.read_reply(text, &Names::default(), reply),
+                    Err(NO_CHANGE.to_owned()),
+                    "{text}"
+                );
+            }
+        }
     }
 
     #[test]

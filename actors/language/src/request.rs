@@ -99,6 +99,12 @@ pub struct Step {
     pub restores: bool,
     /// Its audience is everyone except some, who must not have the flag.
     pub excepts: bool,
+    /// It sets a share to 0%, and does not ask to turn the flag off.
+    pub is_zero_share: bool,
+    /// It asks for a rollout that no guardrail watches.
+    pub by_time: bool,
+    /// What its share is a share of, if not of users: "accounts" or "tenants".
+    pub unit: String,
     /// The metrics that a question names, or the guardrails of a new experiment.
     pub metrics: Vec<String>,
     /// Variants with their percentages, for a split or a new experiment.

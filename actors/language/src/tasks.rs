@@ -133,7 +133,13 @@ impl Parser {
             self.change([Token::new("enable")].iter().chain(named).chain(rest).cloned().collect())?;
         intent.variant = known.variants.first().cloned();
         let intent = Intent { variant: None, ..validation::validate(intent, &self.catalog)? };
-        Ok(Some(Step { verb: Verb::SetValue, intent, value, ..Step::default() }))
+        Ok(Some(Step {
+            verb: Verb::SetValue,
+            intent,
+            value,
+            unit: crate::chat::unit(tokens),
+            ..Step::default()
+        }))
     }
 
     fn segment_change(&self, tokens: &[Token], text: &str) -> Found {
@@ -188,6 +194,13 @@ impl Parser {
         let Some(known) = self.catalog.flags.get(flag).filter(|_| tokens.has("task_splitting")) else {
             return Ok(None);
         };
+        // "Between all three variants" gives no share.
+        let mut tokens = tokens.to_vec();
+        if let Some(count) = tokens.locate("task_variant_count", 0)
+            && tokens.get(count.start).and_then(Token::number) == Some(known.variants.len() as f64)
+        {
+            tokens.remove(count.start);
+        }
         let variant = |token: &Token| known.variants.iter().find(|own| own.eq_ignore_ascii_case(&token.raw));
         let is_part = |token: &Token| {
             token.flag() == Some(flag) || variant(token).is_some() || token.is("task_split_word")

@@ -116,7 +116,8 @@ impl Token {
             ("PAST", Kind::Word) => word.len() > 4 && word.ends_with("ed"),
             ("GERUND", Kind::Word) => word.len() > 4 && word.ends_with("ing"),
             ("VERSION_NAME", _) => {
-                self.raw.len() > "versions".len() && self.raw.to_lowercase().ends_with("version")
+                self.raw.len() > "versions".len()
+                    && self.raw.to_lowercase().trim_end_matches('s').ends_with("version")
             }
             ("VERSION", _) => {
                 self.raw.trim_start_matches('v').split('.').all(|part| part.parse::<u32>().is_ok())

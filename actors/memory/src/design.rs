@@ -28,6 +28,8 @@ pub const FROM_HISTORY: &str = "the event history";
 const SHARES: [f64; 2] = [0.8, 0.2];
 const DEFAULT_EFFECT: f64 = 0.05;
 const MAX_DAYS: f64 = 56.0;
+/// A test that would take longer than `MAX_DAYS` is sized for this many, unless its lift was given.
+const FITTED_DAYS: f64 = 28.0;
 const DECREASE: &str = "reduc|lower|decreas|cut |fewer|less |minimi";
 /// Words of a goal that do not say what it is about.
 const FILLER: &str = "improv|increas|rais|boost|grow |optimi|maximi|lift |want|need|like |help |get |make |better|higher|rate |rates |\
@@ -230,10 +232,32 @@ impl Plan<'_> {
             .or_else(|| at_rate(self.observed.users / self.observed.days))
     }
 
+    /// The lift to detect among this share of the traffic: the usual one, or else the smallest that it can show in time.
+    fn effect_for(&self, baseline: Option<(f64, f64)>, share: f64) -> Option<f64> {
+        let days = |lift: f64| Some(self.duration(sample_size(baseline?, lift)? / share)?.days);
+        let usual = self.effect?;
+        if self.request.minimum_effect > 0.0 || days(usual).is_none_or(|days| days <= MAX_DAYS) {
+            return Some(usual);
+        }
+        let lifts = (1..=10)
+            .chain((12..=30).step_by(2))
+            .chain((35..=50).step_by(5))
+            .map(|percent| f64::from(percent) / 100.0);
+        let mut larger = lifts.filter(|lift| *lift > usual);
+        Some(
+            larger.find(|lift| days(*lift).is_some_and(|days| days <= FITTED_DAYS)).unwrap_or(usual.max(0.5)),
+        )
+    }
+
     /// Assurance: the test's power, averaged over the prior.
-    fn assurance(&self, pattern: &str, (mean, variance): (f64, f64), users: f64) -> Option<f64> {
+    fn assurance(
+        &self,
+        pattern: &str,
+        (mean, variance): (f64, f64),
+        (users, effect): (f64, f64),
+    ) -> Option<f64> {
         let error = (variance / (mean * mean * users * SHARES[0] * SHARES[1])).sqrt();
-        let threshold = self.effect? - normal_quantile(POWER) * error;
+        let threshold = effect - normal_quantile(POWER) * error;
         Some(
             self.memory
                 .prior(key(self.metric))
@@ -246,13 +270,13 @@ impl Plan<'_> {
         let Opportunity { source, pattern, change, evidence, segment } = opportunity;
         let (metric, parent) = (key(self.metric), &self.request.parent);
         let verb = if self.metric.direction() == Direction::LowerIsBetter { "lowers" } else { "raises" };
-        let amount =
-            self.effect.map(|effect| format!(" by at least {:.1}%", effect * 100.0)).unwrap_or_default();
-        let hypothesis = format!("{change} {verb} {metric}{amount}");
         let baseline = segment.map(|segment| (segment.mean, segment.variance)).or(self.baseline);
         let share = segment
             .map_or(1.0, |segment| f64::from(segment.users) / f64::from(segment.users + segment.other_users));
-        let users = baseline.zip(self.effect).and_then(|(baseline, effect)| sample_size(baseline, effect));
+        let effect = self.effect_for(baseline, share);
+        let amount = effect.map(|effect| format!(" by at least {:.1}%", effect * 100.0)).unwrap_or_default();
+        let hypothesis = format!("{change} {verb} {metric}{amount}");
+        let users = baseline.zip(effect).and_then(|(baseline, effect)| sample_size(baseline, effect));
         let prior =
             self.memory.forecast_pattern(&pattern, metric).filter(|_| self.memory.has_results_on(metric));
         let is_new = |step: &&str| {
@@ -288,11 +312,11 @@ impl Plan<'_> {
                 ..Experiment::default()
             }),
             baseline: baseline.map(|(mean, _)| mean),
-            minimum_effect: self.effect,
+            minimum_effect: effect,
             sample_size: users,
             duration: users.and_then(|users| self.duration(users / share)),
-            probability_of_success: match baseline.zip(users) {
-                Some((baseline, users)) => self.assurance(&pattern, baseline, users),
+            probability_of_success: match baseline.zip(users.zip(effect)) {
+                Some((baseline, size)) => self.assurance(&pattern, baseline, size),
                 None => prior.as_ref().map(|prior| prior.probability_of_success),
             },
             source: source.to_owned(),
@@ -323,7 +347,12 @@ impl Plan<'_> {
             },
         );
         note(
-            self.effect.is_some() && request.minimum_effect == 0.0,
+            hypotheses.iter().any(|own| own.minimum_effect != self.effect),
+            "Where the usual lift would take over eight weeks, a test is sized for the smallest that this traffic shows in four, up to 50%.",
+        );
+        note(
+            hypotheses.iter().any(|own| own.minimum_effect.is_some() && own.minimum_effect == self.effect)
+                && request.minimum_effect == 0.0,
             match typical_win(self.memory, metric) {
                 Some(_) => {
                     "The minimum effect is the median past win on this metric. You can give another lift."
@@ -341,7 +370,7 @@ impl Plan<'_> {
         );
         note(
             days().any(|days| days > MAX_DAYS),
-            "A test of more than eight weeks is rarely worth it. Consider a larger lift.",
+            "A test of more than eight weeks is rarely worth it. Consider a larger lift, or a metric that more users reach.",
         );
         note(
             request.funnel.is_empty() && self.funnel.len() > 1,
@@ -421,7 +450,7 @@ pub fn design_with_funnel(
     design_with_ideas(request, memory, environment, steps, &[])
 }
 
-/// The same with changes that a language model proposed. They come after what the data suggests, and before common patterns.
+/// The same with changes that a language model proposed. They come after what the data suggests.
 ///
 /// # Errors
 /// As for [`design`].
@@ -471,8 +500,7 @@ pub fn design_with_ideas(
     let patterns = promising_patterns(memory, &subject, key(metric));
     let best = patterns.iter().map(|each| each.pattern.as_str()).find(|id| *id != crate::patterns::OTHER);
     let lower_is_better = metric.direction() == Direction::LowerIsBetter;
-    let mut opportunities =
-        weak_segments(&observed.segments, key(metric), lower_is_better, best.unwrap_or("simplification"));
+    let mut opportunities = weak_segments(&observed.segments, key(metric), lower_is_better, best);
     opportunities.extend(funnel_drop(&plan.funnel));
     opportunities.extend(patterns);
     opportunities.extend(ideas.iter().map(|idea| Opportunity {
@@ -482,12 +510,21 @@ pub fn design_with_ideas(
         evidence: "proposed by the language model; no data supports it yet".to_owned(),
         segment: None,
     }));
-    opportunities.sort_by_key(|own| own.source == "pattern");
+    // A test can still be sized and drafted for a change that the person has in mind.
+    let has_no_idea = opportunities.is_empty();
+    opportunities.extend(has_no_idea.then(|| Opportunity {
+        source: "own",
+        pattern: crate::patterns::OTHER.to_owned(),
+        change: "A change of your own".to_owned(),
+        evidence: "none; this only plans the test".to_owned(),
+        segment: None,
+    }));
     opportunities.truncate(if request.limit == 0 { 5 } else { request.limit as usize });
 
     let (mut hypotheses, mut ids) = (Vec::new(), BTreeSet::new());
     for opportunity in opportunities {
         let topic = opportunity.segment.map_or(&opportunity.pattern, |segment| &segment.value);
+        let topic = if topic == crate::patterns::OTHER { "idea" } else { topic };
         let stem = format!("{}-{}", slug(&subject, "goal"), slug(topic, "test"));
         let mut candidates =
             std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
@@ -496,8 +533,12 @@ pub fn design_with_ideas(
         hypotheses.push(plan.hypothesis(opportunity, &id));
     }
     let mut notes = plan.notes(&hypotheses);
-    if hypotheses.is_empty() {
-        notes.push("Neither your data nor a common pattern suggests a change for this goal. A language model can propose some; set llm.model.".to_owned());
+    if has_no_idea {
+        notes.insert(0, "Your data suggests no change for this goal: it shows no weak segment, no weak step and no past winner. A language model can propose ideas; set llm.model.".to_owned());
+    } else if hypotheses.len() == 1 && ideas.is_empty() && request.limit != 1 {
+        notes.push(
+            "Your data supports only this idea. A language model can propose more; set llm.model.".to_owned(),
+        );
     }
     if existing.is_none() {
         notes.push(format!(

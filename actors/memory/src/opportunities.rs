@@ -7,30 +7,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use featureops_decision::analysis::distribution::normal_quantile;
-use featureops_proto::v1::{MemoryEffect, MemoryGroup, SegmentBaseline};
+use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryGroup, SegmentBaseline};
 
 use crate::prior::{is_win, observations};
 use crate::stats::by_pattern;
-use crate::text::{mentions, spaced};
 use crate::{Memory, Query, patterns};
 
 const MAX_SEGMENTS: usize = 200;
 const MIN_SEGMENT_USERS: u32 = 100;
-
-/// Keywords of a goal, and the patterns that suit it.
-const PLAYBOOKS: &[(&str, &[&str])] = &[
-    ("latenc|speed|slow|load|error|crash|timeout", &["performance", "simplification"]),
-    ("checkout|cart|purchas|order|payment", &["simplification", "trust", "payment", "progress", "copy"]),
-    (
-        "retention|retain|churn|engag|activ|onboard",
-        &["progress", "reminder", "personalization", "performance"],
-    ),
-    ("revenue|pric|upgrade|subscri", &["pricing", "benefit", "personalization", "social-proof"]),
-    (
-        "conver|sign|regist|click|ctr |lead|trial|download|install|book|donat|sale|demo |form |bounce|abandon",
-        &["simplification", "benefit", "social-proof", "copy", "layout"],
-    ),
-];
 
 pub(crate) struct Opportunity<'a> {
     pub source: &'static str,
@@ -84,7 +68,7 @@ pub(crate) fn weak_segments<'a>(
     segments: &'a [SegmentBaseline],
     metric: &str,
     lower_is_better: bool,
-    pattern: &str,
+    pattern: Option<&str>,
 ) -> Vec<Opportunity<'a>> {
     let critical = normal_quantile(1.0 - 0.025 / segments.len().max(1) as f64);
     let gap = |segment: &SegmentBaseline| {
@@ -103,8 +87,11 @@ pub(crate) fn weak_segments<'a>(
         let SegmentBaseline { attribute, value, users, mean, other_mean, .. } = segment;
         Opportunity {
             source: "segment",
-            pattern: pattern.to_owned(),
-            change: format!("{} for users with {attribute} = {value}", patterns::change(pattern)),
+            pattern: pattern.unwrap_or(patterns::OTHER).to_owned(),
+            change: format!(
+                "{} for users with {attribute} = {value}",
+                pattern.map_or_else(|| "Fixing what goes wrong".to_owned(), patterns::change)
+            ),
             evidence: format!(
                 "{metric} is {mean:.4} for these {users} sampled users and {other_mean:.4} for the others"
             ),
@@ -121,7 +108,7 @@ pub(crate) fn funnel_drop(steps: &[(&str, f64)]) -> Option<Opportunity<'static>>
     Some(Opportunity {
         source: "funnel",
         pattern: "simplification".to_owned(),
-        change: format!("{} between {from} and {to}", patterns::change("simplification")),
+        change: format!("Easing the step between {from} and {to}"),
         evidence: format!(
             "{:.1}% of users reach {from} and {:.1}% reach {to}, the funnel's largest drop",
             before * 100.0,
@@ -131,7 +118,7 @@ pub(crate) fn funnel_drop(steps: &[(&str, f64)]) -> Option<Opportunity<'static>>
     })
 }
 
-/// Patterns that won in related experiments, best first, then the goal's playbook without the patterns that lost.
+/// Patterns that won in related experiments, best first, and then the winners that fit no pattern.
 pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> Vec<Opportunity<'static>> {
     let related = memory.similar(&Query { text: goal, metric, limit: 200, ..Query::default() });
     let mut related: Vec<_> = related.into_iter().filter_map(|found| found.entry).collect();
@@ -152,44 +139,35 @@ pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> V
         )
     };
     let mut found = Vec::new();
-    for group in groups.iter().filter(|group| pooled(group).estimate > 0.0) {
+    let winners = |pattern: &str| {
+        let pattern = pattern.to_owned();
         let won =
-            |effect: &MemoryEffect| !effect.secondary && effect.pattern == group.pattern && is_win(effect);
-        let Some(example) = related.iter().find(|entry| entry.effects.iter().any(won)) else { continue };
-        let change = match group.pattern.as_str() {
-            patterns::OTHER => format!("Extending the change tested in {}", example.id),
-            pattern => patterns::change(pattern),
-        };
-        let evidence = format!("{}; see {}", record(group), example.id);
+            move |effect: &&MemoryEffect| !effect.secondary && effect.pattern == pattern && is_win(effect);
+        related.iter().filter_map(move |entry| Some((entry, entry.effects.iter().find(&won)?)))
+    };
+    let title = |entry: &MemoryEntry| match entry.description.as_str() {
+        "" => entry.id.clone(),
+        text => format!("{} (\"{text:.120}\")", entry.id),
+    };
+    for group in
+        groups.iter().filter(|group| pooled(group).estimate > 0.0 && group.pattern != patterns::OTHER)
+    {
+        let Some((example, _)) = winners(&group.pattern).next() else { continue };
         found.push(Opportunity {
             source: "history",
             pattern: group.pattern.clone(),
-            change,
-            evidence,
+            change: patterns::change(&group.pattern),
+            evidence: format!("{}; see {}", record(group), title(example)),
             segment: None,
         });
     }
-    let words = spaced(&format!("{goal} {metric}"));
-    let playbook = PLAYBOOKS.iter().find(|(keywords, _)| mentions(&words, keywords) > 0);
-    for pattern in playbook.iter().flat_map(|(_, patterns)| *patterns) {
-        let tested = groups.iter().find(|group| group.pattern == *pattern);
-        if tested.is_none_or(|group| pooled(group).upper > 0.0)
-            && found.iter().all(|known| known.pattern != *pattern)
-        {
-            found.push(Opportunity {
-                source: "pattern",
-                pattern: (*pattern).to_owned(),
-                change: patterns::change(pattern),
-                evidence: tested.map_or_else(
-                    || {
-                        "a common pattern for this goal; no related experiment has tested it on this metric"
-                            .to_owned()
-                    },
-                    record,
-                ),
-                segment: None,
-            });
-        }
-    }
+    // Tests that fit no pattern have nothing in common, so each stands alone.
+    found.extend(winners(patterns::OTHER).take(10).map(|(entry, effect)| Opportunity {
+        source: "history",
+        pattern: patterns::OTHER.to_owned(),
+        change: format!("Extending the change tested in {}", title(entry)),
+        evidence: format!("{} measured {:+.1}% on {measure}, in one test", entry.id, effect.lift * 100.0),
+        segment: None,
+    }));
     found
 }

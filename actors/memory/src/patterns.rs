@@ -21,7 +21,7 @@ pub const PATTERNS: &[Pattern] = &[
     pattern(
         "simplification",
         "Removing optional steps and fields",
-        "simpl|fewer|shorter form|one click|one page|single page|guest|autofill|prefill|remov|streamlin|friction|skip",
+        "simpl|fewer|shorter form|shorten|fields to|steps to|one click|one page|single page|guest|autofill|prefill|remov|streamlin|friction|skip",
     ),
     pattern("trust", "Showing security and refund terms", "trust|secur|guarantee|refund|privacy|money back"),
     pattern(

@@ -78,9 +78,11 @@ pub(crate) fn needs_level(command: &C) -> bool {
         C::CreateToken(create) => create.token.iter().any(|token| {
             !token.groups.is_empty() || token.roles().any(|role| matches!(role, Role::Member | Role::Backup))
         }),
-        C::SubmitChange(submit) => {
-            submit.record.iter().flat_map(|own| &own.request).any(|own| !own.requested_reviewer.is_empty())
-        }
+        C::SubmitChange(submit) => submit
+            .record
+            .iter()
+            .flat_map(|own| &own.request)
+            .any(|own| !own.requested_reviewer.is_empty() || own.file.is_some()),
         C::ReviewChange(review) => review.verdict() == featureops_proto::log::review_change::Verdict::Comment,
         _ => false,
     }

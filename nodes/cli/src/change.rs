@@ -112,11 +112,11 @@ pub struct ReviewArgs {
     write: WriteArgs,
 }
 
-fn name(session: &Session, id: &str) -> String {
+pub fn name(session: &Session, id: &str) -> String {
     if id.contains('/') { id.to_owned() } else { format!("{}/changes/{id}", session.parent()) }
 }
 
-async fn get(session: &Session, id: &str) -> Result<ChangeRequest, Failure> {
+pub async fn get(session: &Session, id: &str) -> Result<ChangeRequest, Failure> {
     session.client.read(v1::GetChangeRequest { name: name(session, id) }, unary).await
 }
 
@@ -228,6 +228,7 @@ pub async fn send(
         change: Some(change),
         request_id: request_id.clone(),
         validate_only: write.dry_run,
+        as_viewer: false,
     };
     session.client.write(&request_id, request, unary).await
 }

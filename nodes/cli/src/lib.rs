@@ -113,7 +113,7 @@ enum Command {
     Export(as_code::ExportArgs),
     /// Show what applying such a file would change.
     Plan(as_code::PlanArgs),
-    /// Make the environment equal to such a file, in one change.
+    /// Apply such a file, or a folder of them, in one change.
     Apply(as_code::ApplyArgs),
     /// Manage environments and promote flags between them.
     #[command(subcommand)]

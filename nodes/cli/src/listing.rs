@@ -39,6 +39,7 @@ macro_rules! listings {
 
 listings!(
     ListAuditResponse.records: AuditRecord,
+    ListChangesResponse.changes: ChangeRequest,
     ListGuardsResponse.guards: Guard,
     ListRolloutsResponse.rollouts: Rollout,
     ListIncidentsResponse.incidents: Incident,

@@ -13,9 +13,15 @@ pub struct McpArgs {
     /// Serve Streamable HTTP at /mcp on this loopback address instead of stdio. Clients send their own bearer token.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
-    /// Also offer the tools that create a flag, draft an experiment, queue a change for approval and raise an alarm. No tool applies a plan or approves a decision.
+    /// Also offer the tools that create a flag, draft an experiment, queue a change for approval and raise an alarm. No tool approves anything.
     #[arg(long)]
     allow_writes: bool,
+    /// Let the agent apply its changes in this environment, as long as that requires no approval. Repeatable.
+    #[arg(long, value_name = "ENVIRONMENT", requires = "allow_writes")]
+    apply_in: Vec<String>,
+    /// The folder below which the removal tools may read code. They are not offered over --http.
+    #[arg(long, value_name = "FOLDER", default_value = ".")]
+    code: std::path::PathBuf,
 }
 
 pub async fn run(session: &Session, args: McpArgs) -> Result<(), Failure> {
@@ -28,6 +34,10 @@ pub async fn run(session: &Session, args: McpArgs) -> Result<(), Failure> {
         timeout: settings.request_timeout,
         allow_writes: args.allow_writes,
     };
+    let mut server = featureops_mcp::Agent::new(server).applying_in(args.apply_in);
+    if args.http.is_none() {
+        server = server.reading_code(args.code, crate::stale::task::for_agent);
+    }
     let Some(address) = args.http else { return server.serve_stdio().await.map_err(Failure::usage) };
     if !address.ip().is_loopback() {
         return Err(Failure::usage(

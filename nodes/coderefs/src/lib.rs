@@ -11,6 +11,7 @@ mod evaluations;
 mod fragments;
 mod git;
 mod index;
+mod leftovers;
 mod mentions;
 mod names;
 mod namesakes;
@@ -26,6 +27,8 @@ mod syntax;
 mod wrappers;
 
 pub use copy::write_patched_copy;
+#[doc(hidden)]
+pub use leftovers::{Leftovers, affected_tests, leftovers};
 pub use remove::{Change, Removal, remove};
 pub use repository::{Note, Progress, Repository};
 pub use sarif::sarif;

@@ -186,7 +186,14 @@ pub fn backup(backup: BackupRecord) -> BackupRecord {
 #[must_use]
 pub fn change(change: ChangeRequest) -> ChangeRequest {
     let ChangeRequest {
-        name, reason, mut operations, apply_time, request_approval, requested_reviewer, ..
+        name,
+        reason,
+        mut operations,
+        apply_time,
+        request_approval,
+        requested_reviewer,
+        file,
+        ..
     } = change;
     for step in &mut operations {
         if let Some(ask_step::Request::UpdateSegmentUnits(update)) = &mut step.request {
@@ -200,6 +207,7 @@ pub fn change(change: ChangeRequest) -> ChangeRequest {
         apply_time,
         request_approval,
         requested_reviewer,
+        file,
         ..ChangeRequest::default()
     }
 }

@@ -11,6 +11,8 @@ mod handle;
 pub mod ingest;
 pub mod limits;
 #[doc(hidden)]
+pub mod merge;
+#[doc(hidden)]
 pub mod mirror;
 pub mod observation;
 pub mod page;

@@ -382,7 +382,7 @@ pub(crate) fn timestamp(value: &Value) -> Result<Timestamp> {
     let text = plain(value);
     let time = match value.as_f64() {
         Some(ms) => Timestamp::from_millisecond(ms as i64).ok(),
-        None => text.parse().or_else(|_| format!("{text}T00:00:00Z").parse()).ok(),
+        None => ["", "Z", "T00:00:00Z"].iter().find_map(|ending| format!("{text}{ending}").parse().ok()),
     };
     time.ok_or_else(|| format!("{value} is not a time"))
 }

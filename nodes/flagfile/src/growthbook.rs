@@ -1,6 +1,6 @@
 //! Converts GrowthBook SDK payloads and REST API feature lists.
 //!
-//! Where the vendor's SDKs differ, this follows the JavaScript one. Older SDKs give a rollout one more bucket, up to 0.1%
+//! Where the vendor's SDKs differ, this follows the current JavaScript one. Older SDKs give a rollout one more bucket, up to 0.1%
 //! of users.
 
 use std::collections::BTreeMap;
@@ -183,9 +183,12 @@ impl Export<'_> {
             _ if has_operators(expected) => {
                 let tests = entries(expected).map(|(operator, value)| {
                     let logic = or_impossible(self.operator(subject, operator, value, out));
-                    Ok(self
-                        .native(subject, operator, value)
-                        .map_or(logic.clone(), |native| both(native, logic)))
+                    let test = self.native(subject, operator, value).map_or(logic.clone(), |native| both(native, logic));
+                    let is_order = ["$lt", "$lte", "$gt", "$gte", "$veq", "$vlt", "$vlte", "$vgt", "$vgte"].contains(&operator);
+                    if matches!(operator, "$lt" | "$lte" | "$vlt" | "$vlte") {
+                        out.note("a user without the compared attribute is not below the bound; older GrowthBook SDKs count it as 0");
+                    }
+                    Ok(if is_order { all([present(subject), test]) } else { test })
                 });
                 tests.collect::<Result<Vec<_>>>().map(all)
             }
@@ -229,10 +232,9 @@ impl Export<'_> {
             ("$veq" | "$vne" | "$vlt" | "$vlte" | "$vgt" | "$vgte", _) => {
                 let (relation, target) =
                     (logic::relation(operator.trim_start_matches("$v")).ok()?, plain(value));
-                // A missing version is 0, which is below any other.
                 or_missing(
                     subject,
-                    matches!(relation, "<" | "<=" | "!="),
+                    relation == "!=",
                     forms::version(subject, relation, target.trim_start_matches('v')),
                 )
             }
@@ -263,6 +265,14 @@ impl Export<'_> {
                 json!({"some": [subject, self.condition(value, &|name| Ok(var(name)), out)?]})
             }
             ("$not", _) => not(self.test(subject, value, out)?),
+            ("$size", _) => {
+                let length = json!({"reduce": [subject, {"+": [{"var": "accumulator"}, 1]}, 0]});
+                // Merging leaves a list as it is, and makes any other value a list of one.
+                let is_list = json!({"==": [length, {"reduce": [{"merge": [subject]}, {"+": [{"var": "accumulator"}, 1]}, 0]}]});
+                let fits =
+                    self.test(&length, value, out).and_then(|test| forms::view(&test, forms::Form::Logic))?;
+                both(impossible("a rule cannot count a list's items"), all([present(subject), is_list, fits]))
+            }
             ("$exists", Value::Bool(exists)) => negate_if(!exists, present(subject)),
             ("$regex", Value::String(pattern)) => logic::regex(subject, pattern)?,
             (_, Value::Array(_) | Value::Object(_)) => return Err(logic::unsupported(operator)),

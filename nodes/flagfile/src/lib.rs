@@ -27,6 +27,22 @@ pub use syntax::parse;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::import::{Import, Target, prepare};
+    pub use crate::yaml::line_of;
+
+    /// Whether a document has what only `featureops export` writes, which reading it as flagd would drop.
+    #[must_use]
+    pub fn is_flags_file(document: &serde_json::Value) -> bool {
+        const SECTIONS: &str = "drift environment environments segments metrics guardrails";
+        const FIELDS: &str =
+            "rules disabled prerequisites forced forClients staleAfterSeconds imported environments";
+        let has =
+            |value: &serde_json::Value, names: &str| names.split(' ').any(|name| value.get(name).is_some());
+        let Some(flags) = document.get("flags").and_then(|own| own.as_object()) else { return false };
+        !flags.values().any(|flag| has(flag, "state variations fallthrough"))
+            && (document.get("drift").is_some()
+                || !flags.is_empty() && has(document, SECTIONS)
+                || flags.values().any(|flag| has(flag, FIELDS)))
+    }
 }
 
 type Result<T> = std::result::Result<T, String>;
@@ -99,6 +115,9 @@ pub fn read(text: &str, select: Option<&str>) -> Result<FlagFile> {
 /// A flagd file, or else a vendor's name and its converted flags.
 fn parsed(text: &str, select: Option<&str>) -> Result<(FlagFile, Option<(&'static str, builder::Builder)>)> {
     let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
+    if documents.iter().any(internal::is_flags_file) {
+        return Err("is a flags file, whose rules an import would drop; use 'featureops apply'".to_owned());
+    }
     let (vendor, mut out) = (documents.iter().find_map(Vendor::of), builder::Builder::default());
     let (source, converted) = match (vendor, documents.as_slice()) {
         (Some(Vendor::Flipt), _) => ("Flipt", flipt::convert(&documents, select, &mut out)),

@@ -9,7 +9,7 @@ use crate::Vendor;
 use crate::builder::timestamp;
 use crate::fields::Fields;
 
-/// The `purpose`, `owner` and `origin` of a flagd entry, as far as the export has them.
+/// The `purpose`, `owner`, `origin` and `forClients` of a flagd entry, as far as the export has them.
 pub(crate) fn of(vendor: Vendor, flag: &Value, environment: &str) -> Map<String, Value> {
     let (kind, purpose) = match vendor {
         Vendor::Unleash => (flag.text("type"), unleash_purpose(flag.text("type"))),
@@ -45,6 +45,11 @@ pub(crate) fn of(vendor: Vendor, flag: &Value, environment: &str) -> Map<String,
     if !purpose.is_empty() {
         fields.insert("purpose".to_owned(), purpose.into());
     }
+    let for_clients = match flag.get("clientSideAvailability") {
+        Some(given) => given.at("usingEnvironmentId") == true || given.at("usingMobileKey") == true,
+        None => flag.at("clientSide") == true || flag.at("includeInSnippet") == true,
+    };
+    fields.extend(for_clients.then(|| ("forClients".to_owned(), true.into())));
     fields.extend(owner.map(|owner| ("owner".to_owned(), owner.into())));
     if !kind.is_empty() || stale || created.is_some() || updated.is_some() {
         let source = vendor.to_string();

@@ -45,6 +45,38 @@ pub(crate) fn documents(text: &str, zeros: LeadingZeros) -> Result<(Vec<Value>, 
     read.unwrap_or_else(|_| Err("is not valid YAML; quote values that begin with '!'".to_owned()))
 }
 
+/// The line of the deepest key of this path that a YAML or JSON text has. The text must have been parsed without an error.
+#[must_use]
+pub fn line_of(text: &str, path: &[&str]) -> Option<u64> {
+    let ended = format!("{}\n", text.trim_start_matches('\u{feff}').replace('\t', " "));
+    let mut parser = Parser::new();
+    parser.set_input(ended.as_bytes());
+    // For each open collection: whether it is a mapping, and the key whose value is being read.
+    let (mut open, mut found) = (Vec::<(bool, Option<String>)>::new(), None::<(usize, u64)>);
+    while let Ok(event) = parser.parse() {
+        match (event.data, open.last_mut()) {
+            (EventData::StreamEnd, _) => break,
+            (EventData::MappingStart { .. }, _) => open.push((true, None)),
+            (EventData::SequenceStart { .. }, _) => open.push((false, None)),
+            (EventData::Scalar { value, .. }, Some((true, key @ None))) => {
+                *key = Some(value);
+                let is_on_path = open.len() <= path.len()
+                    && open.iter().zip(path).all(|((_, key), wanted)| key.as_deref() == Some(*wanted));
+                if is_on_path && found.is_none_or(|(depth, _)| depth < open.len()) {
+                    found = Some((open.len(), event.start_mark.line + 1));
+                }
+            }
+            (EventData::Scalar { .. } | EventData::Alias { .. }, Some((_, key))) => *key = None,
+            (EventData::MappingEnd | EventData::SequenceEnd, _) => {
+                open.pop();
+                open.last_mut().into_iter().for_each(|(_, key)| *key = None);
+            }
+            _ => {}
+        }
+    }
+    found.map(|(_, line)| line)
+}
+
 struct Reader<'t> {
     parser: Parser<&'t [u8]>,
     /// Bytes of the text before a final line break was added.

@@ -102,7 +102,9 @@ impl Llm {
         let request =
             ChatRequest::from_user(self.redact(&prompt.user)).with_system(self.redact(&prompt.system));
         let max_tokens = max_tokens.unwrap_or_else(|| prompt.max_tokens.max(DEFAULT_MAX_TOKENS));
-        let mut options = ChatOptions::default().with_response_format(JsonSpec::new("reply", prompt.schema));
+        let mut options = ChatOptions::default()
+            .with_response_format(JsonSpec::new("reply", prompt.schema))
+            .with_capture_raw_body(true);
         if self.settings.provider == Provider::Anthropic {
             options = options.with_max_tokens(max_tokens);
         } else {
@@ -116,6 +118,15 @@ impl Llm {
         };
         let response =
             self.limited(Box::pin(async { Ok(retry(self.settings.timeout, call).await) })).await??;
+        let refuses = |body: &Value| {
+            let text = |path: &str| body.pointer(path).and_then(Value::as_str).unwrap_or_default();
+            !text("/choices/0/message/refusal").is_empty()
+                || text("/choices/0/finish_reason") == "content_filter"
+                || text("/stop_reason") == "refusal"
+        };
+        if response.captured_raw_body.as_ref().is_some_and(refuses) {
+            return Err(Error::Malformed("the model refused the request").into());
+        }
         json_object(response.first_text().unwrap_or_default()).map_err(|error| match response.stop_reason {
             Some(StopReason::MaxTokens(_)) => Error::Malformed(
                 "it ran out of tokens; allow more with llm.model = \"NAME?max_tokens=32000\"",

@@ -6,15 +6,24 @@ use serde_json::{Value, json};
 use tonic::metadata::AsciiMetadataValue;
 
 use crate::tools::Tool;
-use crate::{Server, rpc};
+use crate::{Agent, Server, alone, rpc};
 
 /// The tools that send their plan on.
-pub const APPLYING: [&str; 2] = ["create_flag", "queue_change"];
+pub const APPLYING: [&str; 3] = ["create_flag", "queue_change", "apply_change"];
 /// The tools whose replies leave out empty fields. The others have always had them.
-const COMPACT: [&str; 6] =
-    ["ask", "list_metrics", "list_changes", "get_incident", "create_flag", "queue_change"];
+const COMPACT: [&str; 9] = [
+    "ask",
+    "list_metrics",
+    "list_changes",
+    "get_incident",
+    "create_flag",
+    "queue_change",
+    "apply_change",
+    "get_rollout",
+    "withdraw_change",
+];
 
-fn field(reply: &Value, path: &str) -> Value {
+pub fn field(reply: &Value, path: &str) -> Value {
     reply.pointer(path).cloned().unwrap_or_default()
 }
 
@@ -28,7 +37,7 @@ fn describe(names: &Value) -> Result<Value, String> {
 
 /// Previews typed operations, and stores them if the tool writes.
 async fn change(
-    server: &Server,
+    (agent, server): (&Agent, &Server),
     tool: &Tool,
     (operations, reason): (&[Value], &str),
     authorization: Option<AsciiMetadataValue>,
@@ -36,6 +45,9 @@ async fn change(
     let parent = format!("environments/{}", server.environment);
     let steps = operations.iter().map(|own| catalogue::step(&server.environment, own).map(|(_, step)| step));
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
+    if tool.name == "apply_change" {
+        alone::check_may_apply((agent, server), &steps, authorization.clone()).await?;
+    }
     let preview = json!({"change": {"name": format!("{parent}/changes/preview"), "reason": reason, "operations": steps}});
     let review = field(
         &rpc::call(server, "ChangeService/PreviewChange", preview, authorization.clone()).await?,
@@ -83,12 +95,36 @@ async fn add_comments(
     Ok(())
 }
 
+/// Creates a flag in the server's environment, and then in the others that the token reaches.
+async fn create_everywhere(
+    (agent, server): (&Agent, &Server),
+    tool: &Tool,
+    operations: &[Value],
+    authorization: Option<AsciiMetadataValue>,
+) -> Result<Value, String> {
+    let caller = rpc::call(server, "OverviewService/GetCaller", json!({}), authorization.clone()).await?;
+    let mut all: Vec<String> = serde_json::from_value(field(&caller, "/environments")).unwrap_or_default();
+    all.retain(|id| *id != server.environment);
+    let mut replies = JsonObject::new();
+    for environment in [server.environment.clone()].into_iter().chain(all) {
+        let there = Server { environment, ..server.clone() };
+        let reply = match change((agent, &there), tool, (operations, "New flag"), authorization.clone()).await
+        {
+            Err(error) if replies.is_empty() => return Err(error),
+            reply => reply.unwrap_or_else(|error| json!({"notCreated": error})),
+        };
+        replies.insert(there.environment, reply);
+    }
+    Ok(json!({"environments": replies}))
+}
+
 pub async fn run(
-    server: &Server,
+    agent: &Agent,
     tool: &Tool,
     mut arguments: JsonObject,
     authorization: Option<AsciiMetadataValue>,
 ) -> Result<Value, String> {
+    let server = &agent.server;
     let environment = match arguments.remove("environment") {
         None | Some(Value::Null) => server.environment.clone(),
         Some(Value::String(id)) if featureops_proto::check_id(&id).is_ok() => id,
@@ -99,6 +135,8 @@ pub async fn run(
         arguments.get(name).and_then(Value::as_str).filter(|own| !own.is_empty()).map(str::to_owned)
     };
     let (reason, by, has_text) = (text("reason"), text("by"), text("text").is_some());
+    let code = (text("path").unwrap_or_default(), text("flag").unwrap_or_default());
+    let is_everywhere = arguments.get("everywhere").is_some_and(|own| own == true);
     let operations = arguments.get("operations").and_then(Value::as_array).cloned();
     let (mut method, mut request) = (tool.method, tool.request(&server.environment, arguments)?);
     let operations = operations
@@ -106,12 +144,21 @@ pub async fn run(
         .or_else(|| request.as_array().filter(|_| tool.name == "create_flag").cloned());
     match (tool.name, operations, by) {
         ("describe_operations", ..) => return describe(&request),
-        ("propose_change" | "queue_change", operations, _) if operations.is_some() == has_text => {
+        ("check_removal", ..) => return alone::read_code(agent, code, None).await,
+        ("withdraw_change", ..) => {
+            alone::check_is_author(server, &field(&request, "/name"), authorization.clone()).await?
+        }
+        (_, Some(operations), _) if is_everywhere => {
+            return create_everywhere((agent, server), tool, &operations, authorization).await;
+        }
+        ("propose_change" | "queue_change" | "apply_change", operations, _)
+            if operations.is_some() == has_text =>
+        {
             return Err(format!("{} needs either operations or text", tool.name));
         }
         (_, Some(operations), _) => {
             let reason = reason.as_deref().unwrap_or("Requested by an agent");
-            return change(server, tool, (&operations, reason), authorization).await;
+            return change((agent, server), tool, (&operations, reason), authorization).await;
         }
         (_, _, Some(by)) => {
             (method, request) =
@@ -120,6 +167,9 @@ pub async fn run(
         _ => {}
     }
     let mut reply = rpc::call(server, method, request, authorization.clone()).await?;
+    if tool.name == "get_removal_task" {
+        return alone::read_code(agent, code, Some(reply)).await;
+    }
     if APPLYING.contains(&tool.name) {
         let Value::Object(mut plan) = field(&reply, "/plan") else {
             return Err(format!(
@@ -127,6 +177,14 @@ pub async fn run(
                 field(&reply, "/text").as_str().unwrap_or_default()
             ));
         };
+        if tool.name == "apply_change" {
+            // The sentence may name another environment.
+            let named = plan.get("environment").and_then(Value::as_str).filter(|id| !id.is_empty());
+            let there =
+                Server { environment: named.unwrap_or(&server.environment).to_owned(), ..server.clone() };
+            let steps = plan.get("steps").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+            alone::check_may_apply((agent, &there), steps, authorization.clone()).await?;
+        }
         plan.extend(reason.map(|reason| ("reason".to_owned(), reason.into())));
         let request = json!({"parent": format!("environments/{}", server.environment), "plan": plan, "request_approval": tool.name == "queue_change"});
         let done = rpc::call(server, "AskService/ApplyPlan", request, authorization.clone()).await?;
@@ -137,7 +195,7 @@ pub async fn run(
             "notes": field(&reply, "/notes"),
         });
     }
-    if tool.name == "ask" {
+    if matches!(tool.name, "ask" | "compare_environments") {
         reply = json!({"kind": field(&reply, "/kind"), "text": field(&reply, "/text"), "notes": field(&reply, "/notes"), "audiences": field(&reply, "/plan/audiences")});
     }
     if let Some(flags) =

@@ -13,7 +13,8 @@ pub enum Effect {
 
 struct Parameter {
     name: &'static str,
-    /// A JSON Schema type, whose arrays hold strings; or `operations`, or `values`.
+    /// A JSON Schema type, whose arrays hold strings; or `operations`; or `values`, which may also be numbers or objects.
+    /// Some models refuse a schema with a union of types, so that of `values` names only strings.
     kind: &'static str,
     description: &'static str,
     is_required: bool,
@@ -71,6 +72,7 @@ const OPERATIONS: Parameter = optional(
     "operations",
     "Each has `operation` and the fields that describe_operations lists.",
 );
+const PATH: Parameter = optional("path", "string", "The repository's folder.");
 const PAGE: Parameter = optional("page_token", "string", "nextPageToken of the previous result.");
 
 pub const TOOLS: &[Tool] = &[
@@ -171,11 +173,12 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::Adds,
         parameters: &[
             FLAG,
-            optional(
-                "variants",
-                "values",
-                "Strings, numbers or objects, the default first. Omit them for a boolean flag.",
-            ),
+            optional("variants", "values", "The values, the default first. Omit them for a boolean flag."),
+            optional("json", "boolean", "The values are JSON: numbers or objects."),
+            optional("description", "string", ""),
+            optional("owner", "string", ""),
+            optional("tags", "array", ""),
+            optional("everywhere", "boolean", "In every environment."),
         ],
         method: "AskService/ApplyPlan",
         build: new_flag,
@@ -191,6 +194,58 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "AskService/Ask",
         build: ask,
+    },
+    Tool {
+        name: "apply_change",
+        description: "Like queue_change, but it takes effect at once. Only in the environments that this server allows.",
+        effect: Effect::MovesTraffic,
+        parameters: &[
+            OPERATIONS,
+            optional("text", "string", "Instead of operations."),
+            optional("reason", "string", ""),
+        ],
+        method: "AskService/Ask",
+        build: ask,
+    },
+    Tool {
+        name: "withdraw_change",
+        description: "Withdraw a change that you queued.",
+        effect: Effect::Adds,
+        parameters: &[required("change", "string", "")],
+        method: "ChangeService/CancelChange",
+        build: |args| json!({"name": format!("{}/changes/{}", args.parent, featureops_text::format::key_of(args.text("change")))}),
+    },
+    Tool {
+        name: "get_rollout",
+        description: "Get a flag's rollout, and what it waits for.",
+        effect: Effect::None,
+        parameters: &[FLAG],
+        method: "RolloutService/GetRollout",
+        build: |args| json!({"name": format!("{}/rollouts/{}", args.parent, args.text("flag"))}),
+    },
+    Tool {
+        name: "compare_environments",
+        description: "List the flags that differ from another environment.",
+        effect: Effect::None,
+        parameters: &[required("other", "string", "")],
+        method: "AskService/Ask",
+        build: |args| json!({"parent": args.parent, "text": format!("compare with the \"{}\" environment", args.text("other")), "no_model": true}),
+    },
+    Tool {
+        name: "get_removal_task",
+        description: "Get the steps to remove a flag from code: the value to keep, objections, references and a patch.",
+        effect: Effect::None,
+        parameters: &[FLAG, PATH],
+        method: "StaleFlagService/ExplainStaleFlag",
+        build: |args| json!({"name": args.resource("flag")}),
+    },
+    Tool {
+        name: "check_removal",
+        description: "Check whether a flag is gone from code.",
+        effect: Effect::None,
+        parameters: &[FLAG, PATH],
+        method: "",
+        build: |_| Value::Null,
     },
     Tool {
         name: "write_runbook",
@@ -275,6 +330,7 @@ pub const TOOLS: &[Tool] = &[
             required("variants", "array", "The flag's variants to compare, control first."),
             required("metric", "string", "The primary metric's key."),
             required("hypothesis", "string", "What you expect, and why."),
+            optional("even_split", "boolean", "Otherwise new variants get 20%."),
         ],
         method: "ExperimentService/CreateExperiment",
         build: draft,
@@ -305,19 +361,28 @@ fn new_flag(args: &Arguments) -> Value {
         _ => format!("variant-{}", at + 1),
     };
     let values = args.get("variants").and_then(Value::as_array).filter(|all| !all.is_empty()).cloned();
-    let values = values.unwrap_or_else(|| vec![false.into(), true.into()]);
+    let mut values = values.unwrap_or_else(|| vec![false.into(), true.into()]);
+    for value in values.iter_mut().filter(|_| args.get("json").is_some_and(|own| own == true)) {
+        *value =
+            value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| value.clone());
+    }
     let names: Vec<String> = values.iter().enumerate().map(name).collect();
     let variants: JsonObject = names.iter().cloned().zip(values).collect();
-    let flag = json!({"variants": variants, "default_variant": names.first(), "safe_variant": names.first(), "purpose": "RELEASE"});
+    let flag = json!({
+        "variants": variants, "default_variant": names.first(), "safe_variant": names.first(), "purpose": "RELEASE",
+        "description": args.text("description"), "owner": args.text("owner"), "tags": args.get("tags").cloned().unwrap_or_else(|| json!([])),
+    });
     json!([{"operation": "edit_flag", "name": args.text("flag"), "create": flag}])
 }
 
 fn draft(args: &Arguments) -> Value {
     let variants = args.get("variants").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let is_even = args.get("even_split").is_some_and(|own| own == true);
     json!({"experiment": {
+        "new_arm_cap_basis_points": is_even.then_some(10_000),
         "name": args.resource("experiment"),
         "flag": args.text("flag"),
-        "arms": variants.iter().map(|variant| json!({"variant": variant})).collect::<Vec<_>>(),
+        "arms": variants.iter().map(|variant| json!({"variant": variant, "established": is_even})).collect::<Vec<_>>(),
         "primary_metric": args.text("metric"),
         "hypothesis": args.text("hypothesis"),
         "policy": "FIXED",
@@ -328,16 +393,16 @@ impl Tool {
     pub fn describe(&self) -> rmcp::model::Tool {
         let property = |Parameter { name, kind, description, .. }: &Parameter| {
             let schema = match *kind {
+                "array" if description.is_empty() => json!({"type": kind, "items": {"type": "string"}}),
                 _ if description.is_empty() => json!({"type": kind}),
-                "values" => {
-                    json!({"type": "array", "description": description, "items": {"type": ["string", "number", "object"]}})
-                }
                 "operations" => {
                     let operation = json!({"operation": {"type": "string", "enum": catalogue::names()}});
                     let items = json!({"type": "object", "properties": operation, "required": ["operation"], "additionalProperties": true});
                     json!({"type": "array", "description": description, "items": items})
                 }
-                "array" => json!({"type": kind, "description": description, "items": {"type": "string"}}),
+                "array" | "values" => {
+                    json!({"type": "array", "description": description, "items": {"type": "string"}})
+                }
                 _ => json!({"type": kind, "description": description}),
             };
             ((*name).to_owned(), schema)
@@ -368,6 +433,7 @@ impl Tool {
             match (values.get(*name), *kind) {
                 (None, _) if !is_required => {}
                 (Some(Value::String(_)), "string")
+                | (Some(Value::Bool(_)), "boolean")
                 | (Some(Value::Number(_)), "integer")
                 | (Some(Value::Array(_)), "array" | "values" | "operations")
                 | (Some(Value::Object(_)), "object") => {}
@@ -384,9 +450,11 @@ mod tests {
 
     #[test]
     fn every_tool_builds_a_valid_request_and_declares_whether_it_writes() {
-        let examples =
-            json!({"string": "a", "integer": 1, "array": ["a", "b"], "object": {"a": 1}, "operations": []});
-        for tool in TOOLS.iter().filter(|tool| !["describe_operations", "create_flag"].contains(&tool.name)) {
+        let examples = json!({"string": "a", "integer": 1, "boolean": true, "array": ["a", "b"], "object": {"a": 1}, "operations": []});
+        for tool in TOOLS
+            .iter()
+            .filter(|tool| !["describe_operations", "create_flag", "check_removal"].contains(&tool.name))
+        {
             let values = tool
                 .parameters
                 .iter()

@@ -18,6 +18,8 @@ pub struct Caller {
     pub(crate) host: Arc<Host>,
     pub(crate) environment: String,
     pub(crate) principal: Principal,
+    /// The request only previews definitions, so it needs no role to write them.
+    pub(crate) is_viewer: bool,
     metadata: MetadataMap,
     extensions: Extensions,
 }
@@ -31,7 +33,7 @@ impl Caller {
     ) -> Result<Self, Status> {
         let environment = environment_of(parent).map_err(refusal::bad_name("parent"))?.to_owned();
         let principal = host.principal_of(granted(&extensions), &metadata)?;
-        Ok(Self { host: Arc::clone(host), environment, principal, metadata, extensions })
+        Ok(Self { host: Arc::clone(host), environment, principal, is_viewer: false, metadata, extensions })
     }
 
     pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {

@@ -138,6 +138,21 @@ pub fn conditions(conditions: &[Condition]) -> String {
     conditions.iter().map(condition).collect::<Vec<_>>().join(" and ")
 }
 
+/// Who is in a part of a flag's users. `None` for those who are in no other part.
+#[doc(hidden)]
+#[must_use]
+pub fn audience(part: &featureops_evaluation::lint::Part) -> Option<String> {
+    const MAX_EXCEPTIONS: usize = 6;
+    let own = Some(conditions(&part.conditions)).filter(|text| !text.is_empty())?;
+    let exceptions: Vec<String> =
+        part.exceptions.iter().take(MAX_EXCEPTIONS).map(|own| conditions(own)).collect();
+    Some(match part.exceptions.len() {
+        0 => own,
+        1..=MAX_EXCEPTIONS => format!("{own}, except if {}", exceptions.join(", or if ")),
+        _ => format!("{own}, and no earlier rule applies"),
+    })
+}
+
 #[must_use]
 pub fn rule(rule: &Rule) -> String {
     let served = match &rule.serve {

@@ -210,6 +210,17 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
     })))
 }
 
+/// The keys of a file with one on each line.
+///
+/// # Errors
+/// Names the file and the line.
+#[doc(hidden)]
+pub fn read_list(path: &std::path::Path) -> Result<Vec<String>, Failure> {
+    let mut table =
+        Table::open(path, &Options { header: Header::List, ..Options::default() }).map_err(in_file(path))?;
+    std::iter::from_fn(|| next_unit(&mut table, None, &mut 0).map_err(in_file(path)).transpose()).collect()
+}
+
 fn checked(unit: String) -> Result<String, String> {
     match unit.len() {
         0 => Err("is empty".to_owned()),

@@ -125,19 +125,49 @@ fn undecorated(text: &str, brief: &VariationBrief) -> String {
     inner.map_or_else(|| text.to_owned(), |inner| with_initial(inner, str::to_uppercase))
 }
 
+/// The text as a sentence, with its names as they are. `None` if its capitals may belong to names.
+fn in_sentence_case(text: &str) -> Option<String> {
+    let known = spaced(&format!(
+        "{NEUTRAL} {VERBS} {}",
+        Vec::from_iter(ACTIONS.iter().flat_map(|(_, labels)| labels.iter().copied())).join(" ")
+    ));
+    let word = |word: &str| if known.contains(&spaced(word)) { word.to_lowercase() } else { word.to_owned() };
+    let words: Vec<String> = text.split_whitespace().map(word).collect();
+    let is_title =
+        text.split_whitespace().all(|word| word.len() <= 3 || word.starts_with(char::is_uppercase));
+    let has_capital = words.iter().any(|word| word.starts_with(char::is_uppercase));
+    (!(is_title && has_capital)).then(|| with_initial(&words.join(" "), str::to_uppercase))
+}
+
+/// Whether an instruction can stand in a whole sentence. "Complete purchase" lacks an article.
+fn is_whole_phrase(action: &str) -> bool {
+    let follows = action.split_whitespace().nth(1);
+    follows.is_none_or(|word| {
+        "a an the my your our this it us up out in on to with for started more going"
+            .split(' ')
+            .any(|own| own == word)
+    })
+}
+
 /// Rewrites of one text, each with its pattern.
 fn rewrites(text: &str, brief: &VariationBrief) -> Vec<(String, &'static str)> {
     let (base, is_button) = (undecorated(text, brief), is_button(brief));
     let mut found: Vec<_> =
         brief.claims.iter().map(|claim| (format!("{base} – {claim}"), "benefit")).collect();
     if is_instruction(&base) && !base.contains([',', '.', '?']) {
-        found.extend([
-            (format!("{base} now"), "urgency"),
-            (format!("{base} today"), "urgency"),
-            (format!("{base} →"), "direction"),
-        ]);
+        let mut later = base.split_whitespace().skip(1).filter(|word| word.len() > 3).peekable();
+        let is_title = later.peek().is_some() && later.all(|word| word.starts_with(char::is_uppercase));
+        let styled = |word: &str| match () {
+            () if !base.contains(char::is_lowercase) => word.to_uppercase(),
+            () if is_title => with_initial(word, str::to_uppercase),
+            () => word.to_owned(),
+        };
+        found.extend(["now", "today"].map(|word| (format!("{base} {}", styled(word)), "urgency")));
+        found.push((format!("{base} →"), "direction"));
     }
-    if is_instruction(&base) {
+    if let Some(base) = in_sentence_case(&base)
+        .filter(|own| is_instruction(own) && is_whole_phrase(own) && !own.contains([',', '.', '?']))
+    {
         let action = with_initial(&base, str::to_lowercase).replace(" my ", " your ");
         found.push((format!("Ready to {action}?"), "question"));
         if is_button && action.contains(" your ") {

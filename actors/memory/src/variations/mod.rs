@@ -143,8 +143,14 @@ pub fn generate(
         decorations += usize::from(is_decoration);
         !is_decoration || decorations == 1 || !brief.exclude.is_empty() || brief.seed != 0
     });
-    let variations: Vec<_> =
+    let mut variations: Vec<_> =
         ranked.into_iter().take(brief.count as usize).map(|(_, variation)| variation).collect();
+    // A forecast that is the same for all says nothing about any of them.
+    if variations.len() > 1
+        && variations.windows(2).all(|pair| matches!(pair, [one, other] if expected(one) == expected(other)))
+    {
+        variations.iter_mut().for_each(|own| own.prior = None);
+    }
 
     notes.extend(rejections.into_iter().take(5));
     if variations.len() < brief.count as usize {

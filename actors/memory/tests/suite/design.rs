@@ -49,24 +49,24 @@ fn shop(_: &str) -> Option<Observed> {
 }
 
 #[test]
-fn without_history_no_number_is_invented() {
+fn without_data_no_idea_or_number_is_invented() {
     let found = run(&goal("How can we improve checkout conversion?"), &Memory::default(), |_| None).unwrap();
-    assert!(
-        found.metric == "purchase"
-            && found.hypotheses.len() == 5
-            && found.notes[0].contains("no experiment history")
-    );
-    for each in found.hypotheses {
-        assert_eq!(
-            [each.baseline, each.minimum_effect, each.sample_size, each.probability_of_success],
-            [None; 4]
-        );
-        assert!(
-            each.duration.is_none()
-                && !format!("{}{}", each.hypothesis, each.evidence).contains(char::is_numeric)
-        );
-        assert_eq!(each.experiment.unwrap().guardrails[0].metric, "checkout_errors");
-    }
+    let [own] = found.hypotheses.as_slice() else { panic!("{found:?}") };
+    assert_eq!((found.metric.as_str(), own.source.as_str()), ("purchase", "own"));
+    assert_eq!([own.baseline, own.minimum_effect, own.sample_size, own.probability_of_success], [None; 4]);
+    assert!(found.notes[0].contains("language model") && !found.notes.concat().contains(char::is_numeric));
+}
+
+#[test]
+fn a_test_is_sized_to_the_traffic_unless_its_lift_is_given() {
+    let request = DesignExperimentRequest { daily_users: 600.0, ..goal("improve checkout conversion") };
+    let found = run(&request, &Memory::default(), shop).unwrap().hypotheses;
+    let funnel = found.iter().find(|each| each.source == "funnel").unwrap();
+    assert!(funnel.duration.unwrap().days <= 28.0 && funnel.minimum_effect.unwrap() > 0.05);
+    assert_eq!(funnel.experiment.as_ref().unwrap().guardrails[0].metric, "checkout_errors");
+    let given =
+        run(&DesignExperimentRequest { minimum_effect: 0.05, ..request }, &Memory::default(), shop).unwrap();
+    assert!(given.hypotheses.iter().all(|each| each.duration.unwrap().days > 56.0));
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn segments_funnels_and_past_results_become_sized_experiments() {
     let found = run(&request, &history(), shop).unwrap().hypotheses;
     assert_eq!(
         found.iter().map(|each| each.source.as_str()).collect::<Vec<_>>(),
-        ["segment", "funnel", "history", "pattern", "pattern"]
+        ["segment", "funnel", "history"]
     );
     assert!(found.iter().all(|each| each.pattern != "trust"), "a pattern that lost is not proposed");
     let flag = found[0].flag.as_ref().unwrap();
@@ -87,7 +87,7 @@ fn segments_funnels_and_past_results_become_sized_experiments() {
     assert!(found[1].hypothesis.contains("between cart and shipping"));
     // A fixed-horizon test needs 7.85 x 0.09 / 0.01² / (0.8 x 0.2) users, and a sequential one more.
     assert!((1.2..2.2).contains(&(found[2].sample_size.unwrap() / 44_150.0)));
-    assert!(found[2].probability_of_success > found[3].probability_of_success);
+    assert!(found[2].probability_of_success.is_some());
 }
 
 #[test]

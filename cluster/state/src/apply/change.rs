@@ -125,7 +125,7 @@ impl State {
         } else {
             crate::changes::MAX_OPERATIONS
         };
-        if !(1..=most).contains(&record.steps.len()) {
+        if !(usize::from(given.file.is_none())..=most).contains(&record.steps.len()) {
             return refuse(
                 ErrorCode::InvalidArgument,
                 "change.operations",
@@ -419,6 +419,7 @@ impl State {
             );
             touched.extend(outcome.touched);
         }
+        self.record_file(&author, request)?;
         record.schedules.iter().for_each(|name| self.note_approver(name, request.reviewer.as_ref()));
         request.set_state(if time.is_some() { Phase::Scheduled } else { Phase::Applied });
         Ok(touched)
@@ -502,6 +503,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         if request.state() != Phase::Pending {
             (record.steps, record.flag_etags, record.pins) = Default::default();
+            request.file.iter_mut().for_each(|file| file.entries.clear());
         }
         // The review records what was done, and the flag's history holds its definitions.
         if !matches!(request.state(), Phase::Pending | Phase::Scheduled) {

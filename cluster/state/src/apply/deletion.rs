@@ -63,6 +63,7 @@ impl State {
                 state.write_segment(&key(id, segment), None, None);
                 effects.push(Effect::SegmentChanged { environment: id.to_owned(), segment: segment.clone() });
             }
+            state.forget_files(ctx, id)?;
             let before = state.environments.remove(id);
             let version = before.as_ref().map_or(0, |own| own.version) + 1;
             state.before.push(Before::Environment(id.to_owned(), before));

@@ -2,6 +2,7 @@
 //! against the invariants before it stands.
 
 mod added_metrics;
+mod applied_file;
 mod audience;
 mod audited;
 pub(crate) mod budgets;

@@ -44,6 +44,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::log::ErasedUser>(),
     RecordKind::of::<featureops_proto::v1::Team>(),
     RecordKind::of::<featureops_proto::v1::ChangeComments>(),
+    RecordKind::of::<featureops_proto::v1::AppliedFile>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

@@ -327,7 +327,7 @@ impl Replay {
         match self.sampled.missing.join(",") {
             missing if missing.is_empty() || self.from_listed_users => {
                 "Too few users were sampled to say who is affected. Try again when there is more \
-                 traffic."
+                 traffic, or list the users. The sample keeps 4 KiB of contexts for each user, so it may lack this flag's."
                     .to_owned()
             }
             missing => format!(

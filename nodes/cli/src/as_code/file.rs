@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::Collection::{Flags, Metrics, Segments};
 use featureops_proto::internal::flag::definition;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Environment, Flag, Guard, Metric, Rule, Segment, ValueType};
@@ -20,6 +19,8 @@ use crate::render::{self, Named, key_of};
 pub const SECTIONS: [&str; 5] = ["environment", "segments", "metrics", "flags", "guardrails"];
 /// Says that a segment has a list, which is kept as hashes and so cannot be in the file.
 pub const HAS_LIST: &str = "hasList";
+/// Names the file that has a segment's list.
+pub const LIST: &str = "list";
 
 /// Everything in a file, or in an environment, by key.
 #[derive(Debug, Default)]
@@ -29,6 +30,8 @@ pub struct Definitions {
     pub metrics: BTreeMap<String, Metric>,
     pub flags: BTreeMap<String, Flag>,
     pub guardrails: BTreeMap<String, Guard>,
+    /// The users of the segments whose lists a file names.
+    pub lists: BTreeMap<String, Vec<String>>,
 }
 
 fn fields<M: Named>(message: &M) -> Result<Map<String, Json>, Failure> {
@@ -138,7 +141,7 @@ fn take_texts(entry: &mut Json, field: &str) -> Vec<(usize, Json)> {
         .collect()
 }
 
-fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
+pub fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     let has_type = entry.get("type").is_some();
     let has_point =
         entry.get("variants").and_then(Json::as_object).is_some_and(|all| all.values().any(Json::is_f64));
@@ -157,7 +160,7 @@ fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     Ok(flag)
 }
 
-fn read_segment(name: String, mut entry: Json) -> Result<Segment, String> {
+pub fn read_segment(name: String, mut entry: Json) -> Result<Segment, String> {
     let has_list =
         entry.as_object_mut().and_then(|fields| fields.remove(HAS_LIST)).is_some_and(|own| own == true);
     let texts = take_texts(&mut entry, "clauses");
@@ -201,56 +204,5 @@ impl Definitions {
             .zip(sections)
             .filter(|(name, own)| *name == "flags" || *own != json!({}))
             .collect())
-    }
-
-    /// Reads a file for the environment with this id.
-    pub fn read(text: &str, id: &str) -> Result<Self, String> {
-        fn section<T>(
-            root: &Json,
-            field: &str,
-            read: impl Fn(&str, Json) -> Result<T, String>,
-        ) -> Result<BTreeMap<String, T>, String> {
-            let entries = match root.get(field) {
-                None | Some(Json::Null) => return Ok(BTreeMap::new()),
-                Some(given) => given.as_object().ok_or_else(|| {
-                    format!("{field}: must list its entries by key, as 'featureops export' does")
-                })?,
-            };
-            let one = |(key, entry): (&String, &Json)| {
-                let checked = featureops_proto::check_id(key).map_err(|error| error.to_string());
-                let read =
-                    checked.and_then(|_| read(key, if entry.is_null() { json!({}) } else { entry.clone() }));
-                Ok((key.clone(), read.map_err(|error| format!("{field}.{key}: {error}"))?))
-            };
-            entries.iter().map(one).collect()
-        }
-        let root = render::parse_object(text)?;
-        let names = root
-            .as_object()
-            .filter(|fields| fields.get("flags").is_some_and(|own| !own.is_null()))
-            .ok_or("has no 'flags'; 'featureops export' writes such a file")?
-            .keys();
-        if let Some(unknown) =
-            names.into_iter().find(|name| !SECTIONS.contains(&name.as_str()) && *name != "$schema")
-        {
-            return Err(format!("'{unknown}' is no section; a file has {}", SECTIONS.join(", ")));
-        }
-        let name = |collection, key: &str| featureops_proto::Name::format(id, collection, key);
-        let environment = root
-            .get("environment")
-            .map(|own| render::message_of(own.clone()).map_err(|error| format!("environment: {error}")));
-        Ok(Self {
-            environment: environment
-                .transpose()?
-                .map(|own| Environment { name: format!("environments/{id}"), ..own }),
-            segments: section(&root, "segments", |key, entry| read_segment(name(Segments, key), entry))?,
-            metrics: section(&root, "metrics", |key, entry| {
-                Ok(Metric { name: name(Metrics, key), ..render::message_of(entry)? })
-            })?,
-            flags: section(&root, "flags", |key, entry| read_flag(name(Flags, key), entry))?,
-            guardrails: section(&root, "guardrails", |key, entry| {
-                Ok(Guard { name: format!("environments/{id}/guards/{key}"), ..render::message_of(entry)? })
-            })?,
-        })
     }
 }

@@ -1,51 +1,64 @@
-//! `export`, `plan` and `apply`: an environment's definitions as one file.
+//! `export`, `plan` and `apply`: an environment's definitions as files.
 
+mod drift;
 mod file;
 mod plan;
+mod request;
 mod schema;
+pub mod source;
 
 use std::path::PathBuf;
 
 use clap::Args;
 use featureops_api::internal::unary;
-use featureops_proto::v1::change_request::State;
+use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{self, ChangeRequest};
-use featureops_text::format::plural;
 use serde_json::{Value as Json, json};
 
 use crate::failure::{Exit, Failure};
 use crate::listing::{MAX_LISTED, listed};
-use crate::page::Tone;
+use crate::render;
 use crate::session::{RequestArgs, Session, WriteArgs, print, progress};
 use crate::settings::Output;
-use crate::{change, render};
 use file::{Definitions, by_key};
-use plan::Plan;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
-  featureops export > flags.yaml
+  featureops export --drift keep > flags.yaml
 
 A trip, an experiment and a segment's list are not definitions, and are not in the file.")]
 pub struct ExportArgs {
     /// Print the file's JSON Schema instead.
     #[arg(long)]
     schema: bool,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "The exit code is 4 if applying the file would change anything.")]
-pub struct PlanArgs {
-    /// A file as `export` writes it; `-` reads standard input.
-    file: PathBuf,
-    /// Also archive the flags and delete the segments that the file lacks.
-    #[arg(long)]
-    prune: bool,
+    /// Make `apply` write only what the file changes, and keep what was changed elsewhere. Use it for CI.
+    #[arg(long, value_name = "keep", value_parser = ["keep"], hide_possible_values = true)]
+    drift: Option<String>,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "All differences become one change request. A flag that is tripped, rolling out or in an experiment stays as it is."
+    after_help = "The exit code is 4 if applying the file would change anything, and 5 for a conflict."
+)]
+pub struct PlanArgs {
+    /// A file as `export` writes it, or a folder of them; `-` reads standard input.
+    file: PathBuf,
+    /// Also archive the flags and delete the segments that the file lacks. With `drift: keep`, only those that it once had.
+    #[arg(long)]
+    prune: bool,
+    /// With `drift: keep`: where the file and the environment have both changed, keep the environment's.
+    #[arg(long)]
+    keep: bool,
+    /// With `drift: keep`: take the file's side in every conflict, or all that it says of these entries.
+    #[arg(long, value_name = "KEY,...", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    overwrite: Option<Vec<String>>,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "All differences become one change request. A flag that is tripped, rolling out or in an experiment stays as it is.
+With -o json, `state` is applied, waiting, unchanged or conflict."
 )]
 pub struct ApplyArgs {
     #[command(flatten)]
@@ -55,6 +68,19 @@ pub struct ApplyArgs {
     reason: String,
     #[command(flatten)]
     write: WriteArgs,
+}
+
+fn change_of(operations: impl IntoIterator<Item = Operation>) -> ChangeRequest {
+    let step = |own| v1::AskStep { description: String::new(), request: Some(own) };
+    ChangeRequest { operations: operations.into_iter().map(step).collect(), ..Default::default() }
+}
+
+/// Takes only the role `view`.
+async fn preview(session: &Session, change: ChangeRequest) -> Result<ChangeRequest, Failure> {
+    let change = Some(ChangeRequest { name: crate::change::name(session, "plan"), ..change });
+    let call =
+        |channel, request| async move { ChangeServiceClient::new(channel).preview_change(request).await };
+    session.client.read(v1::SubmitChangeRequest { change, as_viewer: true, ..Default::default() }, call).await
 }
 
 /// With archived flags.
@@ -75,6 +101,7 @@ async fn fetch(session: &Session) -> Result<Definitions, Failure> {
         metrics: by_key(crate::metric::all(session).await?.metrics, |own| &own.name),
         flags,
         guardrails,
+        lists: Default::default(),
     })
 }
 
@@ -89,10 +116,21 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     }
     for (key, _) in live.segments.iter().filter(|(_, segment)| segment.unit_count > 0) {
         progress(&format!(
-            "warning: the list of segment {key} is kept as hashes, so it is not in the file; keep its source"
+            "warning: the list of segment {key} is kept as hashes, so it is not in the file; name its source there with 'list:'"
         ));
     }
-    let sections = live.write()?;
+    let mut sections = live.write()?;
+    if let Some(drift) = args.drift {
+        let times = live
+            .flags
+            .values()
+            .map(|own| own.update_time)
+            .chain(live.segments.values().map(|own| own.update_time));
+        let latest = times.flatten().max_by_key(|time| (time.seconds, time.nanos));
+        let exported =
+            latest.map(|time| ("exported", format!("{} at {time}", session.settings.environment).into()));
+        sections.splice(..0, [("drift", drift.into())].into_iter().chain(exported));
+    }
     if matches!(session.settings.output, Output::Json) {
         return print(&format!("{:#}\n", sections.into_iter().collect::<Json>()));
     }
@@ -100,57 +138,9 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     print(&texts.collect::<Result<Vec<_>, _>>()?.join("\n"))
 }
 
-/// Submits the plan, or only previews it, and shows it. Returns whether it has any operation.
-async fn submit(
-    session: &Session,
-    args: &PlanArgs,
-    reason: String,
-    write: &WriteArgs,
-) -> Result<bool, Failure> {
-    let file = Definitions::read(&render::read_text(&args.file)?, &session.settings.environment);
-    let file = file.map_err(|error| Failure::usage(format!("{}: {error}", args.file.display())))?;
-    let Plan { operations, notes } = Plan::new(session, &file, &fetch(session).await?, args.prune).await;
-    let count = operations.len();
-    let operations = operations
-        .into_iter()
-        .map(|own| v1::AskStep { description: String::new(), request: Some(own) })
-        .collect();
-    let change = match count {
-        0 => None,
-        _ => Some(
-            change::send(session, ChangeRequest { reason, operations, ..Default::default() }, write).await?,
-        ),
-    };
-    let written = change
-        .as_ref()
-        .map(render::json_line)
-        .transpose()?
-        .and_then(|text| serde_json::from_str::<Json>(&text).ok());
-    session.show_value(&json!({ "operations": count, "change": written, "notes": notes }), |page| {
-        if let Some((change, review)) = change.as_ref().and_then(|own| Some((own, own.review.as_ref()?))) {
-            review.diff.lines().for_each(|line| page.line(Tone::Plain, line));
-            change::describe_effect(page, review);
-            let (count, id) = (plural(count as u64, "operation"), render::key_of(&change.name));
-            match change.state() {
-                _ if write.dry_run => {
-                    page.line(Tone::Warn, format!("{count} to apply: {:.500}", review.summary))
-                }
-                State::Pending => {
-                    page.line(Tone::Warn, format!("{count} in change {id}, which waits for approval"))
-                }
-                _ => page.line(Tone::Good, format!("applied {count} as change {id}")),
-            }
-        } else {
-            page.line(Tone::Good, format!("nothing to apply to {}", session.settings.environment));
-        }
-        notes.iter().for_each(|note| page.line(Tone::Warn, note));
-    })?;
-    Ok(count > 0)
-}
-
 pub async fn plan(session: &Session, args: PlanArgs) -> Result<(), Failure> {
     let preview = WriteArgs { dry_run: true, request: RequestArgs { request_id: None } };
-    match submit(session, &args, "Plan".to_owned(), &preview).await? {
+    match Box::pin(request::submit(session, &args, "Plan".to_owned(), &preview)).await? {
         true => Err(Failure::new(
             Exit::Refused,
             format!("{} differs from the file", session.settings.environment),
@@ -160,5 +150,5 @@ pub async fn plan(session: &Session, args: PlanArgs) -> Result<(), Failure> {
 }
 
 pub async fn apply(session: &Session, args: ApplyArgs) -> Result<(), Failure> {
-    submit(session, &args.plan, args.reason, &args.write).await.map(drop)
+    Box::pin(request::submit(session, &args.plan, args.reason, &args.write)).await.map(drop)
 }

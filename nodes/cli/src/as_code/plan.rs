@@ -2,21 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_api::internal::unary;
 use featureops_core::definition;
 use featureops_evaluation::flagd::asked;
 use featureops_proto::internal::flag::differing;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
 use featureops_proto::v1::{self, Flag, Segment};
+use prost::Message as _;
+use prost_types::Timestamp;
 
+use super::drift::Drift;
 use super::file::Definitions;
+use crate::failure::Failure;
 use crate::session::Session;
 
-#[derive(Debug, Default)]
-pub struct Plan {
-    pub operations: Vec<Operation>,
+/// An entry's section and key.
+pub type Place = (&'static str, String);
+
+#[derive(Default)]
+pub struct Plan<'a> {
+    pub operations: Vec<(Place, Operation)>,
     /// Differences that stay, and why.
     pub notes: Vec<String>,
+    /// The flags that are off, and that it turns on.
+    pub turned_on: Vec<String>,
+    /// For a file with `drift: keep`.
+    pub drift: Option<Drift<'a>>,
 }
 
 /// Why a file may not change what a flag serves now.
@@ -53,63 +64,164 @@ fn flags_in_order(all: &BTreeMap<String, Flag>) -> Vec<(&String, &Flag)> {
     in_order(all, |own| own.prerequisites.iter().map(|needed| needed.flag.as_str()).collect())
 }
 
-impl Plan {
-    pub async fn new(session: &Session, file: &Definitions, live: &Definitions, prune: bool) -> Self {
-        let mut plan = Self::default();
-        let present = live.environment.clone().unwrap_or_default();
-        if let Some(wanted) =
-            file.environment.clone().filter(|own| *own != definition::environment(present.clone()))
+/// The server fills in defaults and hides a list's users, so only it can tell whether a write changes anything.
+async fn has_effect(session: &Session, operation: &Operation) -> Result<bool, Failure> {
+    match super::preview(session, super::change_of([operation.clone()])).await {
+        Ok(change) => Ok(!change.review.is_some_and(|review| review.no_effect)),
+        Err(failure)
+            if matches!(failure.exit, crate::failure::Exit::Unavailable | crate::failure::Exit::Unknown) =>
         {
-            let request = v1::SetEnvironmentRequest {
-                environment: Some(wanted),
-                etag: present.etag,
-                ..Default::default()
-            };
-            plan.operations.push(Operation::SetEnvironment(request));
+            Err(failure)
         }
-        plan.add_segments(file, live);
-        plan.add_metrics(session, file, live).await;
+        // It may need what the same plan creates. If not, the whole plan is refused too.
+        Err(_) => Ok(true),
+    }
+}
+
+impl<'a> Plan<'a> {
+    pub async fn new(
+        session: &Session,
+        mut file: Definitions,
+        live: &Definitions,
+        (prune, mut drift): (bool, Option<Drift<'a>>),
+    ) -> Result<Self, Failure> {
+        drift.iter_mut().for_each(|drift| drift.merge_flags(&mut file, live));
+        let (mut plan, file) = (Self { drift, ..Self::default() }, &file);
+        let present = live.environment.clone().unwrap_or_default();
+        if let Some(wanted) = &file.environment {
+            let differs = *wanted != definition::environment(present.clone());
+            let (environment, etag) = (Some(wanted.clone()), present.etag);
+            let request = v1::SetEnvironmentRequest { environment, etag, ..Default::default() };
+            let live = differs.then_some((present.environment_version > 0, None));
+            plan.offer(
+                ("environment", "settings"),
+                &wanted.encode_to_vec(),
+                live,
+                Operation::SetEnvironment(request),
+            );
+        }
+        plan.add_segments(session, file, live).await?;
+        plan.add_metrics(session, file, live).await?;
         plan.add_flags(&session.parent(), file, live);
-        plan.add_guardrails(session, file, live).await;
+        plan.add_guardrails(session, file, live).await?;
         plan.add_removals(file, live, prune);
-        plan
+        Ok(plan)
     }
 
-    fn add_segments(&mut self, file: &Definitions, live: &Definitions) {
-        for (key, wanted) in segments_in_order(&file.segments) {
-            let present = live.segments.get(key).cloned().unwrap_or_default();
-            if wanted.unit_count > 0 && present.unit_count == 0 {
-                self.notes.push(format!("segment {key} has no list here, and the file cannot hold one; add its users with 'featureops segment add'"));
-            }
-            let (segment, etag) = (definition::segment(wanted.clone()), present.etag.clone());
-            if segment != definition::segment(present) {
-                self.operations.push(Operation::SetSegment(v1::SetSegmentRequest {
-                    segment: Some(segment),
-                    etag,
-                    ..Default::default()
-                }));
-            }
+    fn push(&mut self, (section, key): (&'static str, &str), operation: Operation) {
+        self.operations.push(((section, key.to_owned()), operation));
+    }
+
+    /// Adds the write of an entry, unless it equals the `live` one or that stays. See [`Drift::admits`].
+    fn offer(
+        &mut self,
+        place: (&'static str, &str),
+        definition: &[u8],
+        live: Option<(bool, Option<Timestamp>)>,
+        operation: Operation,
+    ) {
+        if self.drift.as_mut().map_or(live.is_some(), |drift| drift.admits(place, definition, live)) {
+            self.push(place, operation);
         }
     }
 
-    /// The server fills in defaults, so a dry run tells whether a definition differs. Ratios come after their parts.
-    async fn add_metrics(&mut self, session: &Session, file: &Definitions, live: &Definitions) {
-        for (key, wanted) in in_order(&file.metrics, |own| vec![&own.numerator, &own.denominator]) {
-            let request = v1::SetMetricRequest { metric: Some(wanted.clone()), ..Default::default() };
-            if let Some(present) = live.metrics.get(key).cloned().map(definition::metric) {
-                let dry_run = v1::SetMetricRequest { validate_only: true, ..request.clone() };
-                if present == *wanted
-                    || session
-                        .client
-                        .read(dry_run, unary)
-                        .await
-                        .is_ok_and(|own| definition::metric(own) == present)
-                {
-                    continue;
+    /// A segment whose list the environment lacks, and a flag that this plan would serve by it.
+    pub fn missing_list(
+        &self,
+        file: &BTreeMap<String, Segment>,
+        live: &Definitions,
+    ) -> Option<(String, String)> {
+        let is_written = |section: &str, key: &str| {
+            self.operations.iter().any(|((own, name), _)| *own == section && name == key)
+        };
+        let flags = self.operations.iter().flat_map(|((_, key), operation)| match operation {
+            Operation::SetFlag(set) => set.flag.iter().map(|flag| (key, flag)).collect(),
+            Operation::ImportFlags(import) => import.flags.iter().map(|flag| (key, flag)).collect(),
+            _ => Vec::new(),
+        });
+        flags.into_iter().find_map(|(key, flag)| {
+            let mut waiting: Vec<&str> =
+                flag.rules.iter().flat_map(|rule| &rule.conditions).flat_map(asked).collect();
+            let mut seen = BTreeSet::new();
+            while let Some(id) = waiting.pop() {
+                let Some(segment) = file.get(id).filter(|_| seen.insert(id)) else { continue };
+                let is_there =
+                    live.segments.get(id).is_some_and(|own| own.unit_count > 0) || is_written("lists", id);
+                if segment.unit_count > 0 && !is_there {
+                    return Some((id.to_owned(), key.clone()));
                 }
+                waiting.extend(segment.clauses.iter().flat_map(|clause| &clause.conditions).flat_map(asked));
             }
-            self.operations.push(Operation::SetMetric(request));
+            None
+        })
+    }
+
+    async fn add_segments(
+        &mut self,
+        session: &Session,
+        file: &Definitions,
+        live: &Definitions,
+    ) -> Result<(), Failure> {
+        for (key, wanted) in segments_in_order(&file.segments) {
+            let (present, count) =
+                (live.segments.get(key).cloned().unwrap_or_default(), self.operations.len());
+            if let Some(users) = file.lists.get(key) {
+                let segment = Segment {
+                    name: wanted.name.clone(),
+                    clauses: present.clauses.clone(),
+                    ..Segment::default()
+                };
+                let operation = Operation::ImportFlags(v1::ImportFlagsRequest {
+                    parent: session.parent(),
+                    segments: vec![ImportedSegment { segment: Some(segment), units: users.clone() }],
+                    conflicts: Conflicts::Overwrite.into(),
+                    ..Default::default()
+                });
+                let live = has_effect(session, &operation).await?.then_some((present.unit_count > 0, None));
+                let sorted = Vec::from_iter(BTreeSet::from_iter(users.iter().map(String::as_str))).join("\n");
+                self.offer(("lists", key), sorted.as_bytes(), live, operation);
+            } else if wanted.unit_count > 0 && present.unit_count == 0 {
+                self.notes.push(format!("segment {key} has no list here, and the file cannot hold one; name its file with 'list:', or add its users with 'featureops segment add'"));
+            }
+            let segment = definition::segment(wanted.clone());
+            let live = (segment != definition::segment(present.clone()))
+                .then_some((!present.name.is_empty(), present.update_time));
+            let etag = if count == self.operations.len() { present.etag } else { String::new() };
+            let request =
+                v1::SetSegmentRequest { segment: Some(segment.clone()), etag, ..Default::default() };
+            self.offer(("segments", key), &segment.encode_to_vec(), live, Operation::SetSegment(request));
         }
+        Ok(())
+    }
+
+    /// With `drift: keep`, a request that waits must not replace a later edit.
+    fn etag(&self, etag: Option<&String>) -> String {
+        etag.filter(|_| self.drift.is_some()).cloned().unwrap_or_default()
+    }
+
+    /// Ratios come after their parts.
+    async fn add_metrics(
+        &mut self,
+        session: &Session,
+        file: &Definitions,
+        live: &Definitions,
+    ) -> Result<(), Failure> {
+        for (key, wanted) in in_order(&file.metrics, |own| vec![&own.numerator, &own.denominator]) {
+            let present = live.metrics.get(key);
+            let (metric, etag) = (Some(wanted.clone()), self.etag(present.map(|own| &own.etag)));
+            let operation = Operation::SetMetric(v1::SetMetricRequest { metric, etag, ..Default::default() });
+            let differs = match present.cloned().map(definition::metric) {
+                Some(present) => present != *wanted && has_effect(session, &operation).await?,
+                None => true,
+            };
+            self.offer(
+                ("metrics", key),
+                &wanted.encode_to_vec(),
+                differs.then_some((present.is_some(), None)),
+                operation,
+            );
+        }
+        Ok(())
     }
 
     fn add_flags(&mut self, parent: &str, file: &Definitions, live: &Definitions) {
@@ -127,39 +239,49 @@ impl Plan {
                     // Switching off is never held back.
                     if flag.disabled && !present.disabled && present.trip.is_none() {
                         let edit = Some(v1::edit_flag_request::Edit::TurnOff(Default::default()));
-                        self.operations.push(Operation::EditFlag(v1::EditFlagRequest {
-                            name: flag.name,
-                            edit,
-                            end_time: None,
-                        }));
+                        let request = v1::EditFlagRequest { name: flag.name, edit, end_time: None };
+                        self.push(("flags", key), Operation::EditFlag(request));
                         continue;
                     }
+                    let next = if self.drift.is_some() { "apply" } else { "export" };
                     self.notes.push(format!(
-                        "flag {key} {reason}, so its {} stay as they are; export again once that has ended",
+                        "flag {key} {reason}, so its {} stay as they are; {next} again once that has ended",
                         fields.join(", ")
                     ));
                     continue;
                 }
+                self.turned_on
+                    .extend(((present.disabled || present.archived) && !flag.disabled).then(|| key.clone()));
             }
             let etag = present.map(|own| own.etag.clone()).unwrap_or_default();
             let has_buckets = flag.rules.iter().any(
                 |rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if !split.runs.is_empty()),
             );
-            self.operations.push(match flag.imported || (has_buckets && present.is_none()) {
-                // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
-                true => Operation::ImportFlags(v1::ImportFlagsRequest {
-                    parent: parent.to_owned(),
-                    flags: vec![flag],
-                    ..Default::default()
-                }),
-                false => {
-                    Operation::SetFlag(v1::SetFlagRequest { flag: Some(flag), etag, ..Default::default() })
-                }
-            });
+            self.push(
+                ("flags", key),
+                match flag.imported || (has_buckets && present.is_none()) {
+                    // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
+                    true => Operation::ImportFlags(v1::ImportFlagsRequest {
+                        parent: parent.to_owned(),
+                        flags: vec![flag],
+                        ..Default::default()
+                    }),
+                    false => Operation::SetFlag(v1::SetFlagRequest {
+                        flag: Some(flag),
+                        etag,
+                        ..Default::default()
+                    }),
+                },
+            );
         }
     }
 
-    async fn add_guardrails(&mut self, session: &Session, file: &Definitions, live: &Definitions) {
+    async fn add_guardrails(
+        &mut self,
+        session: &Session,
+        file: &Definitions,
+        live: &Definitions,
+    ) -> Result<(), Failure> {
         for (key, wanted) in &file.guardrails {
             let mut guard = wanted.clone();
             // The server would take a metric that this change creates for telemetry.
@@ -170,26 +292,30 @@ impl Plan {
             {
                 rule.set_source(v1::guard_rule::Source::Outcomes);
             }
-            let request = v1::SetGuardRequest { guard: Some(guard), ..Default::default() };
-            if let Some(present) = live.guardrails.get(key).cloned().map(definition::guard) {
-                let dry_run = v1::SetGuardRequest { validate_only: true, ..request.clone() };
-                if present == *wanted
-                    || session
-                        .client
-                        .read(dry_run, unary)
-                        .await
-                        .is_ok_and(|own| definition::guard(own) == present)
-                {
-                    continue;
-                }
-            }
-            match live.flags.get(key).and_then(hold) {
+            let present = live.guardrails.get(key);
+            let etag = self.etag(present.map(|own| &own.etag));
+            let operation =
+                Operation::SetGuard(v1::SetGuardRequest { guard: Some(guard), etag, ..Default::default() });
+            let differs = match present.cloned().map(definition::guard) {
+                Some(present) => present != *wanted && has_effect(session, &operation).await?,
+                None => true,
+            };
+            match live.flags.get(key).and_then(hold).filter(|_| differs) {
                 Some(reason) => {
                     self.notes.push(format!("flag {key} {reason}, so its guardrails stay as they are"))
                 }
-                None => self.operations.push(Operation::SetGuard(request)),
+                None => {
+                    let live = differs.then_some((present.is_some(), None));
+                    self.offer(("guardrails", key), &wanted.encode_to_vec(), live, operation);
+                }
             }
         }
+        Ok(())
+    }
+
+    /// With `drift: keep`, only what has left the file is removed.
+    fn removes(&mut self, place: (&'static str, &str), flag: Option<&Flag>) -> bool {
+        self.drift.as_mut().is_none_or(|drift| drift.removes(place, flag))
     }
 
     fn add_removals(&mut self, file: &Definitions, live: &Definitions, prune: bool) {
@@ -199,6 +325,9 @@ impl Plan {
             .filter(|(key, own)| !own.archived && !file.flags.contains_key(*key));
         let mut others = Vec::new();
         for (key, flag) in flags {
+            if self.drift.as_ref().is_some_and(|drift| !drift.had("flags", key)) {
+                continue;
+            }
             match hold(flag).filter(|_| prune) {
                 Some(reason) => {
                     self.notes.push(format!("flag {key} is not in the file, but {reason} and stays"))
@@ -209,7 +338,9 @@ impl Plan {
                         etag: flag.etag.clone(),
                         ..Default::default()
                     };
-                    self.operations.push(Operation::ArchiveFlag(request));
+                    if self.removes(("flags", key), Some(flag)) {
+                        self.push(("flags", key), Operation::ArchiveFlag(request));
+                    }
                 }
                 None => others.push(key.as_str()),
             }
@@ -218,7 +349,7 @@ impl Plan {
             let count = featureops_text::format::plural(others.len() as u64, "flag");
             self.notes.push(format!("the file lacks {count}, such as {first}; --prune archives them"));
         }
-        for (_, segment) in segments_in_order(&live.segments)
+        for (key, segment) in segments_in_order(&live.segments)
             .into_iter()
             .rev()
             .filter(|(key, _)| prune && !file.segments.contains_key(*key))
@@ -233,8 +364,9 @@ impl Plan {
                 .iter()
                 .filter_map(|key| live.flags.get(key))
                 .all(|flag| hold(flag).is_none())
+                && self.removes(("segments", key), None)
             {
-                self.operations.push(Operation::DeleteSegment(request));
+                self.push(("segments", key), Operation::DeleteSegment(request));
             }
         }
         for key in live

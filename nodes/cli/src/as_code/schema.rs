@@ -3,7 +3,8 @@
 use featureops_proto::internal::flag::FIELDS;
 use serde_json::{Value as Json, json};
 
-use super::file::HAS_LIST;
+use super::file::{HAS_LIST, LIST};
+use super::source::ENVIRONMENTS;
 
 fn reference(name: &str) -> Json {
     json!({ "$ref": format!("#/components/schemas/{name}") })
@@ -55,10 +56,19 @@ pub fn schema() -> Json {
             "Segment" => json!({
                 "clauses": { "type": "array", "items": { "anyOf": [text, reference("SegmentClause")] } },
                 HAS_LIST: { "type": "boolean", "description": "It also has a list of users, which is not in the file." },
+                LIST: { "type": "string", "description": "A file with the key of one user on each line, relative to this one." },
             }),
             _ => json!({}),
         };
         properties.extend(own.as_object().cloned().unwrap_or_default());
+        if ["Flag", "Segment", "Metric", "Guard"].contains(&message.as_str()) {
+            let differences = json!({
+                "type": "object",
+                "description": "By environment: the fields that differ there.",
+                "additionalProperties": { "anyOf": [{ "const": "absent" }, reference(message)] },
+            });
+            properties.insert(ENVIRONMENTS.to_owned(), differences);
+        }
         schema
             .as_object_mut()
             .into_iter()
@@ -66,6 +76,10 @@ pub fn schema() -> Json {
     }
     let properties = json!({
         "$schema": { "type": "string" },
+        "drift": { "const": "keep", "description": "`apply` writes only what the file has changed." },
+        "name": { "type": "string", "description": "Tells these files from others that are applied to the same environment." },
+        "exported": { "type": "string", "description": "Written by `export`: the environment, and its last change." },
+        ENVIRONMENTS: { "type": "array", "items": { "type": "string" }, "description": "The environments that the files are for." },
         "environment": reference("Environment"),
         "segments": by_key("Segment"),
         "metrics": by_key("Metric"),
@@ -86,7 +100,6 @@ pub fn schema() -> Json {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "featureops flags file",
         "type": "object",
-        "required": ["flags"],
         "additionalProperties": false,
         "properties": properties,
         "components": { "schemas": used },

@@ -81,6 +81,9 @@ pub struct SetArgs {
     /// Change only the given fields instead of replacing the whole definition.
     #[arg(long)]
     update: bool,
+    /// With --update: add this variant or replace its value, and keep the others. @FILE reads the value. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", requires = "update", conflicts_with = "variant")]
+    put_variant: Vec<String>,
     /// Fail if the flag changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
@@ -167,7 +170,26 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
         fetched => fetched.ok(),
     };
-    let (mut flag, mut mask) = (flag, mask);
+    let (mut flag, mut mask, mut etag) = (flag, mask, etag);
+    if !args.put_variant.is_empty() {
+        let before = super::fetch(session, &args.key).await?;
+        let kinds = Type::value_variants().iter().copied();
+        let kind = args.fields.kind.or(kinds.into_iter().find(|own| own.message() == before.r#type()));
+        (flag.variants, flag.float_variants) = (before.variants, before.float_variants);
+        for text in &args.put_variant {
+            let (name, value) =
+                match text.split_once('=').and_then(|(name, own)| Some((name, own.strip_prefix('@')?))) {
+                    Some((name, path)) => {
+                        variant(&format!("{name}={}", render::read_text(path.as_ref())?), kind)?
+                    }
+                    None => variant(text, kind)?,
+                };
+            flag.variants.insert(name, value);
+        }
+        mask.push("variants".to_owned());
+        // The other variants are written as they were read.
+        etag = Some(etag).filter(|own| !own.is_empty()).unwrap_or(before.etag);
+    }
     if let Some(before) =
         before.as_ref().filter(|_| args.update && mask.iter().all(|path| path != "default_variant"))
         && let Ok(mut after) = featureops_core::definition::merge(before.clone(), flag.clone(), &mask)
@@ -198,9 +220,8 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let flag = session.client.change(&id, request, unary).await.map_err(|failure| match failure.exit {
         Exit::Conflict if guarded => failure
             .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
-        _ if replaces_variants && failure.message.contains("no such variant") => {
-            failure.note("--variant replaces all variants; repeat it for each one that stays")
-        }
+        _ if replaces_variants && failure.message.contains("no such variant") => failure
+            .note("--variant replaces all variants; repeat it for each one that stays, or use --put-variant"),
         _ => failure,
     })?;
     for warning in before.iter().flat_map(|before| super::consequences::warnings(before, &flag)) {
@@ -216,7 +237,7 @@ fn definition(args: &SetArgs, name: String) -> Result<(v1::Flag, Vec<String>), F
         return Err(Failure::usage("a definition needs --type and --variant, or --file")
             .note("to change only what is given, add --update"));
     }
-    if args.update && mask.is_empty() {
+    if args.update && mask.is_empty() && args.put_variant.is_empty() {
         return Err(Failure::usage("--update needs something to change"));
     }
     Ok((flag, mask))

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use clap::Args;
 use featureops_evaluation::flagd::asked;
 use featureops_evaluation::{Snapshot, UnitKey, UnitList, compile, compile_segment, flagd};
-use featureops_flagfile::internal::{Target, prepare};
+use featureops_flagfile::internal::{Target, is_flags_file, prepare};
 use featureops_proto::{Collection, Name, v1};
 use serde_json::Value as Json;
 
 use super::definition::easier;
+use crate::as_code::source::Source;
 use crate::failure::Failure;
 use crate::render::{self, key_of};
 use crate::session::{Session, progress};
@@ -27,8 +28,8 @@ pub const KEY: UnitKey = UnitKey::new([0; 16]);
 /// Files to ask instead of a server.
 #[derive(Debug, Args)]
 pub struct DefinitionsArgs {
-    /// Use these definitions instead of the server's: a flagd document, a flag, or a list of flags, as JSON
-    /// or YAML.
+    /// Use these definitions instead of the server's: a flags file or a folder of them, a flagd document, a flag,
+    /// or a list of flags, as JSON or YAML.
     #[arg(long, value_name = "FILE")]
     definitions: Option<PathBuf>,
     /// Segments used by --definitions, in the format of `segment list -o yaml`. List members with `units:
@@ -47,6 +48,7 @@ impl DefinitionsArgs {
         let mut found = read(path, environment, self.select.as_deref())?;
         if let Some(path) = &self.segments {
             let parsed = parse_segments(&render::read_text(path)?, environment);
+            found.unknown_lists.clear();
             (found.segments, found.units) =
                 parsed.map_err(|message| Failure::usage(format!("{}: {message}", path.display())))?;
         }
@@ -62,6 +64,8 @@ pub struct Definitions {
     pub segments: Vec<v1::Segment>,
     /// Who is on their lists, by the segment's name. A server does not say.
     units: Units,
+    /// The segments of a flags file that have a list, and do not name its file.
+    unknown_lists: Vec<String>,
 }
 
 /// Those of the server.
@@ -69,7 +73,7 @@ pub async fn fetch(session: &Session) -> Result<Definitions, Failure> {
     let environment = crate::environment::fetch(session, &session.parent()).await?;
     let segments = crate::segment::fetch_all(session).await?.segments;
     let flags = super::fetch_all(session, false).await?.flags;
-    Ok(Definitions { environment, flags, segments, units: BTreeMap::new() })
+    Ok(Definitions { environment, flags, segments, ..Definitions::default() })
 }
 
 /// Those of a file: a flagd document, a flag, or a list of flags as `flag list -o yaml` prints it.
@@ -77,8 +81,50 @@ pub async fn fetch(session: &Session) -> Result<Definitions, Failure> {
 /// # Errors
 /// Names the file and the place in it.
 fn read(path: &Path, environment: &str, select: Option<&str>) -> Result<Definitions, Failure> {
-    parse(&render::read_text(path)?, environment, select)
+    if path.is_dir() {
+        return of_flags_files(&Source::open(path)?, environment);
+    }
+    let text = render::read_text(path)?;
+    if render::parse_object(&text).is_ok_and(|document| is_flags_file(&document)) {
+        return of_flags_files(&Source::of_text(path, text)?, environment);
+    }
+    parse(&text, environment, select)
         .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
+}
+
+fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
+    let (mut file, mut units) = (source.read(id)?, Units::new());
+    for (key, segment) in &mut file.segments {
+        let Some(users) = file.lists.get(key) else { continue };
+        let hashes: BTreeSet<u64> = users.iter().map(|unit| KEY.hash(unit.as_bytes())).collect();
+        segment.unit_count = hashes.len() as u64;
+        units.insert(segment.name.clone(), hashes.into_iter().collect());
+    }
+    for (key, flag) in &mut file.flags {
+        // A node works out the buckets that a file leaves out.
+        let has_buckets = |rule: &v1::Rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(own)) if !own.runs.is_empty());
+        if !flag.rules.iter().any(has_buckets) {
+            let fault = |error: featureops_proto::log::Refusal| {
+                Failure::usage(format!("{}: {}", source.place("flags", key), error.message))
+            };
+            featureops_state::settle_sticky_splits(flag, None).map_err(fault)?;
+        }
+    }
+    let has_no_users = |own: &&v1::Segment| own.unit_count > 0 && !units.contains_key(&own.name);
+    Ok(Definitions {
+        unknown_lists: file
+            .segments
+            .values()
+            .filter(has_no_users)
+            .map(|own| key_of(&own.name).to_owned())
+            .collect(),
+        environment: file
+            .environment
+            .unwrap_or_else(|| v1::Environment { name: format!("environments/{id}"), ..Default::default() }),
+        flags: file.flags.into_values().collect(),
+        segments: file.segments.into_values().collect(),
+        units,
+    })
 }
 
 fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, String> {
@@ -108,6 +154,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
             flags: [read.flags, file.request.flags].concat(),
             segments,
             units,
+            unknown_lists: Vec::new(),
         });
     }
     let given = match render::parse_object(text)? {
@@ -187,6 +234,33 @@ impl Definitions {
                 asked.map(move |id| (flag.to_owned(), path.clone(), id.to_owned()))
             })
             .collect()
+    }
+
+    /// Refuses a flag whose answers rest on a list that these definitions lack.
+    pub fn check_lists(&self, key: &str) -> Result<(), Failure> {
+        let (mut flags, mut segments, mut seen) = (vec![key], Vec::new(), BTreeSet::new());
+        while let Some(next) = flags.pop() {
+            let Some(flag) =
+                self.flags.iter().find(|own| key_of(&own.name) == next && seen.insert(&own.name))
+            else {
+                continue;
+            };
+            flags.extend(flag.prerequisites.iter().map(|own| own.flag.as_str()));
+            segments.extend(flag.rules.iter().flat_map(|rule| &rule.conditions).flat_map(asked));
+        }
+        while let Some(id) = segments.pop() {
+            if self.unknown_lists.iter().any(|own| own == id) {
+                return Err(Failure::usage(format!(
+                    "flag {key} uses the list of the segment {id}, which is not in the file"
+                ))
+                .note("name the file of its users with 'list: FILE' in place of 'hasList'"));
+            }
+            let segment = self.segments.iter().find(|own| key_of(&own.name) == id && seen.insert(&own.name));
+            segments.extend(
+                segment.iter().flat_map(|own| &own.clauses).flat_map(|own| &own.conditions).flat_map(asked),
+            );
+        }
+        Ok(())
     }
 
     /// What a node would evaluate, as of log time `now_ms`.

@@ -161,13 +161,22 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         );
         page.line(if done.warnings.is_empty() { Tone::Good } else { Tone::Warn }, summary);
         page.facts([("changed", shortened(&done.changed)), ("archived", shortened(&done.archived))]);
-        for warning in &done.warnings {
-            page.line(Tone::Warn, format!("{}: {}", warning.path, warning.message));
-        }
+        grouped(&done.warnings, skipped).into_iter().for_each(|line| page.line(Tone::Warn, line));
         if let Some(hint) = hint {
             page.line(Tone::Warn, hint);
         }
     })
+}
+
+/// One line for each message. The first warnings are of `skipped` flags; the rarest of the others come next.
+fn grouped(warnings: &[v1::ImportWarning], skipped: usize) -> Vec<String> {
+    let mut groups = std::collections::BTreeMap::<&str, (usize, Vec<String>)>::new();
+    for (at, warning) in warnings.iter().enumerate() {
+        groups.entry(&warning.message).or_insert((at, Vec::new())).1.push(warning.path.clone());
+    }
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(_, (first, paths))| (*first >= skipped, paths.len(), *first));
+    groups.into_iter().map(|(message, (_, paths))| format!("{}: {message}", shortened(&paths))).collect()
 }
 
 fn shortened(names: &[String]) -> String {

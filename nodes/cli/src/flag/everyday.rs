@@ -68,8 +68,8 @@ pub struct OnArgs {
     /// The variant to serve [default: the one that means on].
     #[arg(long)]
     variant: Option<String>,
-    /// Serve the users who had the flag before it was turned off.
-    #[arg(long, conflicts_with_all = ["audience", "share", "variant"])]
+    /// Serve the users who had the flag before it was turned off. With --for, take back only their exclusion.
+    #[arg(long, conflicts_with_all = ["share", "variant"])]
     restore: bool,
     #[command(flatten)]
     when: WhenArgs,
@@ -115,8 +115,12 @@ pub async fn on(session: &Session, args: OnArgs) -> Result<(), Failure> {
         attribute: args.by.unwrap_or_default(),
         ..Share::default()
     };
-    edit(session, &args.key, if args.restore { Edit::Restore(true) } else { Edit::TurnOn(share) }, &args.when)
-        .await
+    let wanted = match args.restore {
+        false => Edit::TurnOn(share),
+        true if share.conditions.is_empty() => Edit::Restore(true),
+        true => Edit::LiftExclusion(Audience { conditions: share.conditions }),
+    };
+    edit(session, &args.key, wanted, &args.when).await
 }
 
 pub async fn off(session: &Session, args: OffArgs) -> Result<(), Failure> {

@@ -93,6 +93,8 @@ fn answers_of_file(
     let environment = &session.settings.environment;
     let now_ms = SystemClock::start().unix_ms();
     let snapshot = definitions.snapshot(now_ms)?;
+    let flags: std::collections::BTreeSet<&str> = cases.iter().map(|case| key_of(&case.flag)).collect();
+    flags.into_iter().try_for_each(|key| definitions.check_lists(key))?;
     let answer = |case: &Case| {
         let context = Context::new(&case.context).with_unit_key(&KEY);
         v1::EvaluateResponse::from(&evaluate(&snapshot, environment, key_of(&case.flag), &context, now_ms))

@@ -30,8 +30,8 @@ pub enum CodeCommand {
     Remove(RemoveArgs),
 }
 
-#[derive(Debug, Args)]
-struct SourceArgs {
+#[derive(Debug, Default, Args)]
+pub struct SourceArgs {
     /// A function of yours that returns a flag's value, with the key's position from 0: isOn, flags.Enabled:1.
     #[arg(long, value_name = "NAME[:POSITION]", value_delimiter = ',')]
     wrapper: Vec<Wrapper>,
@@ -79,15 +79,21 @@ pub struct RemoveArgs {
     /// Push a branch and open a pull request, with the token in GITHUB_TOKEN.
     #[arg(long)]
     pub pr: bool,
+    /// Print the removal as a task for a coding agent: the value to keep, objections, every reference and the patch so far.
+    #[arg(long, conflicts_with_all = ["diff", "pr", "verify"])]
+    pub task: bool,
+    /// Only check whether the flag is gone from the code. The exit code is 4 unless it is.
+    #[arg(long, conflicts_with_all = ["diff", "pr", "verify", "task", "value"])]
+    pub check: bool,
     #[command(flatten)]
-    source: SourceArgs,
+    pub source: SourceArgs,
     #[command(flatten)]
     pull_request: PullRequestArgs,
 }
 
 impl SourceArgs {
     /// Reads the code and runs `work` with a progress bar, which only a terminal shows.
-    fn analyze<T>(
+    pub fn analyze<T>(
         &self,
         path: &Path,
         flag_list: Option<&Path>,
@@ -164,7 +170,10 @@ fn warn_about_files(notes: &[Note]) {
 /// Scans and prints the report. `known_keys` adds to those of `--flags`.
 pub fn scan(session: &Session, args: &ScanArgs, known_keys: &[String]) -> Result<Survey, Failure> {
     let mut keys = known_keys.to_vec();
-    if let Some(file) = &args.flags {
+    if let Some(folder) = args.flags.as_ref().filter(|path| path.is_dir()) {
+        let file = crate::as_code::source::Source::open(folder)?.read(&session.settings.environment)?;
+        keys.extend(file.flags.into_keys());
+    } else if let Some(file) = &args.flags {
         keys.extend(
             parse_keys(&read_text(file)?)
                 .map_err(|message| Failure::usage(format!("{}: {message}", file.display())))?,

@@ -5,6 +5,7 @@ mod live;
 mod project;
 mod pull_request;
 mod served;
+pub mod task;
 mod upload;
 
 use clap::Subcommand;
@@ -36,11 +37,27 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
         StaleCommand::Live(command) => live::run(session, command).await,
         StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => upload::run(session, &args).await,
         StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
+        StaleCommand::Code(CodeCommand::Remove(args)) if args.check => {
+            let report = task::check((&args.path, &args.source), &args.flag)?;
+            session.show_value(&report, |page| task::describe(page, &report))?;
+            task::outcome(&report, &args.flag)
+        }
         StaleCommand::Code(CodeCommand::Remove(args)) => {
             let flag = match live::assessment(session, &args.flag).await {
                 Err(_) if args.force => None,
                 answer => answer?,
             };
+            if args.task {
+                let typed =
+                    args.value.as_ref().map(|_| served::value(session, &args, flag.as_ref())).transpose()?;
+                let report =
+                    task::task((&args.path, &args.source), &args.flag, flag.as_ref(), typed.as_deref())?;
+                session.show_value(&report, |page| task::describe(page, &report))?;
+                // A page would replace the patch's tabs.
+                let patch = report.get("patch").and_then(|own| own.as_str()).filter(|own| !own.is_empty());
+                let patch = patch.filter(|_| session.settings.output == crate::settings::Output::Table);
+                return patch.map_or(Ok(()), |patch| crate::session::print(&format!("\nPatch\n{patch}")));
+            }
             let value = served::value(session, &args, flag.as_ref())?;
             code::remove(
                 session,

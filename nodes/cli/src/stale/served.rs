@@ -26,6 +26,11 @@ fn compare(served: &prost_types::Value, typed: &str) -> (String, bool) {
     }
 }
 
+/// A served value as `--value` takes it.
+pub fn as_option(served: &prost_types::Value) -> String {
+    compare(served, "").0
+}
+
 /// The value to keep. `flag` is the server's assessment, if one answered.
 pub fn value(
     session: &Session,
@@ -52,7 +57,7 @@ pub fn value(
         (Some(typed), _) if args.force => Ok(typed.to_owned()),
         (None, Some(served)) => {
             progress(&format!("Keeping {}, which '{key}' always serves in {place}", value_text(served)));
-            Ok(compare(served, "").0)
+            Ok(as_option(served))
         }
         (Some(typed), Some(served)) => match compare(served, typed) {
             (value, true) if matches!(served.kind, Some(Kind::BoolValue(_) | Kind::StringValue(_))) => {

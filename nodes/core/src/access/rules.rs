@@ -365,6 +365,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("CancelChange", rule(&[Edit, Operate], Names(&["name"]), Flags::Left)),
             ("RefreshChange", rule(&[Edit, Operate], Names(&["name"]), Flags::Left)),
             ("CommentOnChange", rule(&[Edit, Approve, Operate, Member], Names(&["name"]), Flags::Left)),
+            ("GetAppliedFile", view(Names(&["parent"]), Flags::Left)),
             ("GetChangePolicy", view(Names(&["parent"]), Any)),
             ("SetChangePolicy", rule(&[Admin], Names(&["parent"]), All)),
         ],

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Different contexts of one user. A flag with a further one has no known context.
-const MAX_CONTEXTS: usize = 4;
+/// Different contexts of one user, and their bytes. A flag with a further one has no known context.
+const MAX_CONTEXTS: usize = 64;
+const MAX_BYTES: usize = 4 << 10;
 const MAX_KEYLESS_FLAGS: usize = 256;
 const MAX_KEYLESS_CONTEXTS: usize = 16;
 
@@ -26,6 +27,10 @@ impl Requests {
         let is_unused = |at: &usize| self.flags.iter().all(|(_, own, _)| usize::from(*own) != *at);
         let known = self.contexts.iter().position(|own| *own == context);
         let Some(at) = known.or_else(|| (0..MAX_CONTEXTS).find(is_unused)) else { return };
+        let others = self.contexts.iter().enumerate().filter(|(own, _)| *own != at);
+        if others.map(|(_, own)| own.len()).sum::<usize>() + context.len() > MAX_BYTES {
+            return;
+        }
         match self.contexts.get_mut(at) {
             Some(place) => *place = context,
             None => self.contexts.push(context),
@@ -84,10 +89,12 @@ mod tests {
     fn each_flag_keeps_its_own_context_within_the_bound() {
         let mut requests = Requests::default();
         for flag in 1..=5_u8 {
-            requests.put(flag.into(), 1, [flag].into());
+            requests.put(flag.into(), 1, [flag; 1_000].into());
         }
-        requests.put(6, 1, [2].into());
+        requests.put(6, 1, [2; 1_000].into());
         requests.put(1, 2, [9].into());
+        (10..30).for_each(|flag| requests.put(flag.into(), 1, [flag].into()));
+        assert_eq!(requests.of([29, 0], 1).map(|own| own[0]), Some(29));
         let of = |flag, needed| requests.of([flag, 0], needed).map(|own| own[0]);
         assert_eq!(
             [of(1, 2), of(2, 1), of(2, 2), of(5, 1), of(6, 1)],

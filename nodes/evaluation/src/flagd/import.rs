@@ -224,6 +224,7 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
             "targeting" => flag.targeting = targeting(given, own, warnings)?,
             "metadata" => flag.metadata = metadata(given, own, warnings)?,
             "description" | "safeVariant" | "tags" | "owner" | "purpose" | "origin" if given.is_null() => {}
+            "forClients" if given.is_boolean() => flag.for_clients = given == true,
             "owner" if given.is_string() => flag.owner = text(&given).unwrap_or_default(),
             "purpose" => match text(&given).and_then(|name| v1::Purpose::from_str_name(&name.to_uppercase()))
             {

@@ -6,7 +6,7 @@ use featureops_proto::internal::flag::{off_variant, serves_safe};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, FlagStatus};
+use featureops_proto::v1::{Condition, Flag, FlagStatus, Rule};
 
 use super::shadow;
 
@@ -156,8 +156,12 @@ pub fn status(flag: &Flag, now_ms: i64) -> FlagStatus {
 /// What the [`Audience`] with these conditions gets.
 #[must_use]
 pub fn shares(flag: &Flag, conditions: &[Condition]) -> Shares {
+    shares_by(flag, flag.rules.iter().find(|rule| shadow::covers(&rule.conditions, conditions)))
+}
+
+/// What the users get for whom this rule is the first that matches.
+pub(super) fn shares_by(flag: &Flag, rule: Option<&Rule>) -> Shares {
     let whole = |variant: &str| vec![(variant.to_owned(), crate::BUCKETS)];
-    let rule = flag.rules.iter().find(|rule| shadow::covers(&rule.conditions, conditions));
     let parts = match (rule.and_then(|rule| rule.serve.as_ref()), &flag.allocation) {
         _ if flag.archived => whole(""),
         _ if serves_safe(flag) => whole(flag.safe_variant()),

@@ -5,6 +5,7 @@
 
 mod audiences;
 mod nature;
+mod partition;
 mod shadow;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,8 @@ use serde_json::{Value as Json, json};
 pub use audiences::shares;
 pub use audiences::{Audience, Shares, audiences, literal_audiences, shares_of_everyone_else, status};
 pub use nature::{Nature, Natures};
+#[doc(hidden)]
+pub use partition::{Part, opposite, partition};
 #[doc(hidden)]
 pub use shadow::covers;
 

@@ -85,7 +85,19 @@ pub async fn give(
         Action::Explain if is_one_user && !users.is_empty() => {
             explain(caller, &setup()?, &context(intent, values)).await
         }
-        Action::Explain | Action::Status => Ok(status(caller, &setup()?, intent, values)),
+        Action::Explain | Action::Status => {
+            let (setup, owned, key) = (setup()?, caller.clone(), intent.flag.clone());
+            let mut response = status(caller, &setup, intent, values);
+            let measure = move |host: &crate::host::Host| {
+                Ok(setup
+                    .rollout
+                    .and_then(|own| crate::guard::rollout::measure(host, &owned.environment, &key, &own)))
+            };
+            if let Some(waiting) = featureops_core::offload(&caller.host, measure).await? {
+                response.text += &format!("\n  its rollout: {}", waiting.next_step);
+            }
+            Ok(response)
+        }
         Action::History => Ok(answer(&Box::pin(activity::history(caller, intent)).await?)),
         Action::Runbook => Ok(answer(&[describe::runbook(caller, &setup()?)])),
         Action::Improve => advice::design(caller, intent, no_model).await,

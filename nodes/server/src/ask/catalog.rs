@@ -76,6 +76,25 @@ impl Values {
         }
     }
 
+    /// The attribute that identifies a group of users, such as `accountId` for "accounts", if there is just one.
+    pub fn identifier(&self, unit: &str) -> Option<&String> {
+        let stem = match unit {
+            "companies" => "company",
+            "businesses" => "business",
+            other => other.trim_end_matches('s'),
+        };
+        let stems =
+            if stem.starts_with("org") { vec!["org", "organization", "organisation"] } else { vec![stem] };
+        let identifies = |name: &&String| {
+            let name = name.to_lowercase().replace(['_', '-', '.'], "");
+            stems.iter().any(|stem| {
+                name.strip_prefix(stem).is_some_and(|rest| ["", "id", "key", "uuid"].contains(&rest))
+            })
+        };
+        let mut found = self.0.keys().filter(identifies);
+        found.next().filter(|_| found.next().is_none())
+    }
+
     /// Whether a condition names users by an address, in an environment that has the attribute `email`.
     pub fn means_email(&self, condition: &language::Condition) -> bool {
         condition.attribute == USER
@@ -140,6 +159,10 @@ pub fn load(caller: &Caller) -> (Arc<Parser>, Values, language::request::Names) 
             matches!(condition.operator(), Operator::StartsWith | Operator::EndsWith | Operator::Contains);
         values.add(&condition.attribute, if is_fragment { &[] } else { &condition.values });
     }
+    flags
+        .iter()
+        .flat_map(featureops_proto::internal::flag::split_attributes)
+        .for_each(|name| values.add(name, &[]));
     // Real users' attributes take the same role here as in impact analysis.
     if caller.may_call("ImpactService/AssessImpact").is_ok() {
         for context in host.usage.samples.audience(&host.replica, environment, "", SAMPLED_USERS).contexts {

@@ -7,6 +7,7 @@ pub mod apply;
 mod audiences;
 mod catalog;
 mod commands;
+mod comparison;
 mod conversation;
 mod describe;
 mod experiments;
@@ -43,6 +44,13 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
     };
     let known = load(caller).await?;
     let environments = caller.host.replica.read(|state| state.environments());
+    if let Some((named, keys)) = known.0.comparison(&request.text, &environments) {
+        let owned = caller.clone();
+        let response =
+            offload(&caller.host, move |_| comparison::give(&owned, named, &keys, &environments)).await?;
+        let intent = serde_json::json!({"action": "compare"}).to_string();
+        return Ok(AskResponse { source: "parser".to_owned(), intent, ..response });
+    }
     let Some(named) = known.0.other_environment(&request.text, &environments) else {
         return Box::pin(respond_in(caller, request, known)).await;
     };
@@ -85,7 +93,7 @@ async fn respond_in(
         Err(back) => {
             if back.is_wording {
                 notes.extend(Box::pin(answers::suggestion(caller, &text)).await);
-                notes.push(commands::nearest(&text));
+                notes.extend(commands::nearest(&text));
                 notes
                     .extend((!caller.host.llm.has_chat()).then(|| {
                         "A language model understands more; set llm.model on the nodes.".to_owned()

@@ -17,11 +17,10 @@ pub fn audiences(
     direction: Option<Direction>,
     variant: &str,
 ) -> Result<Vec<String>, String> {
-    let (key, all) = (key_of(&after.name), lint::literal_audiences(before, after));
-    let name = |own: &lint::Audience| match own.conditions.as_slice() {
-        [] if all.len() > 1 => "everyone else".to_owned(),
-        [] => "everyone".to_owned(),
-        conditions => format!("users where {}", words::conditions(conditions)),
+    let (key, all) = (key_of(&after.name), lint::partition(before, after));
+    let rest = if all.len() > 1 { "everyone else" } else { "everyone" };
+    let name = |own: &lint::Part| {
+        words::audience(own).map_or_else(|| rest.to_owned(), |text| format!("users where {text}"))
     };
     let lines: Vec<String> = all
         .iter()
@@ -29,7 +28,7 @@ pub fn audiences(
             format!("{key}, {}: {} -> {}", name(own), words::shares(&own.before), words::shares(&own.after))
         })
         .collect();
-    let goes_against = |own: &&lint::Audience| {
+    let goes_against = |own: &&lint::Part| {
         let [before, after] =
             [&own.before, &own.after].map(|shares| shares.get(variant).copied().unwrap_or_default());
         !own.before.is_empty()

@@ -1,6 +1,6 @@
 //! Finds the audience and the variant that a sentence means, and says them as edits of the catalogue.
 
-use featureops_evaluation::lint::covers;
+use featureops_evaluation::lint::{self, covers, opposite};
 use featureops_language::request::Step;
 use featureops_language::{self as language, Action, Intent, USER};
 pub use featureops_proto::internal::flag::off_variant;
@@ -12,9 +12,9 @@ use featureops_text::format::share_text;
 use featureops_text::rule::{describe_clause, describe_rule};
 
 use super::catalog::{Values, plain_text};
-use crate::changes::edit;
 pub use crate::changes::share::{ALL, share};
 use crate::changes::share::{is_partial, same_conditions, serves};
+use crate::changes::{edit, exclusion};
 
 pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, String> {
     edit::apply(&flag.name, Some(flag), edit)
@@ -27,6 +27,10 @@ pub struct Target {
     /// Alternatives. Empty conditions are everyone.
     pub audiences: Vec<Vec<Condition>>,
     pub is_exclusive: bool,
+    /// The audiences that "except" names, which must not have the variant.
+    pub exceptions: Vec<Vec<Condition>>,
+    /// What a share is chosen by. Empty: as before, or else the targeting key.
+    pub attribute: String,
     pub turns_off: bool,
     pub everyone: bool,
 }
@@ -113,14 +117,33 @@ impl Target {
         let is_exception = step.excepts
             && !intent.audience.is_empty()
             && intent.audience.iter().all(|condition| condition.operator == language::Operator::NotIn);
+        let has_share = !is_whole && !turns_off && !step.unit.is_empty();
+        let attribute = values.identifier(&step.unit).filter(|_| has_share).cloned().unwrap_or_default();
+        if has_share && attribute.is_empty() {
+            return Err(format!(
+                "Which attribute identifies {0}? I do not see one such as accountId, and a share of users would split {0}. \
+                 Name it with `featureops flag on {key} --share PERCENT --by ATTRIBUTE`, or say \"users\".",
+                step.unit
+            ));
+        }
+        notes.extend(has_share.then(|| {
+            format!("The share is chosen by {attribute}, so users with the same one get the same variant.")
+        }));
+        // Turning an exception off would also take other variants from it.
+        let can_turn_off =
+            is_exception && !turns_off && on_variant(flag) == Some(variant) && flag.variants.len() == 2;
+        let exceptions =
+            conditions.iter().filter(|_| can_turn_off).filter_map(opposite).map(|own| vec![own]).collect();
         Ok(Self {
+            exceptions,
+            attribute,
             variant: variant.clone(),
             audiences: if intent.any {
                 conditions.into_iter().map(|condition| vec![condition]).collect()
             } else {
                 vec![conditions]
             },
-            is_exclusive: intent.only || (is_exception && !turns_off),
+            is_exclusive: intent.only || (is_exception && !turns_off && !can_turn_off),
             turns_off,
             everyone: intent.everyone,
         })
@@ -149,17 +172,24 @@ impl Target {
         shares.max().filter(|_| !flag.disabled).unwrap_or(0)
     }
 
-    /// The share that each part of the audience had when it last had any.
-    pub fn last_share(&self, past: &[Flag], now: i64) -> Option<u32> {
-        let parts = self.audiences.iter().flat_map(|conditions| {
-            let rules: Vec<Rule> = past.iter().flat_map(|flag| flag.rules.clone()).collect();
-            crate::changes::share::parts(&rules, conditions)
-        });
-        let last = |part: Vec<Condition>| {
-            past.iter().map(|flag| self.share_of(flag, &part, now)).find(|own| *own > 0)
-        };
-        let shares: std::collections::BTreeSet<_> = parts.map(last).collect();
-        shares.first().copied().flatten().filter(|_| shares.len() == 1)
+    /// The share that the rules of a flag that is off give the whole audience, if they give it one.
+    pub fn kept_share(&self, flag: &Flag, now: i64) -> Option<u32> {
+        let parts = self
+            .audiences
+            .iter()
+            .flat_map(|conditions| crate::changes::share::parts(&flag.rules, conditions));
+        let shares: std::collections::BTreeSet<_> =
+            parts.map(|part| self.share_of(flag, &part, now)).collect();
+        shares.first().copied().filter(|share| shares.len() == 1 && *share > 0)
+    }
+
+    /// The flag without the exclusions of these audiences. `past` has its definitions, newest first.
+    pub fn lifted(&self, flag: &Flag, past: &[Flag]) -> Option<Flag> {
+        self.audiences.iter().try_fold(flag.clone(), |flag, conditions| {
+            let mut next = exclusion::lift(&flag, conditions)?;
+            exclusion::restore_rule(&mut next, past, conditions);
+            Some(next)
+        })
     }
 
     pub fn share(&self, conditions: &[Condition], basis_points: u32) -> Share {
@@ -167,6 +197,7 @@ impl Target {
             conditions: conditions.to_vec(),
             variant: self.variant.clone(),
             basis_points: Some(basis_points),
+            attribute: self.attribute.clone(),
             including_excluded: self.everyone || self.turns_off,
             ..Share::default()
         }
@@ -195,7 +226,12 @@ impl Target {
                 );
             }
         }
-        edits.iter().try_fold(flag.clone(), |flag, edit| edited(&flag, edit))
+        let served = edits.iter().try_fold(flag.clone(), |flag, edit| edited(&flag, edit))?;
+        self.exceptions.iter().try_fold(served, |flag, conditions| {
+            let off = edited(&flag, &Edit::TurnOff(Audience { conditions: conditions.clone() }))?;
+            let takes_it = lint::partition(&flag, &off).iter().any(|own| own.before != own.after);
+            Ok(if takes_it { off } else { flag })
+        })
     }
 
     pub fn describe(&self, basis_points: u32) -> String {
@@ -212,7 +248,7 @@ impl Target {
         format!(
             "\"{}\" to {share} users{audience}{}",
             self.variant,
-            if self.is_exclusive { ", and to nobody else" } else { "" }
+            if self.is_exclusive || !self.exceptions.is_empty() { ", and to nobody else" } else { "" }
         )
     }
 
@@ -228,7 +264,11 @@ impl Target {
         let earlier = earlier.take(if flag.disabled { 0 } else { 5 });
         let mut notes: Vec<String> =
             earlier.map(|rule| format!("This rule takes precedence: {}", describe_rule(rule))).collect();
-        if !self.turns_off && flag.default_variant() == self.variant && !self.is_for_all() {
+        if !self.turns_off
+            && flag.default_variant() == self.variant
+            && !self.is_for_all()
+            && self.exceptions.is_empty()
+        {
             notes.push(format!(
                 "Other users also get \"{}\", the default. Say \"only\" to change that.",
                 self.variant

@@ -48,6 +48,17 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
         Edit::Exception(Exception { unit, variant }) => {
             drop(flag.forced.insert(unit.clone(), variant.clone()))
         }
+        Edit::LiftExclusion(Audience { conditions }) => {
+            check_editable(&flag, false)?;
+            return super::exclusion::lift(&flag, conditions).map_or_else(
+                || refuse(format!("no rule of {key} excludes exactly these users; to give them the flag, turn it on for them")),
+                Ok,
+            );
+        }
+        Edit::PutVariant(variant) => {
+            let value = crate::services::required(variant.value.clone(), "put_variant.value")?;
+            flag.variants.insert(variant.name.clone(), value);
+        }
         Edit::Restore(true) => (flag.disabled, flag.disabled_serves_safe) = (false, false),
         Edit::Restore(false) | Edit::Create(_) => {}
     }

@@ -2,6 +2,8 @@
 
 pub mod edit;
 mod evidence;
+pub mod exclusion;
+pub mod file;
 pub mod operation;
 mod review;
 pub mod rollout;
@@ -86,9 +88,9 @@ fn authorize(caller: &Caller, operation: &Operation) -> Result<change_record::St
     let flag = caller.host.replica.read(|state| flag_of(state, operation, name));
     let roles = rules::of(&format!("/featureops.v1.{method}")).map_or(&[][..], |rule| rule.roles);
     let id = (caller.environment.clone(), flag.clone());
-    if !(roles.contains(&Role::Edit)
-        && caller.host.replica.read(|state| state.may_request(&caller.principal, &id)))
-    {
+    let may_request = roles.contains(&Role::Edit)
+        && caller.host.replica.read(|state| state.may_request(&caller.principal, &id));
+    if !(may_request || caller.is_viewer && file::is_definition(operation)) {
         caller.may_call(method)?;
     }
     if let Operation::PromoteFlags(promote) = operation {
@@ -201,11 +203,16 @@ fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<
                 (all.len() - 1, state.flag(&caller.environment, key_of(&request.name)))
             }
         };
-        let flag = edit::apply(
+        let mut flag = edit::apply(
             &request.name,
             held.as_ref(),
             required(request.edit.as_ref(), "change.operations.edit")?,
         )?;
+        if let Some(Edit::LiftExclusion(audience)) = &request.edit {
+            let history = state.flag_history(&caller.environment, key_of(&request.name));
+            let past = history.iter().flat_map(|own| own.newest_first()).filter_map(|own| own.definition);
+            exclusion::restore_rule(&mut flag, &past.collect::<Vec<_>>(), &audience.conditions);
+        }
         let is_switch_off =
             matches!(&request.edit, Some(Edit::TurnOff(audience)) if audience.conditions.is_empty());
         if is_switch_off && change.apply_time.is_none() {
@@ -299,7 +306,13 @@ fn uses_shared_rules(set: &SetFlagRequest) -> bool {
 
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
 pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRecord, Status> {
-    if !(1..=MAX_OPERATIONS).contains(&given.operations.len()) {
+    if given.file.is_some() && given.apply_time.is_some() {
+        return Err(refusal::invalid("change.apply_time", "", "cannot be set for a flags file"));
+    }
+    given.request_approval |= given.file.is_some()
+        && given.operations.is_empty()
+        && caller.may_call("FlagService/SetFlag").is_err();
+    if !(usize::from(given.file.is_none())..=MAX_OPERATIONS).contains(&given.operations.len()) {
         return Err(refusal::invalid(
             "change.operations",
             given.operations.len(),
@@ -370,15 +383,7 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
         }
         record.steps.push(step);
     }
-    let mut request = featureops_core::definition::change(given);
-    for step in &mut request.operations {
-        if let Some(Operation::ImportFlags(import)) = &mut step.request {
-            import.document.clear();
-            import.flags.clear();
-            import.segments.clear();
-        }
-    }
-    let owned = caller.clone();
+    let (request, owned) = (featureops_core::definition::change(given), caller.clone());
     let (mut record, drafts) =
         caller.host.beside(move || reviewed(&owned, &state, record, request)).await??;
     if let Some(review) = record.request.as_mut().and_then(|request| request.review.as_mut()) {
@@ -410,6 +415,15 @@ fn reviewed(
     mut request: ChangeRequest,
 ) -> Result<(ChangeRecord, Vec<Flag>), Status> {
     let (after, commands) = rehearsed(caller, before, &record.steps)?;
+    let no_effect = file::has_no_effect(&request.operations, [before, &after], &caller.environment);
+    request.file.iter_mut().for_each(|own| file::complete(own, &after, &caller.environment));
+    for step in &mut request.operations {
+        if let Some(Operation::ImportFlags(import)) = &mut step.request {
+            import.document.clear();
+            import.flags.clear();
+            import.segments.clear();
+        }
+    }
     request.flags = review::changed_flags(&caller.environment, before, &after, &commands, &record.steps);
     let etag =
         |flag: &String| (flag.clone(), before.flag(&caller.environment, flag).unwrap_or_default().etag);
@@ -431,6 +445,10 @@ fn reviewed(
     // They come last.
     let (commands, _) = commands.split_at(commands.len().saturating_sub(ends.len()));
     let mut review = review::of(caller, (before, &after), commands, &request);
+    review.no_effect = no_effect;
+    if commands.is_empty() {
+        "Record the flags file, and change nothing.".clone_into(&mut review.summary);
+    }
     for end in &ends {
         review.summary += &format!(
             " It is taken back for {} on {}.",

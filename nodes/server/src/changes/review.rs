@@ -317,18 +317,14 @@ fn add_list_change(review: &mut ChangeReview, key: &str, lists: [Option<(Shards,
 }
 
 fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
-    let audiences = lint::literal_audiences(old, new);
+    let audiences = lint::partition(old, new);
     if audiences.iter().all(|own| own.before == own.after) && old.targeting == new.targeting {
         return;
     }
     let rest = if audiences.len() > 1 { "Everyone else" } else { "Everyone" };
     review.audiences.extend(audiences.into_iter().map(|own| AudienceShare {
         flag: key.to_owned(),
-        audience: if own.conditions.is_empty() {
-            rest.to_owned()
-        } else {
-            format!("If {}", words::conditions(&own.conditions))
-        },
+        audience: words::audience(&own).map_or_else(|| rest.to_owned(), |text| format!("If {text}")),
         before: own.before,
         after: own.after,
     }));
@@ -584,6 +580,9 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
         }
         Command::CloseEnrollment(close) => {
             format!("close the experiment {} to new users, who get the default", key(&close.name))
+        }
+        Command::ImportFlags(import) if import.flags.is_empty() && !import.imported_segments.is_empty() => {
+            format!("replace the users of {}", plural(import.imported_segments.len() as u64, "segment"))
         }
         Command::ImportFlags(import) if import.promoted_from.is_empty() => {
             format!("import {}", plural(import.flags.len() as u64, "flag"))

@@ -120,7 +120,9 @@ impl ChangeService for Changes {
         request: Request<v1::SubmitChangeRequest>,
     ) -> Result<Response<ChangeRequest>, Status> {
         let change = required(request.get_ref().change.clone(), "change")?;
-        let record = changes::prepare(&self.caller(&request, &change.name)?, change).await?;
+        let mut caller = self.caller(&request, &change.name)?;
+        caller.is_viewer = request.get_ref().as_viewer;
+        let record = changes::prepare(&caller, change).await?;
         Ok(Response::new(record.request.unwrap_or_default()))
     }
 
@@ -222,7 +224,11 @@ impl ChangeService for Changes {
             format!("{:016} {}", change.create_time.as_ref().map_or(0, unix_ms), change.name)
         };
         let mut changes: Vec<ChangeRequest> = visible
-            .map(|stored| ChangeRequest { operations: Vec::new(), ..state.change_view(stored) })
+            .map(|stored| {
+                let mut change = ChangeRequest { operations: Vec::new(), ..state.change_view(stored) };
+                change.file.iter_mut().for_each(|file| file.entries.clear());
+                change
+            })
             .filter(|change| request.state == 0 || change.state == request.state)
             .filter(|change| request.flag.is_empty() || change.flags.contains(&request.flag))
             .filter(|change| page.after.is_empty() || place(change) < page.after)
@@ -258,6 +264,22 @@ impl ChangeService for Changes {
         request: Request<v1::ReviewChangeRequest>,
     ) -> Result<Response<ChangeRequest>, Status> {
         self.review(request, Verdict::Comment).await
+    }
+
+    async fn get_applied_file(
+        &self,
+        request: Request<v1::GetAppliedFileRequest>,
+    ) -> Result<Response<v1::AppliedFile>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let recorded =
+            move |host: &Host| changes::file::recorded(&host.replica.copy(), &environment, &request.id);
+        let mut file = offload(&self.0, move |host| Ok(recorded(host))).await?;
+        file.entries.retain(|path, _| {
+            let flag = path.strip_prefix("flags.").or(path.strip_prefix("guardrails."));
+            flag.zip(granted(&extensions)).is_none_or(|(flag, grant)| grant.covers_flag(flag))
+        });
+        Ok(Response::new(file))
     }
 
     async fn get_change_policy(

@@ -339,7 +339,7 @@ fn taken_in(
     present: &Environment,
 ) -> Result<(flagd::Imported, BTreeSet<String>, Merge), CompileError> {
     // Without a document, flags are written as they are given.
-    let is_file = !request.document.is_empty() || request.flags.is_empty();
+    let is_file = !request.document.is_empty() || (request.flags.is_empty() && request.segments.is_empty());
     let (document, prune) =
         (if is_file { request.document.as_str() } else { r#"{"flags":{}}"# }, request.prune);
     if let Some(vendor) = serde_json::from_str(document).ok().and_then(|parsed| Vendor::of(&parsed)) {
@@ -363,7 +363,7 @@ fn taken_in(
     for own in &request.segments {
         featureops_evaluation::check_segment(&own.segment.clone().unwrap_or_default())?;
     }
-    let said: Vec<_> = read.flags.iter().map(import_merge::digests).collect();
+    let said: Vec<_> = read.flags.iter().map(featureops_core::merge::digests).collect();
     let mut held = BTreeMap::new();
     for some in read.flags.chunks(READ_MAX) {
         let found = replica.read(|state| {
@@ -398,6 +398,7 @@ fn taken_in(
             flag.set_purpose(Purpose::Unspecified);
         }
         flag.origin.take_if(|_| !keeps_origins);
+        flag.for_clients &= level >= featureops_state::changes::STRICT_LEVEL;
         flag.float_variants &= level >= featureops_state::changes::STRICT_LEVEL;
         let (Some(held), again) = (held, again.get(&flag.name)) else {
             replaced.insert(flag.name.clone());

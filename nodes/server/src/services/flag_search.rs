@@ -1,14 +1,14 @@
 //! Finds and orders an environment's flags, with their usage and their status elsewhere.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::search;
 use featureops_core::usage::read;
 use featureops_proto::v1::list_flag_matches_request::Order;
 use featureops_proto::v1::list_flag_matches_response::Summary;
 use featureops_proto::v1::{FlagUsage, ListFlagMatchesRequest, ListFlagMatchesResponse};
-use featureops_proto::{environment_of, unix_ms};
+use featureops_proto::{environment_of};
 use featureops_state::State;
 use featureops_state::learning::USAGE;
 use featureops_text::format::key_of;
@@ -52,9 +52,11 @@ pub fn matches(
     let evaluations = |key: &str| read::flag_usage(state, environment, key, USAGE_DAYS).evaluations;
     match order {
         Order::Unspecified => {}
-        Order::RecentlyChanged => keys.sort_by_cached_key(|key| {
-            Reverse(state.flag(environment, key).and_then(|flag| flag.update_time.as_ref().map(unix_ms)))
-        }),
+        Order::RecentlyChanged => {
+            let records = state.environment_flags(environment);
+            let times: BTreeMap<&str, i64> = records.map(|own| (own.flag.as_str(), own.update_ms)).collect();
+            keys.sort_by_cached_key(|key| Reverse(times.get(key).copied()));
+        }
         Order::MostUsed => keys.sort_by_cached_key(|key| Reverse(evaluations(key))),
         Order::LeastUsed => keys.sort_by_cached_key(|key| evaluations(key)),
     }

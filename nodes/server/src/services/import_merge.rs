@@ -1,7 +1,5 @@
 //! Merges a repeated import with what was changed here since the last one.
 //!
-//! Each part of a flag is compared with two digests: of what the file said then, and of what the flag had then.
-//!
 //! | the file changed it | it changed here | result |
 //! |---|---|---|
 //! | either way | no | the file's |
@@ -10,8 +8,9 @@
 
 use std::collections::BTreeMap;
 
+use featureops_core::merge::{self, Changed, STATE, TARGETING, digests, part_of};
 use featureops_evaluation::UnitKey;
-use featureops_proto::internal::flag::{FIELDS, Kind, clear_maps, copy};
+use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::log::{self, ImportBase};
 use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
 use featureops_proto::v1::{Flag, ImportWarning, Segment};
@@ -19,31 +18,6 @@ use featureops_state::State;
 use featureops_text::format::key_of;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
-
-const TARGETING: &str = "targeting";
-const STATE: &str = "state";
-
-/// Fields that make sense only together are one part.
-fn part_of(field: &str) -> &str {
-    match field {
-        "type" | "variants" | "float_variants" | "default_variant" | "rules" | "prerequisites" => TARGETING,
-        "disabled" | "disabled_serves_safe" => STATE,
-        _ => field,
-    }
-}
-
-pub(super) fn digests(flag: &Flag) -> BTreeMap<String, u64> {
-    let mut parts = BTreeMap::<&str, Flag>::new();
-    for (field, _) in FIELDS {
-        copy(parts.entry(part_of(field)).or_default(), flag, field);
-    }
-    let digest = |(name, mut part): (&str, Flag)| {
-        clear_maps(&mut part.rules);
-        part.disabled_serves_safe &= part.disabled;
-        (name.to_owned(), xxh3_64(&part.encode_to_vec()))
-    };
-    parts.into_iter().map(digest).collect()
-}
 
 /// Leaves out the digests that [`expanded`] can restore, so that a large import still fits in one entry of the log.
 pub(super) fn compact(bases: &mut BTreeMap<String, ImportBase>) {
@@ -122,11 +96,13 @@ impl Merge {
                 let is_optional = *kind == Kind::Label
                     || ["safe_variant", "stale_after_seconds", "for_clients"].contains(field);
                 let is_unsaid = is_optional && theirs.get(part) == empty.get(part);
-                match known
-                    .filter(|(_, here)| ours.get(part) != Some(here) && ours.get(part) != theirs.get(part))
-                {
-                    Some((said, here)) => {
-                        let is_conflict = part == TARGETING && next.file.get(part) != Some(&said);
+                let changed = |base: (u64, u64)| {
+                    Some((base.1, merge::changed(base, *next.file.get(part)?, *ours.get(part)?)))
+                };
+                let differs = ours.get(part) != theirs.get(part);
+                match known.and_then(changed).filter(|(_, changed)| differs && *changed != Changed::File) {
+                    Some((here, changed)) => {
+                        let is_conflict = part == TARGETING && changed == Changed::Both;
                         if is_conflict
                             && self.conflicts == Conflicts::Unspecified
                             && !self.conflicting.contains(&path)
@@ -153,19 +129,7 @@ impl Merge {
             }
             flag.safe_variant.take_if(|safe| !flag.variants.contains_key(safe));
             let is_held = live.trip.is_some() || (live.disabled && next.here.contains_key(STATE));
-            let served = live.variants.get(live.safe_variant()).filter(|_| is_held);
-            if let Some(served) = served.filter(|own| flag.variants.get(flag.safe_variant()) != Some(own)) {
-                // What a kill switch serves is never the file's choice.
-                let same = flag.variants.iter().find(|(_, own)| *own == served).map(|(name, _)| name.clone());
-                match same {
-                    Some(name) => flag.safe_variant = Some(name),
-                    None => {
-                        *flag = Flag {
-                            origin: flag.origin.clone(),
-                            ..featureops_proto::internal::flag::definition(live)
-                        }
-                    }
-                }
+            if is_held && merge::keep_safe_value(flag, live) {
                 let message =
                     "is tripped or was switched off here, and keeps serving the same value".to_owned();
                 self.warnings.push(ImportWarning { path: path.clone(), message });

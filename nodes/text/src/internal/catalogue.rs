@@ -127,6 +127,15 @@ fn expand_value(field: &FieldDescriptor, at: usize, value: Json) -> Result<Json,
         {
             expand(&own, fields).map(Json::from)
         }
+        // The JSON form of a mask is one text, with the names in camel case.
+        (Kind::Message(own), paths @ (Json::String(_) | Json::Array(_))) if own.name() == "FieldMask" => {
+            let paths = paths.as_array().map_or(std::slice::from_ref(&paths), Vec::as_slice);
+            let text = paths.iter().filter_map(Json::as_str).collect::<Vec<_>>().join(",").replace(' ', "");
+            let capital =
+                |word: &str| word.split_at_checked(1).map(|(first, rest)| first.to_uppercase() + rest);
+            let (first, rest) = text.split_once('_').unwrap_or((&text, ""));
+            Ok((first.to_owned() + &rest.split('_').filter_map(capital).collect::<String>()).into())
+        }
         (Kind::Enum(own), Json::String(text)) => {
             let wanted = text.to_uppercase();
             let is_meant = |name: &String| *name == wanted || name.ends_with(&format!("TYPE_{wanted}"));

@@ -66,7 +66,8 @@ pub(super) fn remainder(schedule: &Schedule, by: Overtaking<'_>) -> Option<Sched
         Overtaking::Edit { before, after, target } => (before, after, target),
     };
     let fields = changed_fields(before, after);
-    let is_whole = target.is_some_and(|own| own.is_for_all() || own.is_exclusive);
+    let is_whole =
+        target.is_some_and(|own| own.is_for_all() || own.is_exclusive || !own.exceptions.is_empty());
     if !(is_end || is_stage)
         || (is_whole && is_stage)
         || paths_of(change).any(|path| path != "rules" && fields.contains(path))
@@ -214,7 +215,8 @@ impl Planner<'_> {
                 && self.intent.percent.is_none()
                 && self.request.value.is_empty() =>
             {
-                let off = Target { turns_off: true, is_exclusive: false, ..target.clone() };
+                let off =
+                    Target { turns_off: true, is_exclusive: false, exceptions: Vec::new(), ..target.clone() };
                 ("Turn it off for these users".to_owned(), off.apply(&temporary, 0)?)
             }
             true => {

@@ -23,7 +23,6 @@ use super::{Caller, answer};
 use crate::services::flag::definition;
 
 const HEALTH_WORDS: [&str; 4] = ["error", "crash", "latency", "fail"];
-const MAX_DEFAULT_GUARDRAILS: usize = 3;
 
 struct Planner<'a> {
     caller: &'a Caller,
@@ -41,6 +40,8 @@ struct Planner<'a> {
     notes: Vec<String>,
     /// Those of the rollout that the request starts.
     guardrails: Vec<GuardRule>,
+    /// That rollout has no guardrail.
+    by_time: bool,
 }
 
 /// What a part of a request leaves behind, for a next part about the same flag.
@@ -129,6 +130,7 @@ pub fn build(
         steps: Vec::new(),
         notes: Vec::new(),
         guardrails: Vec::new(),
+        by_time: false,
     };
     if before.is_none() {
         let flag = planner.setup.flag.clone();
@@ -329,29 +331,34 @@ impl Planner<'_> {
         let metrics = caller.host.replica.read(|state| state.metrics(&caller.environment, "", usize::MAX));
         let keys: Vec<&str> = metrics.iter().map(|metric| key_of(&metric.name)).collect();
         let is_harm = |key: &str| HEALTH_WORDS.iter().any(|word| key.contains(word)) && !key.contains("free");
-        let mut wanted = self.intent.guardrails.clone();
-        let has_defaults = || {
-            !caller
-                .host
-                .replica
-                .read(|state| crate::guard::defaults::effective(state, &caller.environment))
-                .is_empty()
-        };
-        if wanted.is_empty()
-            && self.setup.guard.rules.is_empty()
-            && !(self.is_one_rollout() && has_defaults())
-        {
-            let usual: Vec<&str> =
-                keys.iter().copied().filter(|key| is_harm(key)).take(MAX_DEFAULT_GUARDRAILS).collect();
-            let usual = if usual.is_empty() { vec!["error_rate"] } else { usual };
-            wanted.extend(
-                usual
-                    .into_iter()
-                    .map(|metric| Guardrail { metric: metric.to_owned(), ..Guardrail::default() }),
-            );
+        let (wanted, key) = (self.intent.guardrails.clone(), &self.intent.flag);
+        let defaults =
+            caller.host.replica.read(|state| crate::guard::defaults::effective(state, &caller.environment));
+        let has_none = wanted.is_empty() && self.setup.guard.rules.is_empty();
+        // Whoever gives a rollout's length, and asks for no guardrail, has asked for one by time.
+        let is_timed = self.intent.hours.is_some() && !self.intent.default_guardrails && defaults.is_empty();
+        self.by_time = has_none && (self.request.by_time || is_timed);
+        if self.by_time {
+            self.notes.push(format!(
+                "No guardrail watches this rollout, so it grows whether or not {key} does harm."
+            ));
+        } else if has_none && defaults.is_empty() {
+            let by_time = if self.intent.action == Action::Rollout {
+                ", or add \"by time\" to go without one"
+            } else {
+                ""
+            };
+            return Err(format!(
+                "Nothing could tell whether {key} does harm, because {} has received no telemetry of requests in the last day. \
+                 Name a guardrail, as in \"roll back if errors rise by 10%\"{by_time}.",
+                caller.environment
+            ));
         }
         self.require_safe_variant()?;
         let mut guard = if self.is_one_rollout() { v1::Guard::default() } else { self.setup.guard.clone() };
+        guard
+            .rules
+            .extend(defaults.into_iter().filter(|_| has_none && !self.by_time && !self.is_one_rollout()));
         for Guardrail { metric, margin_percent, higher_is_better, .. } in wanted {
             let limit = margin_percent.map(basis_points);
             if let Some(rule) = guard.rules.iter_mut().find(|rule| rule.metric == metric) {

@@ -191,6 +191,18 @@ impl Planner<'_> {
                 };
             }
         }
+        // 0% is a share like any other where further rules serve the flag, which it must leave alone.
+        let is_zero =
+            self.request.is_zero_share && intent.audience.is_empty() && !intent.everyone && !flag.disabled;
+        let gives =
+            |rule: &&v1::Rule| off_variant(&flag).is_none_or(|off| !crate::changes::share::serves(rule, off));
+        let has_others = flag
+            .rules
+            .iter()
+            .filter(gives)
+            .any(|rule| !rule.conditions.is_empty() && !crate::changes::share::is_partial(rule));
+        let zero = Intent { action: Action::Enable, percent: Some(0.0), ..intent.clone() };
+        let intent = if is_zero && has_others && flag.allocation.is_none() { &zero } else { intent };
         let history =
             versions(self.caller, &intent.flag).into_iter().filter_map(|version| version.definition);
         let past: Vec<Flag> = [flag.clone()].into_iter().chain(history).collect();
@@ -238,9 +250,18 @@ impl Planner<'_> {
         let (key, mut flag) = (&intent.flag, past.first().cloned().unwrap_or_default());
         let comes_back =
             self.request.restores && intent.action == Action::Enable && self.request.verb == Verb::Flag;
-        let stages = match comes_back && intent.percent.is_none() && !target.is_for_all() && flag.trip.is_none() {
-            true => vec![target.last_share(past, start).ok_or_else(|| {
-                format!("I cannot tell what share of these users had {key}. Give one, or say \"enable {key} for ...\".")
+        let returns = comes_back && intent.percent.is_none() && !target.is_for_all() && flag.trip.is_none();
+        let unknown = || {
+            format!(
+                "No rule of {key} excludes exactly these users. To give them the flag, say \"enable {key} for ...\"."
+            )
+        };
+        let lifted = (returns && !flag.disabled)
+            .then(|| target.lifted(&flag, past).ok_or_else(unknown))
+            .transpose()?;
+        let stages = match returns && lifted.is_none() {
+            true => vec![target.kept_share(&flag, start).ok_or_else(|| {
+                format!("{key} is off for everyone. Say \"turn {key} back on\", or \"enable {key} for ...\".")
             })?],
             false => self.stages(intent, target, target.current_share(&flag, start))?,
         };
@@ -256,7 +277,19 @@ impl Planner<'_> {
         // "Back on at 5%" brings the other rules back too.
         let restores = comes_back && intent.audience.is_empty() && !intent.everyone;
         let from = if restores { edited(&flag, &Edit::Restore(true))? } else { flag.clone() };
-        let mut next = target.apply(&from, stages.first().copied().unwrap_or(ALL))?;
+        let mut next =
+            lifted.clone().map_or_else(|| target.apply(&from, stages.first().copied().unwrap_or(ALL)), Ok)?;
+        let moves_nobody = || lint::partition(&flag, &next).iter().all(|own| own.before == own.after);
+        if stages == [0] && intent.action == Action::Enable && self.request.is_zero_share && moves_nobody() {
+            return Err(format!(
+                "The share of {key} is 0% already, and its other rules serve some users. To stop those too, say \"turn off {key}\"."
+            ));
+        }
+        if lifted.is_some() && moves_nobody() {
+            return Err(format!(
+                "Without that exclusion, the other rules of {key} would still give these users nothing. Say \"enable {key} for ...\"."
+            ));
+        }
         self.avoid_scheduled_ids(&flag, &mut next);
         let is_rollout = intent.action == Action::Rollout;
         let is_start =
@@ -278,7 +311,7 @@ impl Planner<'_> {
                 ));
             }
         }
-        self.notes.extend(target.caveats(&flag, &next));
+        self.notes.extend(target.caveats(&flag, &next).into_iter().filter(|_| lifted.is_none()));
         let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
         if self.is_one_rollout() {
             return self.start_rollout(target, &flag, &stages, interval.round() as u32).map(|()| cancelled);
@@ -291,6 +324,9 @@ impl Planner<'_> {
                 later::keep_order(target, &flag, &mut next);
             }
             let description = match stages.len() {
+                1 if lifted.is_some() => {
+                    "Lift the exclusion, so that the flag's other rules serve these users again".to_owned()
+                }
                 1 => format!("Serve {}", target.describe(*share)),
                 count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
             };
@@ -336,7 +372,7 @@ impl Planner<'_> {
         seconds: u32,
     ) -> Result<(), String> {
         let (caller, last) = (self.caller, shares.last().copied().unwrap_or(ALL));
-        if target.is_exclusive {
+        if target.is_exclusive || !target.exceptions.is_empty() {
             let present = target.current_share(flag, caller.now());
             self.write_if_changed(
                 format!("Serve {}", target.describe(present)),
@@ -353,20 +389,21 @@ impl Planner<'_> {
             conditions: target.audiences.concat(),
             stages: shares.iter().map(stage).collect(),
             guardrails: std::mem::take(&mut self.guardrails),
+            attribute: target.attribute.clone(),
+            by_time: self.by_time,
             ..Default::default()
         };
         let request = v1::StartRolloutRequest { rollout: Some(rollout.clone()), ..Default::default() };
         let (defaults, period_ms) = caller.host.replica.read(|state| {
             (crate::guard::defaults::effective(state, &caller.environment), state.telemetry_period_ms())
         });
+        let defaults = if self.by_time { Vec::new() } else { defaults };
         rollout.guardrails = featureops_guard::suggest::with_defaults(rollout.guardrails, defaults);
         rollout.stages = crate::changes::rollout::stages(&rollout.stages, 0, true, period_ms);
         rollout.set_state(v1::rollout::State::Running);
         let stages = featureops_text::internal::review::stages(&rollout.stages);
-        let description = format!(
-            "Roll out {}, in stages of {stages}; each also waits for its guardrails",
-            target.describe(last)
-        );
+        let waits = if self.by_time { ", by time alone" } else { "; each also waits for its guardrails" };
+        let description = format!("Roll out {}, in stages of {stages}{waits}", target.describe(last));
         self.push(description, Step::StartRollout(request));
         // Other rules stay as they are, also at 100%.
         let at = |share: u32| {

@@ -1,0 +1,57 @@
+//! Records what a flags file said, together with the change that applies it.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{DeleteRecord, PutRecord, Refusal};
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{AppliedFile, ChangeRequest};
+use prost::Message as _;
+
+use super::{Context, refuse};
+use crate::State;
+use crate::changes::part;
+use crate::state::key;
+use crate::store::{Resource, record_name};
+
+impl Resource for AppliedFile {
+    const COLLECTION: &'static str = "applied-files";
+    const LEVEL: u32 = crate::teams::LEVEL;
+    const MAX_RECORDS: usize = 1_000;
+    const MAX_BYTES: usize = 3 << 20;
+}
+
+impl State {
+    /// An entry decides what the next `apply` writes, so it takes the right to edit its flag.
+    pub(super) fn record_file(&mut self, author: &Context, change: &ChangeRequest) -> Result<(), Refusal> {
+        let Some(file) = &change.file else { return Ok(()) };
+        let environment = part(&change.name, 1);
+        let mut all =
+            self.stored::<AppliedFile>(environment, &file.id).map(|own| own.value).unwrap_or_default();
+        for (path, entry) in &file.entries {
+            let flag = path.strip_prefix("flags.").or(path.strip_prefix("guardrails.")).unwrap_or_default();
+            let flag = key(environment, flag);
+            if !(self.may(&author.principal, Role::Edit, &flag)
+                || change.needs_approval && self.may_request(&author.principal, &flag))
+            {
+                let message =
+                    format!("the file has changed for {path}, which {} may not edit", author.principal.id);
+                return refuse(ErrorCode::NotPermitted, "", "", message);
+            }
+            match entry.parts.is_empty() {
+                true => all.entries.remove(path),
+                false => all.entries.insert(path.clone(), entry.clone()),
+            };
+        }
+        let name = record_name::<AppliedFile>(environment, &file.id);
+        self.put_record(author, &PutRecord { name, value: all.encode_to_vec(), etag: String::new() })
+            .map(drop)
+    }
+
+    pub(super) fn forget_files(&mut self, ctx: &Context, environment: &str) -> Result<(), Refusal> {
+        let ids: Vec<String> = self.stored_in::<AppliedFile>(environment, "").map(|own| own.id).collect();
+        for id in ids {
+            let name = record_name::<AppliedFile>(environment, &id);
+            self.delete_record(ctx, &DeleteRecord { name, etag: String::new() })?;
+        }
+        Ok(())
+    }
+}

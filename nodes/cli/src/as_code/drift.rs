@@ -1,0 +1,252 @@
+//! Decides what a file with `drift: keep` writes: what it has changed since it was last applied, and nothing else.
+
+use std::collections::BTreeMap;
+
+use featureops_core::merge::{self, Changed, Digests, STATE, TARGETING, digests, part_of};
+use featureops_proto::internal::flag::{FIELDS, copy};
+use featureops_proto::v1::applied_file::Entry;
+use featureops_proto::v1::{AppliedFile, Flag};
+use prost_types::Timestamp;
+
+use super::file::Definitions;
+use super::plan::hold;
+use super::source::Source;
+
+/// The digest of a part that has never been applied.
+const UNKNOWN: u64 = 0;
+/// The only part of an entry that is no flag.
+const WHOLE: &str = "definition";
+/// The digest of the targeting as the node stores it, where that differs from the file's.
+const SETTLED: &str = "settled";
+
+/// Which side wins where both have changed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Choice<'a> {
+    pub keep: bool,
+    /// Empty: every conflict. Otherwise the entries with these keys, also where only the environment has changed.
+    pub overwrite: Option<&'a [String]>,
+}
+
+pub struct Drift<'a> {
+    source: &'a Source,
+    environment: &'a str,
+    choice: Choice<'a>,
+    base: BTreeMap<String, Entry>,
+    /// The entries that differ from `base` once the plan is applied.
+    pub record: AppliedFile,
+    /// What stays as it was changed in the environment.
+    pub kept: Vec<String>,
+    pub conflicts: Vec<String>,
+}
+
+impl<'a> Drift<'a> {
+    pub fn new(source: &'a Source, environment: &'a str, choice: Choice<'a>, base: AppliedFile) -> Self {
+        let record = AppliedFile { id: base.id, ..AppliedFile::default() };
+        Self {
+            source,
+            environment,
+            choice,
+            base: base.entries,
+            record,
+            kept: Vec::new(),
+            conflicts: Vec::new(),
+        }
+    }
+
+    /// Whether the record is of other files under the same name: it has flags, and none of these.
+    pub fn is_of_other_files(&self, file: &Definitions) -> bool {
+        let mut flags = self.base.keys().filter_map(|path| path.strip_prefix("flags.")).peekable();
+        let is_chosen = self.choice.keep || self.choice.overwrite.is_some();
+        !is_chosen
+            && flags.peek().is_some()
+            && !file.flags.is_empty()
+            && flags.all(|key| !file.flags.contains_key(key))
+    }
+
+    /// Settles a difference by the caller's choice. `Both` remains for a conflict.
+    fn chosen(&self, key: &str, changed: Changed, is_seen: bool) -> Changed {
+        match (changed, self.choice.overwrite) {
+            (_, Some(keys)) if keys.iter().any(|own| own == key) => Changed::File,
+            (Changed::Both, Some([])) => Changed::File,
+            (Changed::Both, _) if self.choice.keep => Changed::Here,
+            // Whoever edited an export has seen what was changed before it.
+            (Changed::Both, _) if is_seen => Changed::File,
+            _ => changed,
+        }
+    }
+
+    fn report(&mut self, (section, key): (&'static str, &str), changed: Changed, what: &str) {
+        let (place, environment) = (self.source.place(section, key), self.environment);
+        match changed {
+            Changed::File => {}
+            Changed::Here => self.kept.push(format!("{place}: {what} stays as it was changed in {environment}")),
+            Changed::Both if self.base.contains_key(&format!("{section}.{key}")) => {
+                self.conflicts.push(format!("{place}: {what} has changed both in the file and in {environment}"));
+            }
+            Changed::Both => self.conflicts.push(format!(
+                "{place}: {what} differs in {environment}, and the file was never applied to it, so either may be the newer"
+            )),
+        }
+    }
+
+    fn note(&mut self, path: String, entry: Entry) {
+        let known = self.base.get(&path).map(|own| (&own.parts, own.differs));
+        if known != Some((&entry.parts, entry.differs)) {
+            self.record.entries.insert(path, entry);
+        }
+    }
+
+    /// Gives the file's flags the parts that stay, and takes out those that stay archived.
+    pub fn merge_flags(&mut self, file: &mut Definitions, live: &Definitions) {
+        let (empty, guardrails) = (digests(&Flag::default()), &mut file.guardrails);
+        file.flags.retain(|key, flag| {
+            let path = format!("flags.{key}");
+            let base: Option<Digests> =
+                self.base.get(&path).map(|own| empty.clone().into_iter().chain(own.parts.clone()).collect());
+            let mut parts = match live.flags.get(key) {
+                Some(present) if !present.archived => self.merge_flag(key, flag, present, base),
+                Some(_) if self.stays_archived(key, base.is_some()) => {
+                    guardrails.remove(key);
+                    return false;
+                }
+                _ => digests(flag),
+            };
+            parts.retain(|part, digest| part == TARGETING || empty.get(part) != Some(digest));
+            self.note(path, Entry { parts, ..Entry::default() });
+            true
+        });
+    }
+
+    /// Only a flag that is new in the file comes back.
+    fn stays_archived(&mut self, key: &str, is_known: bool) -> bool {
+        let changed = if is_known || self.base.is_empty() { Changed::Here } else { Changed::File };
+        let stays = self.chosen(key, changed, false) == Changed::Here;
+        if stays {
+            let place = self.source.place("flags", key);
+            self.kept.push(format!(
+                "{place}: it stays archived in {}; --overwrite={key} brings it back",
+                self.environment
+            ));
+            if !is_known {
+                let parts = [(TARGETING.to_owned(), UNKNOWN)].into();
+                self.note(format!("flags.{key}"), Entry { parts, ..Entry::default() });
+            }
+        }
+        stays
+    }
+
+    /// Returns the digests that the next merge compares with.
+    fn merge_flag(&mut self, key: &str, flag: &mut Flag, live: &Flag, base: Option<Digests>) -> Digests {
+        let of = |all: &Digests, part: &str| all.get(part).copied().unwrap_or(UNKNOWN);
+        let (said, ours, is_held) = (digests(flag), digests(live), hold(live).is_some());
+        let is_seen = self.source.has_seen(("flags", key), self.environment, live.update_time);
+        let mut base = base.or_else(|| is_seen.then(|| ours.clone())).unwrap_or_default();
+        let mut settled = flag.clone();
+        let _ = featureops_state::settle_sticky_splits(&mut settled, Some(live));
+        let (settled, was_settled) = (digests(&settled), base.remove(SETTLED));
+        let (mut next, was_off) =
+            (said.clone(), base.get(STATE).is_some_and(|own| *own != of(&digests(&Flag::default()), STATE)));
+        for (part, file) in said.iter().filter(|(part, _)| of(&settled, part) != of(&ours, part)) {
+            let before = of(&base, part);
+            let here = was_settled.filter(|_| part == TARGETING).unwrap_or(before);
+            let changed = match merge::changed((before, here), *file, of(&ours, part)) {
+                // There are two ways to be off, and a switch-off here may have chosen the other.
+                Changed::Both if part == STATE && live.disabled && flag.disabled => Changed::Here,
+                Changed::Both if part == STATE && live.disabled && was_off && before != UNKNOWN => {
+                    Changed::File
+                }
+                changed => changed,
+            };
+            let changed = self.chosen(key, changed, is_seen);
+            let turns_off = part == STATE && flag.disabled && live.trip.is_none();
+            if is_held && changed != Changed::Here && !turns_off {
+                // It is merged once the flag is free again.
+                next.insert(part.clone(), before);
+                continue;
+            }
+            if !(part == STATE && live.disabled && flag.disabled) {
+                self.report(("flags", key), changed, &format!("its {}", part.replace('_', " ")));
+            }
+            if changed != Changed::File {
+                for (field, _) in FIELDS.iter().filter(|(field, _)| part_of(field) == part) {
+                    copy(flag, live, field);
+                }
+                flag.imported = if part == TARGETING { live.imported } else { flag.imported };
+            }
+        }
+        if is_held && of(&next, STATE) != of(&said, STATE) {
+            flag.disabled = live.disabled;
+        }
+        flag.safe_variant.take_if(|safe| !flag.variants.contains_key(safe));
+        let merged = digests(flag);
+        if live.disabled && !was_off && flag.disabled && merge::keep_safe_value(flag, live) {
+            self.report(("flags", key), Changed::Here, "what it serves while it is off");
+            for (part, _) in digests(flag).into_iter().filter(|(part, digest)| of(&merged, part) != *digest) {
+                next.insert(part.clone(), of(&base, &part));
+            }
+        }
+        let is_written =
+            of(&next, TARGETING) == of(&said, TARGETING) && of(&merged, TARGETING) == of(&said, TARGETING);
+        let stored = if is_written { Some(of(&settled, TARGETING)) } else { was_settled };
+        next.extend(stored.filter(|own| *own != of(&next, TARGETING)).map(|own| (SETTLED.to_owned(), own)));
+        next
+    }
+
+    /// Whether an entry that is no flag is written. `live` is `None` if it equals the file, and else tells whether and when it was set.
+    pub fn admits(
+        &mut self,
+        (section, key): (&'static str, &str),
+        definition: &[u8],
+        live: Option<(bool, Option<Timestamp>)>,
+    ) -> bool {
+        let (path, said) = (format!("{section}.{key}"), xxhash_rust::xxh3::xxh3_64(definition));
+        let (shown, what) = if section == "lists" { ("segments", "its list") } else { (section, "it") };
+        let changed = live.map(|(exists, updated)| {
+            let changed = match self.base.get(&path) {
+                Some(base) => {
+                    let before = base.parts.get(WHOLE).copied().unwrap_or(UNKNOWN);
+                    merge::changed((before, 0), said, base.differs.into())
+                }
+                None if exists => Changed::Both,
+                None => Changed::File,
+            };
+            let is_seen = section != "lists" && self.source.has_seen((shown, key), self.environment, updated);
+            self.chosen(key, changed, is_seen)
+        });
+        changed.into_iter().for_each(|changed| self.report((shown, key), changed, what));
+        let entry = Entry {
+            parts: [(WHOLE.to_owned(), said)].into(),
+            differs: changed == Some(Changed::Here),
+            stored: 0,
+        };
+        if changed == Some(Changed::File) {
+            self.record.entries.insert(path, entry);
+        } else {
+            self.note(path, entry);
+        }
+        changed == Some(Changed::File)
+    }
+
+    /// Whether an earlier version of the file had the entry.
+    pub fn had(&self, section: &str, key: &str) -> bool {
+        self.base.contains_key(&format!("{section}.{key}"))
+    }
+
+    /// Whether a flag or segment that has left the file is removed. `flag` is the live one.
+    pub fn removes(&mut self, (section, key): (&'static str, &str), flag: Option<&Flag>) -> bool {
+        let path = format!("{section}.{key}");
+        let Some(base) = self.base.get(&path) else { return false };
+        let is_same = |flag: &Flag| {
+            let empty = digests(&Flag::default());
+            digests(flag).iter().all(|(part, digest)| {
+                let settled = base.parts.get(SETTLED).filter(|_| part == TARGETING);
+                settled.or(base.parts.get(part)).or(empty.get(part)) == Some(digest)
+            })
+        };
+        let changed = if !base.differs && flag.is_none_or(is_same) { Changed::File } else { Changed::Both };
+        let changed = self.chosen(key, changed, false);
+        self.report((section, key), changed, "it");
+        self.record.entries.insert(path, Entry::default());
+        changed == Changed::File
+    }
+}

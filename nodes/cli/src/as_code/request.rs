@@ -1,0 +1,250 @@
+//! Turns a file's plan into its one change request, and reports what became of it.
+
+use featureops_api::internal::unary;
+use featureops_proto::internal::token::adds;
+use featureops_proto::v1::change_request::State;
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{self, AppliedFile, ChangeRequest};
+use featureops_text::format::plural;
+use serde_json::{Value as Json, json};
+
+use super::drift::{Choice, Drift};
+use super::plan::Plan;
+use super::source::Source;
+use super::{PlanArgs, change_of, preview};
+use crate::change;
+use crate::failure::{Exit, Failure};
+use crate::listing::{MAX_LISTED, listed};
+use crate::page::{Page, Tone};
+use crate::render::{self, key_of};
+use crate::session::{Session, WriteArgs, progress};
+
+/// The feature level from which the cluster records an applied file.
+const RECORD_LEVEL: u32 = 7;
+
+/// Refuses to create an environment by a slip of the hand, where no released file depends on that.
+fn check_environment(source: &Source, args: &PlanArgs, caller: &v1::Caller, id: &str) -> Result<(), Failure> {
+    let exists =
+        caller.environments.iter().any(|own| own == id) || id == featureops_proto::internal::PRODUCTION;
+    if exists || caller.environments.len() >= 100 || source.environments.contains(id) {
+        return Ok(());
+    }
+    if source.keeps_drift || args.file.is_dir() {
+        return Err(Failure::new(
+            Exit::NotFound,
+            format!("there is no environment {id}; check --environment"),
+        )
+        .note(format!("to create it, list it at the top of the file, as in 'environments: [{id}]'")));
+    }
+    progress(&format!("warning: there is no environment {id} yet, so applying the file creates it"));
+    Ok(())
+}
+
+async fn make_plan<'a>(
+    session: &'a Session,
+    source: &'a Source,
+    args: &'a PlanArgs,
+) -> Result<(Plan<'a>, v1::Caller), Failure> {
+    let id = &session.settings.environment;
+    let file = source.read(id)?;
+    if !source.keeps_drift && (args.keep || args.overwrite.is_some()) {
+        return Err(Failure::usage("--keep and --overwrite are for a file that says 'drift: keep'"));
+    }
+    let caller = session.client.read(v1::GetCallerRequest {}, unary).await?;
+    check_environment(source, args, &caller, id)?;
+    if source.keeps_drift && caller.feature_level < RECORD_LEVEL {
+        let message =
+            format!("'drift: keep' needs feature level {RECORD_LEVEL}; see 'featureops upgrade plan'");
+        return Err(Failure::new(Exit::Refused, message));
+    }
+    let mut drift = None;
+    if source.keeps_drift {
+        let request = v1::GetAppliedFileRequest { parent: session.parent(), id: source.name.clone() };
+        let choice = Choice { keep: args.keep, overwrite: args.overwrite.as_deref() };
+        drift = Some(Drift::new(source, id, choice, session.client.read(request, unary).await?));
+    }
+    if drift.as_ref().is_some_and(|drift| drift.is_of_other_files(&file)) {
+        let message = format!("other flags were applied to {id} under the name '{}'", source.name);
+        return Err(Failure::new(Exit::Conflict, message)
+            .note("give these files a name of their own, as in 'name: payments'; if they are the same files, add --keep"));
+    }
+    let (segments, live) = (file.segments.clone(), super::fetch(session).await?);
+    let plan = Plan::new(session, file, &live, (args.prune, drift)).await?;
+    if let Some((segment, flag)) = plan.missing_list(&segments, &live) {
+        let message =
+            format!("{}: it uses the segment {segment}, whose list {id} lacks", source.place("flags", &flag));
+        return Err(Failure::new(Exit::Invalid, message).note(format!(
+            "name the file of its users with 'list: FILE' in place of 'hasList', or first run 'featureops segment add {segment}'"
+        )));
+    }
+    Ok((plan, caller))
+}
+
+async fn waiting(session: &Session, name: &str) -> Result<Vec<ChangeRequest>, Failure> {
+    let (parent, state) = (session.parent(), State::Pending.into());
+    let all: v1::ListChangesResponse = listed(MAX_LISTED, 100, async |page_size, page_token| {
+        let request = v1::ListChangesRequest {
+            parent: parent.clone(),
+            state,
+            page_size,
+            page_token,
+            flag: String::new(),
+        };
+        session.client.read(request, unary).await
+    })
+    .await?;
+    let mut found = Vec::new();
+    for own in all.changes.iter().filter(|own| own.file.as_ref().is_some_and(|file| file.id == name)) {
+        found.push(change::get(session, key_of(&own.name)).await?);
+    }
+    Ok(found)
+}
+
+/// Whether a waiting request can still be approved, and does what the new one would.
+fn is_current(waiting: &ChangeRequest, new: &ChangeRequest) -> bool {
+    let said = |file: &AppliedFile| {
+        Vec::from_iter(file.entries.iter().map(|(path, own)| (path.clone(), own.parts.clone(), own.differs)))
+    };
+    waiting.conflict.is_empty()
+        && waiting.operations.len() == new.operations.len()
+        && waiting.file.as_ref().map(said) == new.file.as_ref().map(said)
+}
+
+async fn withdraw(session: &Session, change: &ChangeRequest) -> Result<(), Failure> {
+    use featureops_api::rpc::change_service_client::ChangeServiceClient as Client;
+    let request = v1::ReviewChangeRequest {
+        name: change.name.clone(),
+        etag: change.etag.clone(),
+        comment: "The flags file or the environment has changed since.".to_owned(),
+        request_id: crate::client::new_request_id()?,
+        validate_only: false,
+    };
+    let call = |channel, request| async move { Client::new(channel).cancel_change(request).await };
+    session.client.write(&request.request_id.clone(), request, call).await.map(drop)
+}
+
+/// Adds the file, line and entry to a refusal, if one operation alone is refused in the same way.
+async fn located(session: &Session, source: &Source, plan: &Plan<'_>, failure: Failure) -> Failure {
+    if matches!(failure.exit, Exit::Invalid | Exit::NotFound | Exit::Refused) {
+        for ((section, key), operation) in &plan.operations {
+            let alone = preview(session, change_of([operation.clone()])).await;
+            if alone.is_err_and(|own| own.message == failure.message) {
+                return Failure {
+                    message: format!("{}: {}", source.place(section, key), failure.message),
+                    ..failure
+                };
+            }
+        }
+    }
+    failure
+}
+
+/// Sends the request. For a dry run, someone who may not make it gets its review.
+async fn send(
+    session: &Session,
+    caller: &v1::Caller,
+    request: ChangeRequest,
+    write: &WriteArgs,
+) -> Result<ChangeRequest, Failure> {
+    let may_edit = caller.roles().any(|role| role == Role::Edit)
+        || adds(&caller.environment_roles, Role::Edit, &session.settings.environment);
+    if write.dry_run && !may_edit {
+        return preview(session, request).await;
+    }
+    match change::send(session, request.clone(), write).await {
+        Err(failure) if write.dry_run && failure.exit == Exit::NotPermitted => {
+            preview(session, request).await
+        }
+        sent => sent,
+    }
+}
+
+/// Submits the plan, or only previews it, and shows it. Returns whether that changes anything.
+pub async fn submit(
+    session: &Session,
+    args: &PlanArgs,
+    reason: String,
+    write: &WriteArgs,
+) -> Result<bool, Failure> {
+    let source = Source::open(&args.file)?;
+    let (mut plan, caller) = make_plan(session, &source, args).await?;
+    let (file, kept, conflicts) = match plan.drift.take() {
+        Some(drift) => (Some(drift.record), drift.kept, drift.conflicts),
+        None => (None, Vec::new(), Vec::new()),
+    };
+    for key in plan.turned_on.iter().filter(|_| file.is_none()) {
+        progress(&format!(
+            "warning: this turns {key} back on; a file with 'drift: keep' would leave it as it is"
+        ));
+    }
+    let count = if conflicts.is_empty() { plan.operations.len() } else { 0 };
+    let has_record =
+        file.as_ref().is_some_and(|own| !own.entries.is_empty()) && conflicts.is_empty() && !write.dry_run;
+    let operations = plan.operations.iter().take(count).map(|(_, operation)| operation.clone());
+    let request = ChangeRequest { reason, file, ..change_of(operations) };
+    let mut outdated = if source.keeps_drift { waiting(session, &source.name).await? } else { Vec::new() };
+    let current = outdated.iter().position(|own| conflicts.is_empty() && is_current(own, &request));
+    let mut change = current.map(|at| outdated.remove(at));
+    for own in outdated.iter().filter(|_| !write.dry_run) {
+        withdraw(session, own).await?;
+    }
+    if change.is_none() && (count > 0 || has_record) {
+        match send(session, &caller, request, write).await {
+            Ok(sent) => change = Some(sent).filter(|own| count > 0 || own.state() == State::Pending),
+            Err(failure) => return Err(located(session, &source, &plan, failure).await),
+        }
+    }
+    change.iter_mut().flat_map(|own| &mut own.file).for_each(|file| file.entries.clear());
+    let state = match &change {
+        _ if !conflicts.is_empty() => "conflict",
+        None => "unchanged",
+        Some(_) if write.dry_run && current.is_none() => "planned",
+        Some(own) if own.state() == State::Pending => "waiting",
+        Some(_) => "applied",
+    };
+    let withdrawn: Vec<&str> = outdated.iter().map(|own| key_of(&own.name)).collect();
+    let written = change
+        .as_ref()
+        .map(render::json_line)
+        .transpose()?
+        .and_then(|text| serde_json::from_str::<Json>(&text).ok());
+    let report = json!({
+        "operations": count, "change": written, "notes": plan.notes,
+        "state": state, "drift": kept, "conflicts": conflicts, "withdrawn": withdrawn,
+    });
+    session.show_value(&report, |page| {
+        match &change {
+            Some(change) => describe(page, change, count, state),
+            None if conflicts.is_empty() => {
+                page.line(Tone::Good, format!("nothing to apply to {}", session.settings.environment))
+            }
+            None => conflicts.iter().for_each(|line| page.line(Tone::Warn, format!("conflict: {line}"))),
+        }
+        let verb = crate::session::verb(write.dry_run, "withdrew", "would withdraw");
+        withdrawn.iter().for_each(|id| {
+            page.line(Tone::Warn, format!("{verb} change {id}, which waited but is out of date"))
+        });
+        kept.iter().for_each(|line| page.line(Tone::Warn, format!("drift: {line}")));
+        plan.notes.iter().for_each(|note| page.line(Tone::Warn, note));
+    })?;
+    if !conflicts.is_empty() {
+        let message =
+            format!("nothing was applied, because of {}", plural(conflicts.len() as u64, "conflict"));
+        return Err(Failure::new(Exit::Conflict, message).note(
+            "make the file say what 'featureops export' says, or add --keep for the environment's side or --overwrite for the file's",
+        ));
+    }
+    Ok(count > 0 || !withdrawn.is_empty())
+}
+
+fn describe(page: &mut Page, change: &ChangeRequest, count: usize, state: &str) {
+    let review = change.review.clone().unwrap_or_default();
+    review.diff.lines().for_each(|line| page.line(Tone::Plain, line));
+    change::describe_effect(page, &review);
+    let (count, id) = (plural(count as u64, "operation"), key_of(&change.name));
+    match state {
+        "planned" => page.line(Tone::Warn, format!("{count} to apply: {:.500}", review.summary)),
+        "waiting" => page.line(Tone::Warn, format!("{count} in change {id}, which waits for approval")),
+        _ => page.line(Tone::Good, format!("applied {count} as change {id}")),
+    }
+}

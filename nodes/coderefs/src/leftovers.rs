@@ -1,0 +1,98 @@
+//! Checks whether a flag is gone from a repository, and finds the tests of a branch that a removal drops.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::dynamic;
+use crate::index::Index;
+use crate::namesakes::speaks_of_flags;
+use crate::remove::Removal;
+use crate::repository::{Note, Progress, Repository, is_document, is_test};
+use crate::scan::{Kind, Reference, survey};
+use crate::sdk::Wrapper;
+use crate::spelling::is_distinctive;
+use crate::syntax::{has_word, words};
+
+const MAX_LISTED: usize = 500;
+/// A name in more files than this does not belong to one branch.
+const MAX_DEFINING_FILES: usize = 1;
+
+#[derive(Debug, Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Leftovers {
+    /// Code, tests and configuration that still use the flag.
+    pub uses: Vec<Reference>,
+    /// Comments, documents and changelogs that name it, and cannot affect the program.
+    pub in_prose: Vec<Reference>,
+    /// Names that resemble the key, with no sign that they mean the flag.
+    pub lookalikes: Vec<Reference>,
+    /// Why a use may have been missed.
+    pub doubts: Vec<Note>,
+}
+
+pub fn leftovers(
+    repository: &Repository,
+    wrappers: &[Wrapper],
+    key: &str,
+    progress: Progress<'_>,
+) -> Leftovers {
+    let keys = [key.to_owned()];
+    let surveyed = survey(repository, wrappers, &keys, progress);
+    let mut found = Leftovers::default();
+    found
+        .uses
+        .extend(surveyed.scan.references.into_iter().filter(|own| own.key == key && own.kind == Kind::Call));
+    let index = Index::build(repository, wrappers, &keys, &|_, _| {});
+    let search = index.search(repository, &BTreeSet::from([key]));
+    let calls: BTreeSet<_> = found.uses.iter().map(|own| (own.path.clone(), own.line)).collect();
+    for source in &repository.sources {
+        for mention in search.mentions(source) {
+            let list = match &mention.reference {
+                own if calls.contains(&(own.path.clone(), own.line)) => continue,
+                own if mention.is_namesake || mention.ambiguous && !speaks_of_flags(&own.code) => {
+                    &mut found.lookalikes
+                }
+                own if mention.is_prose() || crate::records::is_changelog(&own.path) => &mut found.in_prose,
+                _ => &mut found.uses,
+            };
+            list.extend((list.len() < MAX_LISTED).then_some(mention.reference));
+        }
+    }
+    let patterns = surveyed.dynamic_patterns.iter().filter(|own| *own != "*" && dynamic::matches(own, key));
+    found
+        .doubts
+        .extend(patterns.map(|own| Note::new(".", 0, format!("keys such as {own} are built at run time"))));
+    found.doubts.extend(surveyed.unread.iter().map(|path| Note::new(path, 0, "was not searched")));
+    found.doubts.extend(repository.sources.is_empty().then(|| Note::new(".", 0, "has no text file")));
+    found.uses.sort();
+    found
+}
+
+/// Tests and snapshots that name something which only the deleted lines used.
+pub fn affected_tests(repository: &Repository, removal: &Removal) -> Vec<Note> {
+    let (tests, code): (Vec<_>, Vec<_>) = repository.sources.iter().partition(|source| is_test(&source.path));
+    let is_patched = |path: &str| removal.changes.iter().any(|change| change.path == path);
+    let mut dropped = BTreeSet::new();
+    for change in removal.changes.iter().filter(|change| !is_test(&change.path)) {
+        let count = |text: &str, name: &str| words(text).filter(|own| *own == name).count();
+        let names: BTreeSet<&str> = words(&change.before).filter(|name| is_distinctive(name)).collect();
+        // A definition or an import may remain.
+        dropped.extend(
+            names.into_iter().filter(|name| count(&change.after, name) < count(&change.before, name).min(2)),
+        );
+    }
+    dropped.retain(|name| {
+        let others = code.iter().filter(|source| !is_patched(&source.path) && !is_document(&source.path));
+        others.filter(|source| has_word(&source.text, name)).count() <= MAX_DEFINING_FILES
+    });
+    let note = |source: &&crate::repository::Source| {
+        let mut lines = source.text.lines().enumerate();
+        lines.find_map(|(at, line)| {
+            let name = words(line).find(|word| dropped.contains(word))?;
+            Some(Note::new(&source.path, at + 1, format!("names `{name}`, which the deleted code used")))
+        })
+    };
+    tests.iter().filter_map(note).take(MAX_LISTED).collect()
+}

@@ -1,0 +1,73 @@
+//! Merges a file with what was changed here since it was last taken in. Imports and flags files both use it.
+//!
+//! Each part of a flag is compared with two digests: of what the file said then, and of what the flag had then.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::internal::flag::{FIELDS, clear_maps, copy, definition};
+use featureops_proto::v1::Flag;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub const TARGETING: &str = "targeting";
+pub const STATE: &str = "state";
+
+/// By part.
+pub type Digests = BTreeMap<String, u64>;
+
+/// Who has changed a part in which the file and the live flag differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Changed {
+    /// Nobody has changed it here, so it takes the file's value.
+    File,
+    /// It stays as it is.
+    Here,
+    Both,
+}
+
+/// `base` has the digests of the file and of the live part at the last merge.
+#[must_use]
+pub fn changed((said, here): (u64, u64), file: u64, live: u64) -> Changed {
+    match (file == said, live == here) {
+        (_, true) => Changed::File,
+        (true, false) => Changed::Here,
+        (false, false) => Changed::Both,
+    }
+}
+
+/// Fields that make sense only together are one part.
+#[must_use]
+pub fn part_of(field: &str) -> &str {
+    match field {
+        "type" | "variants" | "float_variants" | "default_variant" | "rules" | "prerequisites" => TARGETING,
+        "disabled" | "disabled_serves_safe" => STATE,
+        _ => field,
+    }
+}
+
+#[must_use]
+pub fn digests(flag: &Flag) -> Digests {
+    let mut parts = BTreeMap::<&str, Flag>::new();
+    for (field, _) in FIELDS {
+        copy(parts.entry(part_of(field)).or_default(), flag, field);
+    }
+    let digest = |(name, mut part): (&str, Flag)| {
+        clear_maps(&mut part.rules);
+        part.disabled_serves_safe &= part.disabled;
+        (name.to_owned(), xxh3_64(&part.encode_to_vec()))
+    };
+    parts.into_iter().map(digest).collect()
+}
+
+/// What a kill switch serves is never the file's choice. Returns whether `flag` would have served another value.
+pub fn keep_safe_value(flag: &mut Flag, live: &Flag) -> bool {
+    let served = live.variants.get(live.safe_variant());
+    let Some(served) = served.filter(|own| flag.variants.get(flag.safe_variant()) != Some(own)) else {
+        return false;
+    };
+    match flag.variants.iter().find(|(_, own)| *own == served).map(|(name, _)| name.clone()) {
+        Some(name) => flag.safe_variant = Some(name),
+        None => *flag = Flag { origin: flag.origin.clone(), ..definition(live) },
+    }
+    true
+}

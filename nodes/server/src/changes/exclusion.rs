@@ -1,0 +1,76 @@
+//! Takes back the exclusion of an audience, so that the flag's other rules serve it again.
+
+use featureops_evaluation::lint;
+use featureops_proto::internal::flag::off_variant;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::{Condition, Flag, Rule};
+
+use super::share::{ALL, same_conditions, share};
+
+fn excludes(flag: &Flag, rule: &Rule) -> bool {
+    !rule.conditions.is_empty() && off_variant(flag).is_some_and(|off| share(flag, rule, off, 0) == ALL)
+}
+
+/// The rule's conditions without the audience, if the two differ in the values of one list at most. Empty: nobody is left.
+fn without(rule: &[Condition], audience: &[Condition]) -> Option<Vec<Condition>> {
+    if same_conditions(rule, audience) {
+        return Some(Vec::new());
+    }
+    let only_in = |own: &[Condition], other: &[Condition]| {
+        let is_shared =
+            |one: &&Condition| other.chunks(1).any(|two| same_conditions(std::slice::from_ref(one), two));
+        <[Condition; 1]>::try_from(own.iter().filter(|one| !is_shared(one)).cloned().collect::<Vec<_>>()).ok()
+    };
+    let ([listed], [named]) = (only_in(rule, audience)?, only_in(audience, rule)?);
+    let kind = |own: &Condition| match own.operator() {
+        Operator::Equals | Operator::In => Some((Operator::In, own.attribute.clone(), own.options.clone())),
+        Operator::InSegment => Some((Operator::InSegment, String::new(), None)),
+        _ => None,
+    };
+    let values: Vec<_> =
+        listed.values.iter().filter(|value| !named.values.contains(value)).cloned().collect();
+    if kind(&listed)? != kind(&named)? || values.len() == listed.values.len() {
+        return None;
+    }
+    let narrowed = |own: &Condition| match *own == listed {
+        true => Condition { values: values.clone(), ..listed.clone() },
+        false => own.clone(),
+    };
+    Some(rule.iter().filter(|_| !values.is_empty()).map(narrowed).collect())
+}
+
+/// `None` if no rule excludes these users by name.
+pub fn lift(flag: &Flag, audience: &[Condition]) -> Option<Flag> {
+    let mut rules = Vec::new();
+    for rule in &flag.rules {
+        match without(&rule.conditions, audience).filter(|_| excludes(flag, rule)) {
+            None => rules.push(rule.clone()),
+            Some(conditions) if conditions.is_empty() => {}
+            Some(conditions) => rules.push(Rule { conditions, ..rule.clone() }),
+        }
+    }
+    (rules != flag.rules).then(|| Flag { rules, ..flag.clone() })
+}
+
+/// An exclusion takes the place of its audience's own rule. This brings that rule back from `past`, the definitions from the newest.
+pub fn restore_rule(lifted: &mut Flag, past: &[Flag], audience: &[Condition]) {
+    let own = |flag: &Flag| flag.rules.iter().position(|rule| same_conditions(&rule.conditions, audience));
+    let rules = past.iter().map_while(|flag| Some((flag, flag.rules.split_at_checked(own(flag)?)?)));
+    let mut rules = rules.filter_map(|(flag, (ahead, rest))| Some((flag, ahead, rest.first()?)));
+    let Some((then, ahead, rule)) = rules.find(|(flag, _, rule)| !excludes(flag, rule)) else { return };
+    if own(lifted).is_some() || then.variants.keys().any(|name| !lifted.variants.contains_key(name)) {
+        return;
+    }
+    let has = |rules: &[Rule], other: &Rule| rules.iter().any(|own| own.id == other.id);
+    // A rule that is newer may narrow it, but one for all of its users would hide it.
+    let comes_first = |other: &Rule| {
+        has(ahead, other)
+            || !has(&then.rules, other)
+                && excludes(lifted, other)
+                && !lint::covers(&other.conditions, audience)
+    };
+    let at = lifted.rules.iter().rposition(comes_first).map_or(0, |at| at + 1);
+    if !has(&lifted.rules, rule) {
+        lifted.rules.insert(at, rule.clone());
+    }
+}

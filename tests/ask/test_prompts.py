@@ -1,0 +1,37 @@
+"""The guide to prompts as variants, with its example. MODEL_URL names a real model's server; otherwise a scripted one answers."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+from node import http_server, serve, wait_for
+
+USERS = 30
+
+
+def reply(_: str, body: str) -> tuple[int, str]:
+    usage = {"total_tokens": json.loads(body)["max_tokens"]}
+    return 200, json.dumps({"choices": [{"message": {"content": "Paris"}}], "usage": usage})
+
+
+class Prompts(unittest.TestCase):
+    def test_the_example_reports_every_users_quality_cost_and_latency(self) -> None:
+        node, url = self.enterContext(serve()), os.environ.get("MODEL_URL") or self.enterContext(http_server(reply))
+        script = "".join(re.findall(r"```sh\n(.*?)```", Path("docs/guides/prompts.md").read_text(), re.DOTALL))
+        for line in script.replace("\\\n", "").splitlines():
+            node.run(line.removeprefix("featureops "))
+        self.assertEqual(set(node.run("flag get assistant")["variants"]), {"plain", "brief", "careful"})
+        example = [sys.executable, "-B", "nodes/sdk/examples/prompts.py", "--model-url", url, "--server", node.url]
+        subprocess.run([*example, "--users", str(USERS)], check=True, env={**os.environ, "PYTHONPATH": "nodes/sdk/python"})
+
+        def rows() -> dict[str, list[dict[str, float]]]:
+            return {own["metric"]: own["cells"] for own in node.run("experiment result assistant-test").get("metrics", [])}
+
+        wait_for("the users", lambda: sum(int(own.get("users", 0)) for own in rows().get("cost", [])) == USERS)
+        print(rows())
+        for metric in ("helpful", "cost", "latency"):
+            self.assertGreater(sum(own.get("mean", 0) for own in rows()[metric]), 0, metric)

@@ -1,0 +1,286 @@
+"""A file undoes only what it changed: flags files with `drift: keep`, in a folder, with approval and two environments."""
+
+import copy
+import json
+import random
+import tempfile
+from pathlib import Path
+
+from session import SEEDS, NodeTest
+
+ENVIRONMENTS = ("staging", "production")
+KEYS = ("cart", "pay", "search")
+STEPS = 30
+RULES = ['plan = "pro" -> on', 'country = "DE" -> off', "always -> sticky on=30%,off=70%"]
+FLAG = {"variants": {"on": True, "off": False}, "defaultVariant": "off", "safeVariant": "off"}
+
+
+def parts(flag):
+    """What the reference compares of a live flag."""
+    rules = [{name: own for name, own in rule.items() if name != "id"} for rule in flag.get("rules", [])]
+    return {
+        "state": flag.get("disabled", False),
+        "owner": flag.get("owner", ""),
+        "targeting": (flag.get("defaultVariant"), json.dumps(rules, sort_keys=True)),
+        "archived": flag.get("archived", False),
+    }
+
+
+def said(entry, environment):
+    own = entry | entry.get("environments", {}).get(environment, {})
+    targeting = (own["defaultVariant"], tuple(own.get("rules", [])))
+    return {"state": own.get("disabled", False), "owner": own.get("owner", ""), "targeting": targeting}
+
+
+class FilesTest(NodeTest):
+    def setUp(self):
+        super().setUp()
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def write(self, name, content):
+        path = self.folder / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(content if isinstance(content, str) else json.dumps(content))
+        return path
+
+    def kept(self, flags, **more):
+        return self.write("flags.json", {"drift": "keep", "flags": flags, **more})
+
+    def apply(self, path, options="", who="root", code=0):
+        ended = self.node.command(f"-o json {options} {path}" if options else f"-o json apply {path}", who)
+        self.assertEqual(ended.returncode, code, ended.stdout + ended.stderr)
+        return json.loads(ended.stdout) if ended.stdout else ended.stderr
+
+    def waiting(self, environment="production"):
+        return self.node.json(f"--environment {environment} change list --pending").get("changes", [])
+
+
+class Agreement(FilesTest):
+    def save(self):
+        self.write("top.json", {"drift": "keep", "name": self.name, "environments": ENVIRONMENTS})
+        for key, entry in self.file.items():
+            self.write(f"teams/{key}.json", {"flags": {f"{key}-{self.name}": entry}})
+
+    def live(self, environment):
+        return {key: self.node.flag(f"{key}-{self.name}", environment) for key in KEYS}
+
+    def approve(self, environment):
+        for change in self.waiting(environment):
+            self.node.command(f"--environment {environment} change approve {change['name'].rsplit('/')[-1]}", "lead")
+
+    def edit_file(self, rng):
+        entry = self.file[rng.choice(KEYS)]
+        if rng.random() < 0.3:
+            entry = entry.setdefault("environments", {}).setdefault(rng.choice(ENVIRONMENTS), {})
+        entry |= rng.choice(
+            [
+                {"owner": f"team-{rng.randrange(99)}"},
+                {"disabled": rng.random() < 0.4},
+                {"rules": rng.sample(RULES[:2], rng.randrange(3)) + RULES[2:] * rng.randrange(2)},
+                {"defaultVariant": rng.choice(["on", "off"])},
+            ]
+        )
+        self.save()
+
+    def edit_live(self, rng, environment):
+        key = f"{rng.choice(KEYS)}-{self.name}"
+        lines = rng.choice(
+            [
+                [f"flag off {key}"],
+                [f"flag off {key}"],
+                [f"flag on {key} --restore"],
+                [f"flag on {key} --share {rng.randrange(1, 99)}%"],
+                [f"flag set {key} --update --owner person-{rng.randrange(99)}"],
+                [f"rollout start {key} --by-time"],
+                [f"rollout start {key} --by-time --stages 50%,100%", *[f"rollout advance {key}"] * 2],
+                [f"experiment run {key} --metric bought", f"experiment stop {key}-test --ship on"],
+                [f"flag archive {key} --yes"] * (rng.random() < 0.3),
+            ]
+        )
+        for line in lines:
+            if self.node.command(f"--environment {environment} {line}", "dev").returncode != 0 or self.own(environment):
+                if not self.own(environment):
+                    self.node.command(f"--environment {environment} change submit --reason test -- {line}", "dev")
+                for change in self.own(environment):
+                    name = change["name"].rsplit("/")[-1]
+                    self.node.ok(f"--environment {environment} change approve {name}", "lead")
+
+    def own(self, environment):
+        return [change for change in self.waiting(environment) if change["author"]["id"] == "dev"]
+
+    def check_apply(self, rng, environment):
+        before, file = self.live(environment), {key: said(self.file[key], environment) for key in KEYS}
+        command = f"-o json --environment {environment} apply {self.folder}"
+        ended = self.node.command(command, "ci")
+        if ended.returncode == 5:
+            self.assertEqual((self.live(environment), self.waiting(environment)), (before, []), "a conflict wrote")
+            self.assertTrue(any(file[key] != self.applied[environment][key] for key in KEYS), "a false conflict")
+            self.seen.add("conflict")
+            ended = self.node.command(f"{command} --keep", "ci")
+        self.assertEqual(ended.returncode, 0, ended.stderr)
+        report = json.loads(ended.stdout)
+        self.seen |= {report["state"], *["drift"] * bool(report["drift"])}
+        self.assertEqual(len(self.waiting(environment)), report["state"] == "waiting")
+        if report["state"] == "waiting" and rng.random() < 0.3:
+            return
+        self.approve(environment)
+        self.assertEqual(self.waiting(environment), [])
+        for key, flag in self.live(environment).items():
+            old, new, base = parts(before[key]), parts(flag), self.applied[environment][key]
+            is_held = "rolloutBasisPoints" in before[key] or "allocation" in before[key] or old["archived"]
+            context = (environment, key, base, file[key], old, new, report)
+            self.assertEqual(new["archived"], old["archived"], context)
+            for part, value in file[key].items():
+                if value == base[part] and (key, part) not in self.deferred[environment]:
+                    self.assertEqual(new[part], old[part], ("the file left it alone", part, *context))
+                    continue
+                if is_held:
+                    self.deferred[environment].add((key, part))
+                    continue
+                self.deferred[environment].discard((key, part))
+                if old[part] == self.agreed[environment][key][part]:
+                    got = new[part][0] if part == "targeting" else new[part]
+                    self.assertEqual(got, value[0] if part == "targeting" else value, ("not applied", part, *context))
+                    self.agreed[environment][key][part] = new[part]
+                else:
+                    self.agreed[environment][key][part] = None
+            self.applied[environment][key] = file[key]
+
+    def test_apply_changes_nothing_that_the_file_left_alone(self):
+        self.node.add_people(ci="edit", dev="edit operate", lead="approve")
+        self.seen = set()
+        for seed in SEEDS:
+            rng, self.name = random.Random(seed), f"s{seed}"
+            self.file = {key: copy.deepcopy(FLAG) for key in KEYS}
+            self.save()
+            for environment in ENVIRONMENTS:
+                self.node.ok(f"--environment {environment} apply {self.folder}", "ci")
+                self.approve(environment)
+            self.node.ok("change policy --require-approval")
+            self.applied = {own: {key: said(FLAG, own) for key in KEYS} for own in ENVIRONMENTS}
+            self.agreed = {own: {key: parts(flag) for key, flag in self.live(own).items()} for own in ENVIRONMENTS}
+            self.deferred = {own: set() for own in ENVIRONMENTS}
+            for _ in range(STEPS):
+                environment = rng.choice(ENVIRONMENTS)
+                if rng.random() < 0.5:
+                    self.edit_live(rng, environment)
+                if rng.random() < 0.6:
+                    self.edit_file(rng)
+                self.check_apply(rng, environment)
+            for change in self.waiting():
+                self.node.ok(f"change cancel {change['name'].rsplit('/')[-1]}")
+        self.assertLessEqual({"applied", "waiting", "drift", "conflict"}, self.seen)
+
+
+class Files(FilesTest):
+    def test_a_switch_off_outlasts_a_merge_until_the_file_changes_it(self):
+        on = FLAG | {"defaultVariant": "on"}
+        self.apply(self.kept({"wallet": on}))
+        self.node.ok("flag off wallet")
+        report = self.apply(self.kept({"wallet": on | {"owner": "money"}}))
+        self.assertEqual((self.node.flag("wallet")["disabled"], self.node.flag("wallet")["owner"]), (True, "money"))
+        self.assertIn("flags.json:1: flags.wallet: its state stays", report["drift"][0])
+        self.apply(self.kept({"wallet": on | {"disabled": True}}))
+        self.apply(self.kept({"wallet": on}))
+        self.assertNotIn("disabled", self.node.flag("wallet"))
+        self.node.ok("flag off wallet")
+        plain = self.node.command(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
+        self.assertEqual((plain.returncode, "turns wallet back on" in plain.stderr), (0, True))
+
+    def test_the_first_apply_of_an_export_knows_who_changed_what(self):
+        for key in ("maps", "tours"):
+            self.node.ok(f"flag create {key}")
+            self.node.ok(f"flag on {key}")
+        text = self.node.ok("export --drift keep")
+        self.node.ok("flag off tours")
+        path = self.write("flags.yaml", text.replace("  maps:\n", "  maps:\n    owner: geo\n"))
+        (conflict,) = self.apply(path, code=5)["conflicts"]
+        self.assertIn("flags.tours", conflict)
+        self.apply(path, "apply --keep")
+        self.assertEqual((self.node.flag("maps")["owner"], self.node.flag("tours")["disabled"]), ("geo", True))
+        self.assertEqual(self.apply(path)["state"], "unchanged")
+        self.apply(path, "apply --overwrite=tours")
+        self.assertNotIn("disabled", self.node.flag("tours"))
+
+    def test_a_file_has_one_waiting_request_and_a_viewer_can_plan(self):
+        metrics = {"late": {"kind": "PROPORTION", "direction": "LOWER_IS_BETTER"}}
+        more = {"metrics": metrics, "guardrails": {"chat": {"rules": [{"metric": "late"}]}}}
+        self.apply(self.kept({"chat": FLAG}, **more))
+        self.node.add_people(ci="edit", pr="view")
+        self.node.ok("change policy --require-approval")
+        self.assertEqual(self.apply(self.folder, "plan", "pr")["state"], "unchanged")
+        path = self.kept({"chat": FLAG | {"defaultVariant": "on"}}, **more)
+        planned = self.apply(path, "plan", "pr", code=4)
+        self.assertEqual((planned["operations"], planned["change"]["review"]["audiences"][0]["after"]), (1, {"on": 1}))
+        first, again = (self.apply(path, who="ci") for _ in range(2))
+        self.assertEqual((again["state"], again["change"]["name"]), ("waiting", first["change"]["name"]))
+        self.assertEqual(self.apply(path, "plan", "pr", code=4)["change"]["name"], first["change"]["name"])
+        reverted = self.apply(self.kept({"chat": FLAG}, **more), who="ci")
+        self.assertEqual((reverted["state"], len(reverted["withdrawn"]), self.waiting()), ("unchanged", 1, []))
+        self.assertIn("edit", self.apply(self.kept({"chat": FLAG | {"owner": "x"}}), who="pr", code=9))
+
+    def test_segments_lists_and_guardrails_merge_too(self):
+        self.write("out.txt", "\ufeffann\r\nbo\r\n")
+        flag = FLAG | {"defaultVariant": "on", "rules": ["in-segment(out) -> off"]}
+        self.assertIn("list", self.apply(self.kept({"ai": flag}, segments={"out": {"hasList": True}}), code=8))
+        more = {"segments": {"out": {"list": "out.txt"}}, "metrics": {"slow": {"kind": "PROPORTION"}}}
+        path = self.kept({"ai": flag}, guardrails={"ai": {"rules": [{"metric": "slow"}]}}, **more)
+
+        def excluded():
+            users = ["ann", "bo", "cy", "di"]
+            variants = self.node.variants([{"targetingKey": own} for own in users])["ai"]
+            return [own for own, variant in zip(users, variants, strict=True) if variant == "off"]
+
+        self.apply(path)
+        self.assertEqual((excluded(), self.apply(path)["state"]), (["ann", "bo"], "unchanged"))
+        self.write("out.txt", "ann\ncy\n")
+        self.apply(path)
+        self.node.ok("segment add out --unit di")
+        self.node.ok("guardrail delete ai")
+        self.assertEqual((len(self.apply(path)["drift"]), excluded()), (2, ["ann", "cy", "di"]))
+        self.write("out.txt", "ann\n")
+        self.assertIn("its list", self.apply(path, code=5)["conflicts"][0])
+        self.apply(path, "apply --overwrite")
+        self.assertEqual(excluded(), ["ann"])
+
+    def test_prune_removes_only_what_left_the_file_and_other_files_need_a_name(self):
+        self.apply(self.kept({"one": FLAG, "two": FLAG}))
+        self.node.ok("flag create theirs")
+        self.apply(self.kept({"one": FLAG}), "apply --prune")
+        self.assertEqual(set(self.node.variants([{}])), {"one", "theirs"})
+        self.assertIn("name", self.apply(self.kept({"other": FLAG}), "apply --prune", code=5))
+        self.apply(self.kept({"other": FLAG}, name="growth"), "apply --prune")
+        self.assertEqual(set(self.node.variants([{}])), {"one", "other", "theirs"})
+
+    def test_errors_name_the_file_line_and_flag_and_need_no_server(self):
+        head = "flags:\n  limit:\n    variants: {low: 1, high: 9}\n"
+        for text, expected in [
+            (head + "    defaultVariant: lo\n", "a.yaml:4: flags.limit: "),
+            (head + "    rules:\n      - 'x = 1 -> hi'\n", "a.yaml:4: flags.limit: "),
+            (head + "    environments: {prod: {}}\n", "a.yaml:4: flags.limit: the environment prod"),
+            (
+                "environments: [production, qa]\n" + head + "    environments:\n      qa:\n        safeVariant: x\n",
+                "a.yaml:7: flags.limit: in qa",
+            ),
+        ]:
+            self.write("a.yaml", text)
+            self.assertIn(expected, self.node.refused(f"flag lint --definitions {self.folder}"))
+        self.write("a.yaml", head + "    prerequisites: [{flag: gone, variants: ['on']}]\n")
+        self.assertIn("a.yaml:2: flags.limit: ", self.node.refused(f"apply {self.folder}"))
+        self.write("a.yaml", head)
+        self.assertIn("no environment prodution", self.node.refused(f"--environment prodution apply {self.folder}"))
+        self.write("b.yml", head)
+        self.assertRegex(self.node.refused(f"plan {self.folder}"), "b.yml:2: flags.limit: is also at .*a.yaml:2")
+
+    def test_every_command_reads_the_rules_or_refuses_the_file(self):
+        self.write("vip.txt", "kim\n")
+        rules = ['tier = "gold" -> on', "in-segment(vip) -> on"]
+        path = self.write("f.yaml", {"flags": {"tips": FLAG | {"rules": rules}}, "segments": {"vip": {"list": "vip.txt"}}})
+        for context, right in [({"tier": "gold"}, "on"), ({"targetingKey": "kim"}, "on"), ({}, "off")]:
+            for variant in ("on", "off"):
+                cases = self.write("cases.txt", [{"flag": "tips", "context": context, "variant": variant}])
+                ended = self.node.command(f"flag test --file {cases} --definitions {path}")
+                self.assertEqual(ended.returncode, variant != right, ended.stdout + ended.stderr)
+        self.assertIn("featureops apply", self.node.refused(f"flag import {path}"))
+        self.write("f.yaml", {"flags": {"tips": FLAG | {"rules": rules}}, "segments": {"vip": {"hasList": True}}})
+        self.assertIn("list of the segment vip", self.node.refused(f"flag test --file {cases} --definitions {path}"))
