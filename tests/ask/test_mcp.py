@@ -33,6 +33,10 @@ def pay(client):
 }
 
 
+def output(folder: Path, *command: str, given: str = "") -> str:
+    return subprocess.check_output(command, input=given, text=True, cwd=folder)
+
+
 class Mcp(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         self.node = self.enterContext(serve())
@@ -83,11 +87,11 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
         self.node.run("metric set purchase --kind proportion")
         async with Client(StdioServerParameters(command=BINARY, args=[*self.arguments, "--allow-writes"])) as client:
             await self.call(client, "create_flag", flag="gift-cards")
-            await self.call(client, "queue_change", text="turn on gift-cards", reason="The code is deployed")
+            queued = await self.call(client, "queue_change", text="turn on gift-cards", reason="The code is deployed")
             self.assertIn("The code is deployed", str(await self.call(client, "list_changes", flag="gift-cards")))
-            waiting = (await self.call(client, "list_changes", flag="gift-cards"))["changes"][0]["name"]
-            self.node.run(f"change comment {waiting.rsplit('/', 1)[1]} Wait")
-            (comment,) = (await self.call(client, "list_changes", flag="gift-cards"))["changes"][0]["untrustedComments"]
+            self.node.run(f"change comment {queued['pendingChange'].rsplit('/', 1)[1]} Wait")
+            changes = (await self.call(client, "list_changes", flag="gift-cards"))["changes"]
+            (comment,) = (comment for own in changes for comment in own.get("untrustedComments", []))
             self.assertEqual(comment["text"], "Wait")
             design = {"flag": "checkout", "variants": ["off", "on"], "metric": "purchase", "hypothesis": "More sales"}
             self.assertEqual(
@@ -180,15 +184,25 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             labels = {"description": "Rows", "owner": "web", "tags": ["list"]}
             await call("create_flag", flag="rows", variants=["10", "25"], json=True, everywhere=True, **labels)
             flag = await self.call(client, "get_flag", flag="rows")
-            self.assertEqual({name: flag[name] for name in (*labels, "variants")}, labels | {"variants": {"10": 10, "25": 25}})
-            write = {"operation": "set_flag", "flag": {"name": "rows", "default_variant": "25"}, "update_mask": "default_variant"}
+            self.assertEqual(
+                {name: flag[name] for name in (*labels, "variants")}, labels | {"variants": {"10": 10, "25": 25}}
+            )
+            write = {
+                "operation": "set_flag",
+                "flag": {"name": "rows", "default_variant": "25"},
+                "update_mask": "default_variant",
+            }
             await call("apply_change", operations=[write])
-            self.assertIn("rows differs in: default variant", (await call("compare_environments", other="production"))["text"])
+            self.assertIn(
+                "rows differs in: default variant", (await call("compare_environments", other="production"))["text"]
+            )
             await call("apply_change", text="gradually roll out base by time")
             self.assertEqual((await call("get_rollout", flag="base"))["status"]["wait"], "TIME")
             design = {"flag": "rows", "variants": ["25", "10"], "metric": "purchase", "hypothesis": "Less is more"}
             await call("draft_experiment", experiment="short", even_split=True, **design)
-            await call("apply_change", operations=[{"operation": "start_experiment", "name": "short"}])
+            start = {"operation": "start_experiment", "name": "short"}
+            self.assertIn("human", await refused("apply_change", operations=[start]))
+            admin.run("--environment staging experiment start short")
             self.assertEqual((await call("get_flag", flag="rows"))["allocation"]["weightsBasisPoints"], [5_000, 5_000])
 
             guard = {"operation": "set_guard", "guard": {"name": "base", "rules": [{"metric": "purchase"}]}}
@@ -196,7 +210,9 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             for operation in (guard, skip):
                 self.assertIn("a person must", await refused("apply_change", operations=[operation]))
             self.assertIn("only in staging", await refused("apply_change", text="turn on checkout in production"))
-            self.assertIn("only in staging", await refused("apply_change", operations=[write], environment="production"))
+            self.assertIn(
+                "only in staging", await refused("apply_change", operations=[write], environment="production")
+            )
             admin.run("--environment staging change policy --require-approval")
             self.assertIn("requires approval", await refused("apply_change", text="tag base with web"))
 
@@ -217,9 +233,11 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
                 return await self.call(client, "check_removal", flag="quick-pay")
 
             task = await self.call(client, "get_removal_task", flag="quick-pay")
-            self.assertEqual((task["valueToKeep"], task["objections"], (await check())["verdict"]), ("true", [], "not gone"))
+            self.assertEqual(
+                (task["valueToKeep"], task["objections"], (await check())["verdict"]), ("true", [], "not gone")
+            )
             self.assertIn("test_shop.py", task["testsToReview"][0])
-            subprocess.run(["git", "apply"], input=task["patch"], text=True, cwd=folder, check=True)
+            output(folder, "git", "apply", given=task["patch"])
             for reference in (await check())["references"]:
                 name, line, _ = reference.split(":", 2)
                 self.assertIn(f"{name}:{line}:", str(task["references"]))
@@ -227,8 +245,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
                 (folder / name).write_text("".join(lines[: int(line) - 1] + lines[int(line) :]))
             done = await check()
             self.assertEqual((done["verdict"], len(done["inProse"]), len(done["lookalikes"]) > 0), ("gone", 1, True))
-            total = subprocess.check_output(["python3", "-B", "-c", "import shop; print(shop.pay(None))"], cwd=folder)
-            self.assertEqual(total.strip(), b"one step")
+            self.assertEqual(output(folder, "python3", "-B", "-c", "import shop; print(shop.pay(None))"), "one step\n")
             (folder / "worker.rb").write_text("charge if Gate.open?('quick-pay')\n")
             self.assertEqual([(await check())[name] for name in ("verdict", "references")], ["not gone", [ANY]])
             task = await self.call(client, "get_removal_task", flag="checkout")

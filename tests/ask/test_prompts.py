@@ -26,10 +26,14 @@ class Prompts(unittest.TestCase):
             node.run(line.removeprefix("featureops "))
         self.assertEqual(set(node.run("flag get assistant")["variants"]), {"plain", "brief", "careful"})
         example = [sys.executable, "-B", "nodes/sdk/examples/prompts.py", "--model-url", url, "--server", node.url]
-        subprocess.run([*example, "--users", str(USERS)], check=True, env={**os.environ, "PYTHONPATH": "nodes/sdk/python"})
+        subprocess.run(
+            [*example, "--users", str(USERS)], check=True, env={**os.environ, "PYTHONPATH": "nodes/sdk/python"}
+        )
 
         def rows() -> dict[str, list[dict[str, float]]]:
-            return {own["metric"]: own["cells"] for own in node.run("experiment result assistant-test").get("metrics", [])}
+            return {
+                own["metric"]: own["cells"] for own in node.run("experiment result assistant-test").get("metrics", [])
+            }
 
         wait_for("the users", lambda: sum(int(own.get("users", 0)) for own in rows().get("cost", [])) == USERS)
         print(rows())

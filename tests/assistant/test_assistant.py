@@ -114,7 +114,9 @@ class Assistant(unittest.TestCase):
         )
         self.do("I want to improve checkout conversion")
         self.assertIn("1 draft experiment", self.ask("list draft experiments")["text"])
-        self.assertNotIn("1. ", self.ask("how can we reduce refund requests?")["text"])
+        advice = self.ask("how can we reduce refund requests?")["text"]
+        self.assertIn("1. A change of your own", advice)
+        self.assertNotIn("2. ", advice)
 
     def test_the_founding_examples_work_as_typed(self):
         self.start()

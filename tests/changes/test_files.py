@@ -12,6 +12,7 @@ ENVIRONMENTS = ("staging", "production")
 KEYS = ("cart", "pay", "search")
 STEPS = 30
 RULES = ['plan = "pro" -> on', 'country = "DE" -> off', "always -> sticky on=30%,off=70%"]
+LOWER = {"kind": "PROPORTION", "direction": "LOWER_IS_BETTER"}
 FLAG = {"variants": {"on": True, "off": False}, "defaultVariant": "off", "safeVariant": "off"}
 
 
@@ -114,7 +115,8 @@ class Agreement(FilesTest):
         ended = self.node.command(command, "ci")
         if ended.returncode == 5:
             self.assertEqual((self.live(environment), self.waiting(environment)), (before, []), "a conflict wrote")
-            self.assertTrue(any(file[key] != self.applied[environment][key] for key in KEYS), "a false conflict")
+            has_changed = self.deferred[environment] or file != self.applied[environment]
+            self.assertTrue(has_changed, ("a false conflict", ended.stdout))
             self.seen.add("conflict")
             ended = self.node.command(f"{command} --keep", "ci")
         self.assertEqual(ended.returncode, 0, ended.stderr)
@@ -182,7 +184,7 @@ class Files(FilesTest):
         self.assertIn("flags.json:1: flags.wallet: its state stays", report["drift"][0])
         self.apply(self.kept({"wallet": on | {"disabled": True}}))
         self.apply(self.kept({"wallet": on}))
-        self.assertNotIn("disabled", self.node.flag("wallet"))
+        self.assertFalse(self.node.flag("wallet")["disabled"])
         self.node.ok("flag off wallet")
         plain = self.node.command(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
         self.assertEqual((plain.returncode, "turns wallet back on" in plain.stderr), (0, True))
@@ -200,11 +202,10 @@ class Files(FilesTest):
         self.assertEqual((self.node.flag("maps")["owner"], self.node.flag("tours")["disabled"]), ("geo", True))
         self.assertEqual(self.apply(path)["state"], "unchanged")
         self.apply(path, "apply --overwrite=tours")
-        self.assertNotIn("disabled", self.node.flag("tours"))
+        self.assertFalse(self.node.flag("tours")["disabled"])
 
     def test_a_file_has_one_waiting_request_and_a_viewer_can_plan(self):
-        metrics = {"late": {"kind": "PROPORTION", "direction": "LOWER_IS_BETTER"}}
-        more = {"metrics": metrics, "guardrails": {"chat": {"rules": [{"metric": "late"}]}}}
+        more = {"metrics": {"late": LOWER}, "guardrails": {"chat": {"rules": [{"metric": "late"}]}}}
         self.apply(self.kept({"chat": FLAG}, **more))
         self.node.add_people(ci="edit", pr="view")
         self.node.ok("change policy --require-approval")
@@ -223,7 +224,7 @@ class Files(FilesTest):
         self.write("out.txt", "\ufeffann\r\nbo\r\n")
         flag = FLAG | {"defaultVariant": "on", "rules": ["in-segment(out) -> off"]}
         self.assertIn("list", self.apply(self.kept({"ai": flag}, segments={"out": {"hasList": True}}), code=8))
-        more = {"segments": {"out": {"list": "out.txt"}}, "metrics": {"slow": {"kind": "PROPORTION"}}}
+        more = {"segments": {"out": {"list": "out.txt"}}, "metrics": {"slow": LOWER}}
         path = self.kept({"ai": flag}, guardrails={"ai": {"rules": [{"metric": "slow"}]}}, **more)
 
         def excluded():
@@ -236,7 +237,7 @@ class Files(FilesTest):
         self.write("out.txt", "ann\ncy\n")
         self.apply(path)
         self.node.ok("segment add out --unit di")
-        self.node.ok("guardrail delete ai")
+        self.node.ok("guardrail remove ai")
         self.assertEqual((len(self.apply(path)["drift"]), excluded()), (2, ["ann", "cy", "di"]))
         self.write("out.txt", "ann\n")
         self.assertIn("its list", self.apply(path, code=5)["conflicts"][0])
@@ -275,7 +276,9 @@ class Files(FilesTest):
     def test_every_command_reads_the_rules_or_refuses_the_file(self):
         self.write("vip.txt", "kim\n")
         rules = ['tier = "gold" -> on', "in-segment(vip) -> on"]
-        path = self.write("f.yaml", {"flags": {"tips": FLAG | {"rules": rules}}, "segments": {"vip": {"list": "vip.txt"}}})
+        path = self.write(
+            "f.yaml", {"flags": {"tips": FLAG | {"rules": rules}}, "segments": {"vip": {"list": "vip.txt"}}}
+        )
         for context, right in [({"tier": "gold"}, "on"), ({"targetingKey": "kim"}, "on"), ({}, "off")]:
             for variant in ("on", "off"):
                 cases = self.write("cases.txt", [{"flag": "tips", "context": context, "variant": variant}])

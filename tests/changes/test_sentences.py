@@ -135,7 +135,9 @@ class Sentences(NodeTest):
         self.assertEqual(self.holders("tours"), before)
         self.say("turn off tours", "turn tours back on at 10%")
         self.assertTrue(self.among("plan", "pro") - french < self.holders("tours") < before)
-        self.assertEqual(self.ask("turn tours back on for France")["kind"], "CLARIFICATION")
+        self.assertEqual(self.ask("turn tours back on for users in the US")["kind"], "CLARIFICATION")
+        self.say("turn tours back on for France")
+        self.assertLess(self.among("plan", "pro"), self.holders("tours"))
 
     def test_a_sentence_and_its_undoing_move_nobody(self):
         serves, undone = ["on", "off", "sticky off=70%,on=30%"], 0
@@ -144,7 +146,8 @@ class Sentences(NodeTest):
             for number in range(6):
                 key = f"round-{seed}-{number}"
                 rules = [f"{clause} -> {rng.choice(serves)}" for clause in rng.sample(CLAUSES, 3)]
-                self.create(key, *rules, 'plan = "enterprise" and country = "US" -> on', f"always -> {serves[2]}")
+                rules += ['plan = "enterprise" and country = "US" -> on', f"always -> {serves[2]}"]
+                self.create(key, *(f"r{at}: {rule}" for at, rule in enumerate(rules)))
                 who, (attribute, values) = rng.choice([own for own in AUDIENCES.items() if len(own[1][1]) == 1])
                 before, named = self.holders(key), self.among(attribute, *values)
                 if before & named and "plan" in self.ask(f"turn off {key} for {who}"):
@@ -178,8 +181,17 @@ class Sentences(NodeTest):
         self.assertIn("Which attribute", self.ask("enable boards for 30% of tenants")["text"])
         self.create("other", 'tenant_id = "t0" -> on')
         self.say("enable boards for 30% of tenants")
-        variants = self.node.variants([{"targetingKey": f"u{n}", "tenant_id": f"t{n // 3}"} for n in range(150)])["boards"]
+        variants = self.node.variants([{"targetingKey": f"u{n}", "tenant_id": f"t{n // 3}"} for n in range(150)])[
+            "boards"
+        ]
         self.assertEqual((variants[::3], set(variants)), (variants[1::3], {"on", "off"}))
+
+    def test_an_account_is_no_user_and_an_audiences_answer_has_its_exceptions(self):
+        self.create("seats", 'country = "FR" and plan = "free" -> on', "r: always -> sticky on=0%,off=100% by account_id")
+        self.say("enable seats for account big-42")
+        self.assertEqual(self.node.variants([{"targetingKey": "u", "account_id": "big-42"}])["seats"], ["on"])
+        answer = self.ask("do free users get seats?")["text"].splitlines()[0]
+        self.assertRegex(answer, 'if also country is "FR".*: 100% on; .*otherwise 100% off$')
 
     def test_a_rollout_guesses_no_guardrail_and_says_what_it_waits_for(self):
         self.create("feeds")
@@ -202,7 +214,9 @@ class Sentences(NodeTest):
         self.assertIn("theme is only in production", compared["text"])
         self.assertNotEqual(self.ask("show the notice flag tomorrow from 1am to 3am")["kind"], "ANSWER")
         self.say("disable notice for app versions below 2.1.0")
-        self.assertEqual(self.node.variants([{"app_version": "2.0.9"}, {"app_version": "2.1.0"}])["notice"], ["off", "on"])
+        self.assertEqual(
+            self.node.variants([{"app_version": "2.0.9"}, {"app_version": "2.1.0"}])["notice"], ["off", "on"]
+        )
         self.assertNotIn("nearest", str(self.ask("notice seems great, let us make it seventy-ish")))
 
     def test_a_share_without_an_audience_asks_once_its_rollout_is_complete(self):
@@ -223,7 +237,9 @@ class Sentences(NodeTest):
         self.say("keep sale on for the next 5 hours")
         self.assertTrue(self.pending()[0]["change"]["flag"]["disabled"])
         self.say("turn on sale")
-        self.say("gradually roll out wishlist to premium users or users in Germany by time", "turn off wishlist for user 7")
+        self.say(
+            "gradually roll out wishlist to premium users or users in Germany by time", "turn off wishlist for user 7"
+        )
         self.assertEqual(len(self.pending()), 3)
         self.run_pending()
         users = [{"targetingKey": key, "country": "DE"} for key in ("7", *(f"d{n}" for n in range(20)))]

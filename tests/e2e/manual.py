@@ -58,6 +58,15 @@ def unknown_words(words: list[str], known: dict[str, set[str]]) -> Iterator[str]
                 yield word
 
 
+def suggestions() -> Iterator[tuple[str, list[str]]]:
+    """The commands that the product's messages quote, and those of the table in `status`."""
+    for name in subprocess.check_output(["git", "ls-files", "nodes/*.rs", "actors/*.rs", "cluster/*.rs"], text=True, cwd=ROOT).split():
+        text = (ROOT / name).read_text() if (ROOT / name).exists() else ""
+        found = re.findall(r"(?:['`]|with: |run )featureops ((?:[a-z][a-z-]* ?){1,3})", text)
+        found += re.findall(r'item::Kind::.* => \("[^"]*", "([^"]*)"\)', text)
+        yield from ((name, command.split()) for command in found)
+
+
 def problems() -> Iterator[str]:
     names = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard", "*.md"], cwd=ROOT, text=True)
     known, unlinked = reference(), set(ROOT.glob("docs/*/*.md"))
@@ -72,6 +81,9 @@ def problems() -> Iterator[str]:
         for words in commands(ROOT / name):
             for word in unknown_words(words, known):
                 yield f"{name}: unknown '{word}' in: featureops {' '.join(words)}"
+    for name, words in suggestions():
+        for word in unknown_words(words, known) if words[0] != "help" else ():
+            yield f"{name}: unknown '{word}' in: featureops {' '.join(words)}"
     for page in sorted(unlinked):
         yield f"{page.relative_to(ROOT)}: add it to docs/README.md"
 

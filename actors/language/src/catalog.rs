@@ -71,6 +71,23 @@ pub fn words(text: &str) -> Vec<String> {
 pub type Phrases = BTreeMap<String, Vec<Kind>>;
 
 impl Catalog {
+    /// The attribute that identifies a group of users, such as `accountId` for "accounts", if there is just one.
+    pub(crate) fn identifier(&self, unit: &str) -> Option<&String> {
+        let stem = match unit {
+            "companies" => "company",
+            "businesses" => "business",
+            other => other.trim_end_matches('s'),
+        };
+        let stems = if stem.starts_with("org") { vec!["org", "organization", "organisation"] } else { vec![stem] };
+        let identifies = |name: &&String| {
+            let name = name.to_lowercase().replace(['_', '-', '.'], "");
+            let is_identifier = |rest: &str| ["", "id", "key", "uuid"].contains(&rest);
+            stems.iter().any(|stem| name.strip_prefix(stem).is_some_and(is_identifier))
+        };
+        let mut found = self.attributes.keys().filter(identifies);
+        found.next().filter(|_| !unit.is_empty() && found.next().is_none())
+    }
+
     pub(crate) fn phrases(&self) -> Phrases {
         let mut phrases = Phrases::new();
         let mut add = |phrase: &str, kind: Kind| phrases.entry(normalize(phrase)).or_default().push(kind);

@@ -81,12 +81,13 @@ pub(crate) fn direction(step: &Step, tokens: &[Token]) -> Option<Direction> {
     }
 }
 
-/// The word for the groups of users that a share is of.
-pub(crate) fn unit(tokens: &[Token]) -> String {
-    tokens.iter().find(|token| token.is("task_unit")).map(|token| token.word.clone()).unwrap_or_default()
-}
-
 impl Parser {
+    /// A step with the word for the groups of users that its share is of, and their attribute.
+    pub(crate) fn with_unit(&self, tokens: &[Token]) -> Step {
+        let unit = tokens.iter().find(|token| token.is("task_unit")).map(|token| token.word.clone()).unwrap_or_default();
+        Step { unit_attribute: self.catalog.identifier(&unit).cloned().unwrap_or_default(), unit, ..Step::default() }
+    }
+
     /// Reads one question, or operations that belong together. Unlike [`Parser::parse`], it knows the whole catalogue.
     pub fn read(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
         if text.len() > crate::MAX_TEXT_BYTES || text.contains(|c: char| c.is_control() && !c.is_whitespace())
@@ -284,11 +285,11 @@ impl Parser {
             is_zero_share: intent.action == Action::Disable
                 && tokens.numbers() == [0.0]
                 && !tokens.has("says_off"),
-            unit: unit(&tokens),
+            
             intent,
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),
-            ..Step::default()
+            ..self.with_unit(&tokens)
         };
         Ok(Step { direction: direction(&step, &tokens), ..step })
     }

@@ -349,8 +349,8 @@ impl Parser {
             value: fields.value.clone(),
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),
-            unit: chat::unit(tokens),
-            ..Step::default()
+            
+            ..self.with_unit(tokens)
         };
         let is_known_flag = self.catalog.flags.contains_key(flag);
         let is_known = match verb {

@@ -105,6 +105,8 @@ pub struct Step {
     pub by_time: bool,
     /// What its share is a share of, if not of users: "accounts" or "tenants".
     pub unit: String,
+    /// The attribute that identifies those. Empty if none is known to.
+    pub unit_attribute: String,
     /// The metrics that a question names, or the guardrails of a new experiment.
     pub metrics: Vec<String>,
     /// Variants with their percentages, for a split or a new experiment.

@@ -211,9 +211,11 @@ impl Parser {
         let ids = found
             .iter()
             .filter(|token| *token == last || token.number().is_some() || token.is_in_class("USER_ID"));
+        // An account is a group of users, where the environment has an attribute for it.
+        let account = self.catalog.identifier("account").filter(|_| found.has_word("account"));
         Some(Kind::Condition(Condition {
             values: ids.map(|token| token.raw.clone()).collect(),
-            ..Condition::new(USER, "")
+            ..Condition::new(account.map_or(USER, String::as_str), "")
         }))
     }
 

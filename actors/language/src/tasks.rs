@@ -137,8 +137,8 @@ impl Parser {
             verb: Verb::SetValue,
             intent,
             value,
-            unit: crate::chat::unit(tokens),
-            ..Step::default()
+            
+            ..self.with_unit(tokens)
         }))
     }
 

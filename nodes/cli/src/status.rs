@@ -57,7 +57,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),
-        item::Kind::Campaign => ("needs approval", "campaign show"),
+        item::Kind::Campaign => ("needs approval", "campaign status"),
         item::Kind::RejectedChange => ("rejected", "change show"),
         item::Kind::FailedChange if item.name.contains("/flags/") => ("failed", "flag get"),
         item::Kind::FailedChange => ("failed", "change show"),

@@ -109,7 +109,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "propose_change",
-        description: "Preview a change: who gets what before and after, a diff and warnings. Nothing is stored; queue_change does that.",
+        description: "Preview a change: who gets what before and after, and warnings. Nothing is stored.",
         effect: Effect::None,
         parameters: &[
             OPERATIONS,
@@ -133,7 +133,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "ask",
-        description: "Get a short answer about experiments, results, incidents, decisions, approvals, usage, segments or recent changes.",
+        description: "Ask about experiments, incidents, decisions, approvals, usage, segments or changes.",
         effect: Effect::None,
         parameters: &[required(
             "text",
@@ -153,7 +153,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "list_changes",
-        description: "List change requests, newest first, with their reviews and whether they wait for approval.",
+        description: "List change requests, newest first.",
         effect: Effect::None,
         parameters: &[optional("flag", "string", "Only changes to this flag."), PAGE],
         method: "ChangeService/ListChanges",
@@ -161,7 +161,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "get_incident",
-        description: "Get an incident's findings, suspected flags, affected segments, logs, related changes and similar incidents.",
+        description: "Get an incident's findings, suspected flags, logs and related changes.",
         effect: Effect::None,
         parameters: &[required("incident", "string", "The incident's number.")],
         method: "IncidentService/GetIncident",
@@ -185,7 +185,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "queue_change",
-        description: "Plan a change to flags, segments or experiments, and store it for a person to approve. Nothing changes for users until then.",
+        description: "Store a change for a person to approve. Nothing changes until then.",
         effect: Effect::Adds,
         parameters: &[
             OPERATIONS,
@@ -233,7 +233,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "get_removal_task",
-        description: "Get the steps to remove a flag from code: the value to keep, objections, references and a patch.",
+        description: "Get the task of removing a flag from code, with a patch.",
         effect: Effect::None,
         parameters: &[FLAG, PATH],
         method: "StaleFlagService/ExplainStaleFlag",
@@ -249,7 +249,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "write_runbook",
-        description: "Get a Markdown runbook for a flag, with its guardrails, schedule and rollback steps.",
+        description: "Get a flag's runbook in Markdown.",
         effect: Effect::None,
         parameters: &[FLAG],
         method: "AskService/Ask",
@@ -257,7 +257,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "find_stale_flags",
-        description: "Report which flags are safe to remove, with the value to keep and their references in code.",
+        description: "Report which flags are safe to remove.",
         effect: Effect::None,
         parameters: &[PAGE],
         method: "StaleFlagService/GetStaleReport",
@@ -265,7 +265,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "list_experiments",
-        description: "List experiments with their flags, metrics and states.",
+        description: "List experiments.",
         effect: Effect::None,
         parameters: &[PAGE],
         method: "ExperimentService/ListExperiments",
@@ -299,7 +299,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "design_experiment",
-        description: "Suggest experiments for a goal, with metrics, sample size and chance of success where data supports them.",
+        description: "Suggest experiments for a goal, where data supports them.",
         effect: Effect::None,
         parameters: &[required("goal", "string", "For example \"improve checkout conversion\".")],
         method: "MemoryService/DesignExperiment",
@@ -307,7 +307,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "generate_variations",
-        description: "Generate variations of an element, with a flag configuration and SDK snippets.",
+        description: "Generate variations of an element.",
         effect: Effect::None,
         parameters: &[
             required("element", "string", "For example \"checkout button\"."),
@@ -330,7 +330,7 @@ pub const TOOLS: &[Tool] = &[
             required("variants", "array", "The flag's variants to compare, control first."),
             required("metric", "string", "The primary metric's key."),
             required("hypothesis", "string", "What you expect, and why."),
-            optional("even_split", "boolean", "Otherwise new variants get 20%."),
+            optional("even_split", "boolean", "Not 80/20."),
         ],
         method: "ExperimentService/CreateExperiment",
         build: draft,
@@ -379,7 +379,6 @@ fn draft(args: &Arguments) -> Value {
     let variants = args.get("variants").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let is_even = args.get("even_split").is_some_and(|own| own == true);
     json!({"experiment": {
-        "new_arm_cap_basis_points": is_even.then_some(10_000),
         "name": args.resource("experiment"),
         "flag": args.text("flag"),
         "arms": variants.iter().map(|variant| json!({"variant": variant, "established": is_even})).collect::<Vec<_>>(),

@@ -98,8 +98,16 @@ impl State {
         let given = &self.with_bandit(id, &self.external_definition(ctx, given)?, number)?;
         self.check_definition(id, given)?;
         self.check_placement(&id.0, given)?;
+        // An agent may draft an even split, which only a person can then start.
+        let needs_person = !ctx.is_human()
+            && self.feature_level() >= crate::teams::LEVEL
+            && given.external.is_none()
+            && given.policy() == Policy::Fixed
+            && given.arms.iter().all(|arm| arm.established);
         if given.external.is_none() {
-            loosened(given).map_or(Ok(()), |what| ctx.require_human(what))?;
+            let mut judged = given.clone();
+            judged.arms.iter_mut().for_each(|arm| arm.established &= !needs_person);
+            loosened(&judged).map_or(Ok(()), |what| ctx.require_human(what))?;
             self.check_control(ctx, &key(&id.0, &given.flag), given)?;
         }
         let (shape, metrics) = self.shape(id, given)?;
@@ -145,6 +153,7 @@ impl State {
                 .map(|(a, b)| PairRecord { numerator: *a as u32, denominator: *b as u32 })
                 .collect(),
             metrics,
+            needs_person,
             ..ExperimentRecord::default()
         })
     }

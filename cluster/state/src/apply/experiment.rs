@@ -113,6 +113,9 @@ impl State {
         let Some(held) = self.flags.get(flag).filter(|f| !f.archived) else {
             return refuse(ErrorCode::NotFound, "experiment.flag", &definition.flag, "the flag is gone");
         };
+        if record.needs_person {
+            ctx.require_human("starting an even split that an agent drafted")?;
+        }
         self.check_control(ctx, flag, definition)?;
         self.check_rested_on(ctx, flag, "starting an experiment on a flag")?;
         if held.trip.is_some() {

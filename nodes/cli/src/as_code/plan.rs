@@ -374,7 +374,7 @@ impl<'a> Plan<'a> {
             .keys()
             .filter(|key| file.flags.contains_key(*key) && !file.guardrails.contains_key(*key))
         {
-            self.notes.push(format!("flag {key} has guardrails that the file lacks; 'featureops guardrail delete {key}' removes them"));
+            self.notes.push(format!("flag {key} has guardrails that the file lacks; 'featureops guardrail remove {key}' removes them"));
         }
     }
 }

@@ -27,40 +27,35 @@ fn groups(intent: &Intent, values: &Values) -> Vec<Vec<Condition>> {
     if attributes.len() == all.len() { vec![all] } else { all.into_iter().map(|own| vec![own]).collect() }
 }
 
-/// What the group gets, and what those of it get who also match another rule. The flag: whether any of them gets more than "off".
-fn served(flag: &Flag, group: &[Condition]) -> (String, bool) {
-    let rule = |conditions: Vec<Condition>| Rule { conditions, ..Rule::default() };
-    let narrower = flag
-        .rules
-        .iter()
-        .filter(|own| !own.conditions.is_empty())
-        .map(|own| [group, &own.conditions].concat());
-    let probe =
-        Flag { rules: [group.to_vec()].into_iter().chain(narrower).map(rule).collect(), ..Flag::default() };
-    let all = lint::audiences(flag, &probe);
-    let Some(whole) = all.first() else { return (String::new(), false) };
-    let is_exception = |own: &&lint::Audience| {
-        let rest = own.conditions.strip_prefix(group).unwrap_or_default();
-        // A user has one plan and one country.
-        let is_other_value = |condition: &Condition| {
-            matches!(condition.operator(), v1::condition::Operator::Equals | v1::condition::Operator::In)
-                && group.iter().any(|own| {
-                    own.attribute == condition.attribute && own.operator() == v1::condition::Operator::Equals
-                })
-        };
-        own.before != whole.before
-            && flag.rules.iter().any(|own| own.conditions == rest)
-            && !rest.is_empty()
-            && !rest.iter().any(is_other_value)
-    };
-    let exceptions = all.iter().filter(is_exception).map(|own| {
-        let rest = own.conditions.strip_prefix(group).unwrap_or_default();
-        format!("; if also {}: {}", words::conditions(rest), describe::shares(flag, &own.before))
-    });
+/// What the parts of a group get, and whether any of them and all of them get more than "off".
+fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
+    const INSIDE: &str = "inside";
+    const MAX_PARTS: usize = 8;
+    let serve = Some(v1::rule::Serve::Variant(INSIDE.to_owned()));
+    let probe = Flag { rules: vec![Rule { conditions: group.to_vec(), serve, ..Rule::default() }], ..Flag::default() };
+    let mut parts = lint::partition(&probe, flag);
+    parts.retain(|own| own.before.contains_key(INSIDE));
     let off = off_variant(flag).filter(|_| !is_setting(flag));
-    let is_on = whole.before.is_empty()
-        || whole.before.iter().any(|(variant, share)| *share > 0.0 && Some(variant) != off);
-    (describe::shares(flag, &whole.before) + &exceptions.collect::<String>(), is_on)
+    let is_off = |variant: &String| variant.is_empty() || Some(variant) == off;
+    let reach = [
+        parts.iter().any(|own| own.after.is_empty() || !own.after.keys().all(is_off)),
+        parts.iter().all(|own| !own.after.is_empty() && !own.after.keys().any(is_off)),
+    ];
+    let Some(rest) = parts.pop() else { return (String::new(), reach) };
+    parts.retain(|own| own.after != rest.after);
+    let count = parts.len();
+    let line = |mut own: lint::Part| {
+        own.conditions.retain(|condition| !group.contains(condition));
+        format!("if also {}: {}; ", words::audience(&own).unwrap_or_default(), describe::shares(flag, &own.after))
+    };
+    let listed: String = parts.into_iter().take(MAX_PARTS).map(line).collect();
+    let rest = describe::shares(flag, &rest.after);
+    let text = match count {
+        0 => rest,
+        1..=MAX_PARTS => format!("{listed}otherwise {rest}"),
+        _ => format!("{listed}further rules decide for the others"),
+    };
+    (text, reach)
 }
 
 pub fn of_flag(flag: &Flag, intent: &Intent, values: &Values) -> Vec<String> {
@@ -75,12 +70,12 @@ pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<St
     let lines = |group: &Vec<Condition>| {
         let (mut whole, mut part, mut settings, mut off) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for flag in &flags {
-            let (text, is_on) = served(flag, group);
-            let section = match is_on {
+            let (text, reach) = served(flag, group);
+            let section = match reach {
                 _ if is_setting(flag) => &mut settings,
-                false => &mut off,
-                true if text.starts_with("100%") => &mut whole,
-                true => &mut part,
+                [false, _] => &mut off,
+                [true, true] => &mut whole,
+                [true, false] => &mut part,
             };
             section.push(format!("{}: {text}", key_of(&flag.name)));
         }

@@ -76,25 +76,6 @@ impl Values {
         }
     }
 
-    /// The attribute that identifies a group of users, such as `accountId` for "accounts", if there is just one.
-    pub fn identifier(&self, unit: &str) -> Option<&String> {
-        let stem = match unit {
-            "companies" => "company",
-            "businesses" => "business",
-            other => other.trim_end_matches('s'),
-        };
-        let stems =
-            if stem.starts_with("org") { vec!["org", "organization", "organisation"] } else { vec![stem] };
-        let identifies = |name: &&String| {
-            let name = name.to_lowercase().replace(['_', '-', '.'], "");
-            stems.iter().any(|stem| {
-                name.strip_prefix(stem).is_some_and(|rest| ["", "id", "key", "uuid"].contains(&rest))
-            })
-        };
-        let mut found = self.0.keys().filter(identifies);
-        found.next().filter(|_| found.next().is_none())
-    }
-
     /// Whether a condition names users by an address, in an environment that has the attribute `email`.
     pub fn means_email(&self, condition: &language::Condition) -> bool {
         condition.attribute == USER

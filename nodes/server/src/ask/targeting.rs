@@ -118,7 +118,7 @@ impl Target {
             && !intent.audience.is_empty()
             && intent.audience.iter().all(|condition| condition.operator == language::Operator::NotIn);
         let has_share = !is_whole && !turns_off && !step.unit.is_empty();
-        let attribute = values.identifier(&step.unit).filter(|_| has_share).cloned().unwrap_or_default();
+        let attribute = if has_share { step.unit_attribute.clone() } else { String::new() };
         if has_share && attribute.is_empty() {
             return Err(format!(
                 "Which attribute identifies {0}? I do not see one such as accountId, and a share of users would split {0}. \
