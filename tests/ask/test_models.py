@@ -101,6 +101,9 @@ class Models(unittest.TestCase):
         self.assertIn("HTTP 503: the model is loading", str(node.ask(REQUEST, code=2)["notes"]))
         self.replies = [variations(finish_reason="length")]
         self.assertIn("ran out of tokens", str(node.ask(REQUEST, code=2)["notes"]))
+        refusal = {"message": {"role": "assistant", "content": None, "refusal": "No."}, "finish_reason": "stop"}
+        self.replies = [(200, json.dumps({"model": "test", "choices": [refusal]}))]
+        self.assertIn("the model refused", str(node.ask(REQUEST, code=2)["notes"]))
 
     def test_a_model_sees_the_rules_and_says_what_only_operations_can(self) -> None:
         node = self.start()

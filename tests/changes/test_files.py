@@ -173,8 +173,51 @@ class Agreement(FilesTest):
                 self.node.ok(f"change cancel {change['name'].rsplit('/')[-1]}")
         self.assertLessEqual({"applied", "waiting", "drift", "conflict"}, self.seen)
 
+    def test_a_split_keeps_its_users_wherever_the_file_moves_it(self):
+        plans = ("free", "pro", "team")
+        users = [{"targetingKey": f"u{number}", "plan": plans[number % 3]} for number in range(60)]
+        for seed in SEEDS:
+            rng, key, shares, before = random.Random(seed), f"moving-{seed}", dict.fromkeys(plans, 5), set()
+            for step in range(10):
+                shares[rng.choice(plans)] += rng.randrange(10)
+                rules = [f'plan = "{plan}" -> sticky on={own}%,off={100 - own}%' for plan, own in shares.items()]
+                rules += [f'email = "qa{own}@example.com" -> on' for own in range(rng.randrange(3))]
+                rng.shuffle(rules)
+                path = self.kept({key: FLAG | {"rules": rules}}, name=key)
+                self.apply(path)
+                self.assertEqual(self.apply(path)["state"], "unchanged", (seed, step))
+                holders = {at for at, own in enumerate(self.node.variants(users)[key]) if own == "on"}
+                self.assertLessEqual(before, holders, (seed, step, rules))
+                before = holders
+
 
 class Files(FilesTest):
+    def test_the_percentages_of_an_export_with_buckets_can_be_edited(self):
+        users = [{"targetingKey": f"u{number}"} for number in range(100)]
+        self.node.ok("flag create tabs")
+        for share in ("20%", "40%"):
+            self.node.ok(f"flag on tabs --share {share}")
+        before = self.node.variants(users)["tabs"]
+        text = self.node.ok("export --drift keep")
+        self.assertIn("buckets", text)
+        self.apply(self.write("flags.yaml", text.replace("on=40%,off=60%", "on=70%,off=30%")))
+        moves = set(zip(before, self.node.variants(users)["tabs"], strict=True))
+        self.assertEqual(moves, {("on", "on"), ("off", "on"), ("off", "off")})
+
+    def test_a_flag_that_moved_to_other_files_is_not_pruned(self):
+        self.apply(self.kept({"shop": FLAG, "login": FLAG}, name="site"))
+        self.apply(self.kept({"login": FLAG}, name="accounts"))
+        self.apply(self.kept({"shop": FLAG}, name="site"), "apply --prune")
+        self.assertEqual(set(self.node.variants([{}])), {"shop", "login"})
+        self.apply(self.kept({}, name="accounts"), "apply --prune")
+        self.assertEqual(set(self.node.variants([{}])), {"shop"})
+
+    def test_a_field_that_a_file_cannot_set_names_its_command(self):
+        flags = {"bills": FLAG | {"team": "money"}}
+        self.assertIn("team assign", self.apply(self.kept(flags), code=2))
+        plain = self.node.command(f"apply {self.write('plain.json', {'flags': flags})}")
+        self.assertEqual((plain.returncode, "team assign" in plain.stderr), (0, True))
+
     def test_a_switch_off_outlasts_a_merge_until_the_file_changes_it(self):
         on = FLAG | {"defaultVariant": "on"}
         self.apply(self.kept({"wallet": on}))

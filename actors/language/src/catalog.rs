@@ -78,7 +78,8 @@ impl Catalog {
             "businesses" => "business",
             other => other.trim_end_matches('s'),
         };
-        let stems = if stem.starts_with("org") { vec!["org", "organization", "organisation"] } else { vec![stem] };
+        let stems =
+            if stem.starts_with("org") { vec!["org", "organization", "organisation"] } else { vec![stem] };
         let identifies = |name: &&String| {
             let name = name.to_lowercase().replace(['_', '-', '.'], "");
             let is_identifier = |rest: &str| ["", "id", "key", "uuid"].contains(&rest);

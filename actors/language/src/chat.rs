@@ -84,8 +84,16 @@ pub(crate) fn direction(step: &Step, tokens: &[Token]) -> Option<Direction> {
 impl Parser {
     /// A step with the word for the groups of users that its share is of, and their attribute.
     pub(crate) fn with_unit(&self, tokens: &[Token]) -> Step {
-        let unit = tokens.iter().find(|token| token.is("task_unit")).map(|token| token.word.clone()).unwrap_or_default();
-        Step { unit_attribute: self.catalog.identifier(&unit).cloned().unwrap_or_default(), unit, ..Step::default() }
+        let unit = tokens
+            .iter()
+            .find(|token| token.is("task_unit"))
+            .map(|token| token.word.clone())
+            .unwrap_or_default();
+        Step {
+            unit_attribute: self.catalog.identifier(&unit).cloned().unwrap_or_default(),
+            unit,
+            ..Step::default()
+        }
     }
 
     /// Reads one question, or operations that belong together. Unlike [`Parser::parse`], it knows the whole catalogue.
@@ -285,7 +293,7 @@ impl Parser {
             is_zero_share: intent.action == Action::Disable
                 && tokens.numbers() == [0.0]
                 && !tokens.has("says_off"),
-            
+
             intent,
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),

@@ -349,7 +349,7 @@ impl Parser {
             value: fields.value.clone(),
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),
-            
+
             ..self.with_unit(tokens)
         };
         let is_known_flag = self.catalog.flags.contains_key(flag);

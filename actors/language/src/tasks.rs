@@ -133,13 +133,7 @@ impl Parser {
             self.change([Token::new("enable")].iter().chain(named).chain(rest).cloned().collect())?;
         intent.variant = known.variants.first().cloned();
         let intent = Intent { variant: None, ..validation::validate(intent, &self.catalog)? };
-        Ok(Some(Step {
-            verb: Verb::SetValue,
-            intent,
-            value,
-            
-            ..self.with_unit(tokens)
-        }))
+        Ok(Some(Step { verb: Verb::SetValue, intent, value, ..self.with_unit(tokens) }))
     }
 
     fn segment_change(&self, tokens: &[Token], text: &str) -> Found {

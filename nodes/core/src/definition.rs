@@ -83,7 +83,23 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
         let id = donor.map(|known| known.id.clone()).filter(|id| flag.rules.iter().all(|own| own.id != *id));
         flag.rules.get_mut(at).zip(id).into_iter().for_each(|(own, id)| own.id = id);
     }
-    for own in flag.rules.iter_mut().filter(|own| held.rules.iter().all(|known| known.id != own.id)) {
+    let splits = || held.rules.iter().filter(|known| matches!(known.serve, Some(rule::Serve::Split(_))));
+    // A sticky split that has moved to another split's place would get that one's buckets with its id.
+    for at in 0..flag.rules.len() {
+        let is_sticky = |own: &&Rule| matches!(&own.serve, Some(rule::Serve::Split(split)) if split.sticky);
+        let Some(Rule { id, conditions, .. }) = flag.rules.get(at).filter(is_sticky).cloned() else {
+            continue;
+        };
+        let has_moved = splits().any(|known| known.id == id && known.conditions != conditions);
+        let is_free =
+            |known: &Rule| !flag.rules.iter().any(|own| own.id == known.id && own.conditions == conditions);
+        let donor = splits().find(|known| has_moved && known.conditions == conditions && is_free(known));
+        if let Some(donor) = donor {
+            flag.rules.iter_mut().filter(|own| own.id == donor.id).for_each(|own| own.id.clone_from(&id));
+            flag.rules.get_mut(at).into_iter().for_each(|own| own.id.clone_from(&donor.id));
+        }
+    }
+    for own in flag.rules.iter_mut().filter(|own| splits().all(|known| known.id != own.id)) {
         let covers = |known: &&Rule| covers(&known.conditions, &own.conditions);
         let Some(donor) = held.rules.iter().find(covers) else { continue };
         let before = Flag { rules: vec![Rule { id: own.id.clone(), ..donor.clone() }], ..Flag::default() };

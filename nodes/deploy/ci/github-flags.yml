@@ -50,6 +50,7 @@ jobs:
           ref: main
       - name: Apply
         env:
+          # With the role edit, and also operate if the files have guardrails.
           FEATUREOPS_TOKEN: ${{ secrets.FEATUREOPS_EDIT_TOKEN }}
         run: |
           for environment in staging production; do

@@ -310,3 +310,35 @@ fn type_owner_and_dates_are_kept() {
         assert_eq!(imported.warnings, []);
     }
 }
+
+#[test]
+fn growthbook_orders_only_what_a_user_has() {
+    for (condition, matching, others) in [
+        ("{build: {$vlt: 3.1.0}}", "build: 3.0.9", ["", "build: 3.1.0"]),
+        ("{age: {$lte: 17}}", "age: 0", ["", "age: 18"]),
+        ("{pets: {$size: 2}}", "pets: [cat, dog]", ["", "pets: [cat]"]),
+        (
+            "{joined: {$gt: '2024-06-01T00:00'}}",
+            "joined: '2024-07-01T00:00:00Z'",
+            ["", "joined: '2024-05-01T00:00:00Z'"],
+        ),
+    ] {
+        let flags = Flags::of(&with_condition("growthbook", &format!("condition: {condition}")), None);
+        assert_eq!(flags.ask("f", matching), true, "{condition}");
+        assert_eq!(others.map(|context| flags.ask("f", context)), [false, false], "{condition}");
+    }
+}
+
+#[test]
+fn a_flag_that_launchdarkly_gives_to_browsers_is_a_client_flag() {
+    let flag = |more: &str| format!("{{on: true, variations: [1], fallthrough: {{variation: 0}}, {more}}}");
+    let text = format!(
+        "flags: {{browser: {}, server: {}}}",
+        flag("clientSideAvailability: {usingEnvironmentId: true}"),
+        flag("clientSideAvailability: {usingEnvironmentId: false}")
+    );
+    let document = read(&text, None).unwrap().document.to_string();
+    let flags = flagd::import(&document, "e", &Default::default()).unwrap().flags;
+    let for_clients: Vec<_> = flags.iter().filter(|flag| flag.for_clients).collect();
+    assert!(matches!(for_clients.as_slice(), [only] if only.name.ends_with("browser")), "{flags:?}");
+}

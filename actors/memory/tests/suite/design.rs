@@ -6,7 +6,7 @@ use featureops_memory::{Error, Memory};
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{DesignExperimentRequest, GoalDesign, Metric};
 
-use crate::history;
+use crate::{entry, history};
 
 fn goal(text: &str) -> DesignExperimentRequest {
     DesignExperimentRequest { parent: "environments/test".into(), goal: text.into(), ..Default::default() }
@@ -104,4 +104,16 @@ fn goals_choose_or_propose_a_metric_and_bad_ones_are_rejected() {
     ] {
         assert!(run(request).is_err());
     }
+}
+
+#[test]
+fn winners_that_fit_no_pattern_are_cited_one_by_one() {
+    let memory = Memory::new(vec![
+        entry("llama", "A llama mascot at checkout", 0.12, 0.02),
+        entry("jingle", "A jingle at checkout", 0.1, 0.02),
+    ]);
+    let found = run(&goal("improve checkout conversion"), &memory, |_| None).unwrap().hypotheses;
+    let mut evidence: Vec<_> = found.iter().map(|each| each.evidence.split(" on ").next().unwrap()).collect();
+    evidence.sort_unstable();
+    assert_eq!(evidence, ["jingle measured +10.0%", "llama measured +12.0%"]);
 }

@@ -135,3 +135,17 @@ fn images_escape_their_caption() {
         assert!(extension == "svg" && svg.contains(">Tea &#38; &#60;cake&#62;<") && !svg.contains("{{"));
     }
 }
+
+#[test]
+fn added_words_follow_the_capitals_of_the_text() {
+    let brief = VariationBrief { count: 20, ..brief("button", "Download Report") };
+    let found: Vec<_> = run(&brief, &[]).iter().map(text).collect();
+    assert!(
+        found.iter().any(|own| own == "Download Report Now" || own == "Download Report Today"),
+        "{found:?}"
+    );
+    assert!(
+        found.iter().all(|own| !own.ends_with("Report now") && !own.starts_with("Ready to")),
+        "{found:?}"
+    );
+}

@@ -90,7 +90,7 @@ impl<'a> Drift<'a> {
     }
 
     fn note(&mut self, path: String, entry: Entry) {
-        let known = self.base.get(&path).map(|own| (&own.parts, own.differs));
+        let known = self.base.get(&path).map(|own| (&own.parts, own.differs && !path.starts_with("flags.")));
         if known != Some((&entry.parts, entry.differs)) {
             self.record.entries.insert(path, entry);
         }
@@ -141,7 +141,7 @@ impl<'a> Drift<'a> {
         let (said, ours, is_held) = (digests(flag), digests(live), hold(live).is_some());
         let is_seen = self.source.has_seen(("flags", key), self.environment, live.update_time);
         let mut base = base.or_else(|| is_seen.then(|| ours.clone())).unwrap_or_default();
-        let mut settled = flag.clone();
+        let mut settled = featureops_core::definition::keep_buckets(flag.clone(), live);
         let _ = featureops_state::settle_sticky_splits(&mut settled, Some(live));
         let (settled, was_settled) = (digests(&settled), base.remove(SETTLED));
         let (mut next, was_off) =
@@ -227,9 +227,14 @@ impl<'a> Drift<'a> {
         changed == Some(Changed::File)
     }
 
-    /// Whether an earlier version of the file had the entry.
-    pub fn had(&self, section: &str, key: &str) -> bool {
-        self.base.contains_key(&format!("{section}.{key}"))
+    /// Whether an earlier version of the file had this flag. One that has moved to files of another name is forgotten.
+    pub fn has_left(&mut self, key: &str) -> bool {
+        let path = format!("flags.{key}");
+        let is_shared = self.base.get(&path).map(|own| own.differs);
+        if is_shared == Some(true) {
+            self.record.entries.insert(path, Entry::default());
+        }
+        is_shared == Some(false)
     }
 
     /// Whether a flag or segment that has left the file is removed. `flag` is the live one.

@@ -141,6 +141,22 @@ fn take_texts(entry: &mut Json, field: &str) -> Vec<(usize, Json)> {
         .collect()
 }
 
+/// After an edit of a split's percentages, its `buckets` move as they would on a node.
+fn with_fitted_buckets(mut rule: Rule) -> Rule {
+    let held = Flag { rules: vec![rule.clone()], ..Flag::default() };
+    let Some(Serve::Split(split)) = &mut rule.serve else { return rule };
+    let is_map = split.runs.iter().map(|run| u64::from(run.length)).sum::<u64>() == 10_000
+        && split.runs.iter().all(|run| (run.arm as usize) < split.variants.len());
+    let mut fitted = held.clone();
+    if is_map
+        && featureops_state::settle_sticky_splits(&mut fitted, Some(&held)).is_ok()
+        && let Some(Serve::Split(own)) = fitted.rules.pop().and_then(|own| own.serve)
+    {
+        split.runs = own.runs;
+    }
+    rule
+}
+
 pub fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     let has_type = entry.get("type").is_some();
     let has_point =
@@ -150,6 +166,7 @@ pub fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     let mut flag = definition(&Flag { name, ..render::message_of(entry)? });
     for (at, given) in texts {
         let rule = rule_text::read(at, &given).map_err(|error| format!("rule {}: {error}", at + 1))?;
+        let rule = with_fitted_buckets(rule);
         flag.rules.get_mut(at).into_iter().for_each(|own| *own = rule.clone());
     }
     flag.float_variants =

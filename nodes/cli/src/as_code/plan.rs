@@ -226,8 +226,9 @@ impl<'a> Plan<'a> {
 
     fn add_flags(&mut self, parent: &str, file: &Definitions, live: &Definitions) {
         for (key, wanted) in flags_in_order(&file.flags) {
-            let (present, flag) = (live.flags.get(key), wanted.clone());
+            let (present, mut flag) = (live.flags.get(key), wanted.clone());
             if let Some(present) = present {
+                flag = definition::keep_buckets(flag, present);
                 // As the server would write it. It names a fault in the split itself.
                 let mut settled = flag.clone();
                 let _ = featureops_state::settle_sticky_splits(&mut settled, Some(present));
@@ -245,7 +246,7 @@ impl<'a> Plan<'a> {
                     }
                     let next = if self.drift.is_some() { "apply" } else { "export" };
                     self.notes.push(format!(
-                        "flag {key} {reason}, so its {} stay as they are; {next} again once that has ended",
+                        "flag {key} {reason}, so the file cannot change its {}; {next} again once that has ended",
                         fields.join(", ")
                     ));
                     continue;
@@ -325,7 +326,7 @@ impl<'a> Plan<'a> {
             .filter(|(key, own)| !own.archived && !file.flags.contains_key(*key));
         let mut others = Vec::new();
         for (key, flag) in flags {
-            if self.drift.as_ref().is_some_and(|drift| !drift.had("flags", key)) {
+            if self.drift.as_mut().is_some_and(|drift| !drift.has_left(key)) {
                 continue;
             }
             match hold(flag).filter(|_| prune) {

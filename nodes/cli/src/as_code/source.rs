@@ -18,6 +18,9 @@ use crate::render;
 pub const SETTINGS: [&str; 5] = ["$schema", "drift", "name", ENVIRONMENTS, "exported"];
 /// At the top, the environments that the files are for. In an entry, its differences in some of them.
 pub const ENVIRONMENTS: &str = "environments";
+/// The fields that `flag get` prints and that look like settings, each with the command that changes it.
+const SET_ELSEWHERE: [(&str, &str); 4] =
+    [("team", "team assign"), ("autonomy", "autonomy set"), ("archived", "flag archive"), ("trip", "trip")];
 const MAX_FILES: usize = 2_000;
 const MAX_DEPTH: usize = 16;
 
@@ -272,6 +275,15 @@ impl Source {
             Ok(segment)
         })?;
         let flags = self.section(("flags", id), |_, key, entry| {
+            for (field, command) in SET_ELSEWHERE.into_iter().filter(|(field, _)| entry.get(field).is_some())
+            {
+                let message =
+                    format!("a file cannot set '{field}'; remove it, and use 'featureops {command}'");
+                if self.keeps_drift {
+                    return Err((field.to_owned(), message));
+                }
+                crate::session::progress(&format!("warning: {}: {message}", self.place("flags", key)));
+            }
             let flag = read_flag(Name::format(id, Flags, key), entry).map_err(whole)?;
             // Without its own settings, a file may use the shared rules of the environment that it is applied to.
             if !flag.imported && (environment.is_some() || !flag.targeting.contains("$ref")) {

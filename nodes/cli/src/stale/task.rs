@@ -30,7 +30,9 @@ pub fn task(
     let mut objections = flag.map(|flag| flag.objections.clone()).unwrap_or_default();
     match flag {
         None => objections.push("no server said what it serves".to_owned()),
-        Some(_) if served.is_none() => objections.push("it can serve several values".to_owned()),
+        Some(_) if served.is_none() => {
+            objections.push("it can serve several values, in one environment or between them".to_owned())
+        }
         Some(flag) if flag.category() == Category::Exempt && objections.is_empty() => {
             objections.push("it is marked as a flag that stays".to_owned());
         }

@@ -32,7 +32,10 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
     const INSIDE: &str = "inside";
     const MAX_PARTS: usize = 8;
     let serve = Some(v1::rule::Serve::Variant(INSIDE.to_owned()));
-    let probe = Flag { rules: vec![Rule { conditions: group.to_vec(), serve, ..Rule::default() }], ..Flag::default() };
+    let probe = Flag {
+        rules: vec![Rule { conditions: group.to_vec(), serve, ..Rule::default() }],
+        ..Flag::default()
+    };
     let mut parts = lint::partition(&probe, flag);
     parts.retain(|own| own.before.contains_key(INSIDE));
     let off = off_variant(flag).filter(|_| !is_setting(flag));
@@ -46,7 +49,11 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
     let count = parts.len();
     let line = |mut own: lint::Part| {
         own.conditions.retain(|condition| !group.contains(condition));
-        format!("if also {}: {}; ", words::audience(&own).unwrap_or_default(), describe::shares(flag, &own.after))
+        format!(
+            "if also {}: {}; ",
+            words::audience(&own).unwrap_or_default(),
+            describe::shares(flag, &own.after)
+        )
     };
     let listed: String = parts.into_iter().take(MAX_PARTS).map(line).collect();
     let rest = describe::shares(flag, &rest.after);

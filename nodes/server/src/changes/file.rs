@@ -27,12 +27,17 @@ fn digest(state: &State, environment: &str, path: &str) -> Option<u64> {
     Some(xxh3_64(&bytes.unwrap_or_default()))
 }
 
-/// What was recorded of a file, with the resources that have changed since.
+/// What was recorded of a file, with the resources that have changed since and the flags that other files have too.
 pub fn recorded(state: &State, environment: &str, id: &str) -> AppliedFile {
     let mut entries =
         state.stored::<AppliedFile>(environment, id).map(|own| own.value.entries).unwrap_or_default();
     for (path, entry) in &mut entries {
         entry.differs |= digest(state, environment, path).is_some_and(|own| own != entry.stored);
+    }
+    for other in state.stored_in::<AppliedFile>(environment, "").filter(|own| own.id != id) {
+        for path in other.value.entries.keys().filter(|path| path.starts_with("flags.")) {
+            entries.get_mut(path).into_iter().for_each(|entry| entry.differs = true);
+        }
     }
     AppliedFile { id: id.to_owned(), entries }
 }

@@ -224,6 +224,20 @@ fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
             named.join("; ")
         ));
     }
+    let [had, has] = [old, new].map(|flag| {
+        BTreeMap::from_iter(flag.rules.iter().filter_map(|rule| match &rule.serve {
+            Some(featureops_proto::v1::rule::Serve::Split(split)) => Some((&rule.id, split)),
+            _ => None,
+        }))
+    });
+    let starts_anew =
+        has.iter().any(|(id, split)| !had.contains_key(id) && split.runs.len() <= split.variants.len());
+    let lost = had
+        .iter()
+        .find(|(id, split)| starts_anew && !has.contains_key(*id) && split.runs.len() > split.variants.len());
+    warnings.extend(lost.map(|(id, _)| {
+        format!("{key}: a new split replaces the rule {id}, so many users change their variant. To keep them, give it that id.")
+    }));
     if !new.prerequisites.is_empty() && !old.archived && old.default_variant != new.default_variant {
         let variant = new.default_variant.as_deref().unwrap_or(words::CODE_DEFAULT);
         warnings.push(format!(

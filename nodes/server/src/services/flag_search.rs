@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::search;
 use featureops_core::usage::read;
+use featureops_proto::environment_of;
 use featureops_proto::v1::list_flag_matches_request::Order;
 use featureops_proto::v1::list_flag_matches_response::Summary;
 use featureops_proto::v1::{FlagUsage, ListFlagMatchesRequest, ListFlagMatchesResponse};
-use featureops_proto::{environment_of};
 use featureops_state::State;
 use featureops_state::learning::USAGE;
 use featureops_text::format::key_of;
