@@ -4,13 +4,14 @@ import json
 import os
 import re
 import subprocess
-import sys
 import unittest
 from pathlib import Path
 
 from node import http_server, serve, wait_for
 
 USERS = 30
+# It has the dependencies of the provider.
+SDK_PYTHON = "target/shop/bin/python"
 
 
 def reply(_: str, body: str) -> tuple[int, str]:
@@ -25,17 +26,21 @@ class Prompts(unittest.TestCase):
         for line in script.replace("\\\n", "").splitlines():
             node.run(line.removeprefix("featureops "))
         self.assertEqual(set(node.run("flag get assistant")["variants"]), {"plain", "brief", "careful"})
-        example = [sys.executable, "-B", "nodes/sdk/examples/prompts.py", "--model-url", url, "--server", node.url]
+        example = [SDK_PYTHON, "-B", "nodes/sdk/examples/prompts.py", "--model-url", url, "--server", node.url]
         subprocess.run(
             [*example, "--users", str(USERS)], check=True, env={**os.environ, "PYTHONPATH": "nodes/sdk/python"}
         )
 
         def rows() -> dict[str, list[dict[str, float]]]:
             return {
-                own["metric"]: own["cells"] for own in node.run("experiment result assistant-test").get("metrics", [])
+                own["metric"]["name"]: own["cells"]
+                for own in node.run("experiment status assistant-test")["result"].get("metrics", [])
             }
 
         wait_for("the users", lambda: sum(int(own.get("users", 0)) for own in rows().get("cost", [])) == USERS)
-        print(rows())
         for metric in ("helpful", "cost", "latency"):
             self.assertGreater(sum(own.get("mean", 0) for own in rows()[metric]), 0, metric)
+        edit = (
+            f"{os.environ['FEATUREOPS_BIN']} --server {node.url} flag set assistant --update --put-variant brief={{}}"
+        )
+        self.assertIn("experiment", subprocess.run(edit.split(), capture_output=True, text=True, check=False).stderr)

@@ -49,7 +49,10 @@ class Scenarios(unittest.TestCase):
 
         webhook = {"name": f"{PARENT}/webhooks/team", "url": self.enterContext(http_server(receive))}
         self.assertIn("secret", self.node.call("WebhookService/CreateWebhook", webhook=webhook))
-        plan = self.node.ask("Gradually roll out dark mode to enterprise customers")["plan"]
+        text = "Gradually roll out dark mode to enterprise customers"
+        self.assertIn("no telemetry", self.node.ask(text, code=2)["text"])
+        self.node.run("metric set errors --kind proportion --direction lower")
+        plan = self.node.ask(f"{text}, and roll back if errors rise by 10%")["plan"]
 
         flag = self.node.run("flag get dark-mode")
         rollout = self.node.run("rollout status dark-mode")
@@ -59,7 +62,7 @@ class Scenarios(unittest.TestCase):
         self.assertEqual(
             timedelta(seconds=sum(stage["seconds"] for stage in rollout["stages"][:3])), timedelta(weeks=2)
         )
-        self.assertEqual(rollout["guardrails"][0]["metric"], "error_rate")
+        self.assertEqual(rollout["guardrails"][0]["metric"], "errors")
         self.assertIn("rollout, running: 5% for", plan["runbook"])
         self.node.ask("pause dark mode")
         self.assertEqual(self.node.run("rollout status dark-mode")["state"], "PAUSED")
@@ -78,7 +81,7 @@ class Scenarios(unittest.TestCase):
         stages = []
         for key in keys:
             # A rollout has one audience, so this takes schedules.
-            text = f"gradually roll out {key} to premium users or users in Germany"
+            text = f"gradually roll out {key} to premium users or users in Germany by time"
             plan = self.node.call("AskService/Ask", parent=PARENT, text=text)["plan"]
             stages += [step["createSchedule"]["schedule"] for step in plan["steps"] if "createSchedule" in step]
             plan["steps"] = [step for step in plan["steps"] if "createSchedule" not in step]
@@ -102,7 +105,7 @@ class Scenarios(unittest.TestCase):
 
     def test_advice_and_variations(self) -> None:
         advice = self.node.ask("How can we improve checkout conversion?")
-        self.assertIn("\n2. ", advice["text"])
+        self.assertRegex(advice["text"], "(?s)suggests no change.*language model")
         self.assertNotIn("Chance of success:", advice["text"], "there is no history to support a number")
         variations = self.node.ask("Generate 3 variations of the checkout button")["text"]
         self.assertIn("\n3. ", variations)

@@ -9,7 +9,7 @@ use featureops_proto::v1::{AppliedFile, Flag};
 use prost_types::Timestamp;
 
 use super::file::Definitions;
-use super::plan::hold;
+use super::plan::{hold, with_live_ids};
 use super::source::Source;
 
 /// The digest of a part that has never been applied.
@@ -141,7 +141,7 @@ impl<'a> Drift<'a> {
         let (said, ours, is_held) = (digests(flag), digests(live), hold(live).is_some());
         let is_seen = self.source.has_seen(("flags", key), self.environment, live.update_time);
         let mut base = base.or_else(|| is_seen.then(|| ours.clone())).unwrap_or_default();
-        let mut settled = featureops_core::definition::keep_buckets(flag.clone(), live);
+        let mut settled = with_live_ids(flag.clone(), live);
         let _ = featureops_state::settle_sticky_splits(&mut settled, Some(live));
         let (settled, was_settled) = (digests(&settled), base.remove(SETTLED));
         let (mut next, was_off) =

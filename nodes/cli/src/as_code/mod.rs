@@ -23,6 +23,9 @@ use crate::session::{RequestArgs, Session, WriteArgs, print, progress};
 use crate::settings::Output;
 use file::{Definitions, by_key};
 
+/// Longer than two ticks of the cluster's clock.
+const TICKS: std::time::Duration = std::time::Duration::from_millis(1_200);
+
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
   featureops export --drift keep > flags.yaml
@@ -110,6 +113,17 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
         return print(&format!("{:#}\n", schema::schema()));
     }
     let mut live = fetch(session).await?;
+    let times = live
+        .flags
+        .values()
+        .map(|own| own.update_time)
+        .chain(live.segments.values().map(|own| own.update_time));
+    let latest = times.flatten().max_by_key(|time| (time.seconds, time.nanos));
+    if args.drift.is_some() && latest.is_some() {
+        // The cluster's clock moves in ticks. Only after the next one can no further change get the same time.
+        tokio::time::sleep(TICKS).await;
+        live = fetch(session).await?;
+    }
     live.flags.retain(|_, flag| !flag.archived);
     for (key, reason) in live.flags.iter().filter_map(|(key, flag)| Some((key, plan::hold(flag)?))) {
         progress(&format!("warning: flag {key} {reason}; export again once that has ended"));
@@ -121,12 +135,6 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     }
     let mut sections = live.write()?;
     if let Some(drift) = args.drift {
-        let times = live
-            .flags
-            .values()
-            .map(|own| own.update_time)
-            .chain(live.segments.values().map(|own| own.update_time));
-        let latest = times.flatten().max_by_key(|time| (time.seconds, time.nanos));
         let exported =
             latest.map(|time| ("exported", format!("{} at {time}", session.settings.environment).into()));
         sections.splice(..0, [("drift", drift.into())].into_iter().chain(exported));

@@ -40,6 +40,18 @@ pub fn hold(flag: &Flag) -> Option<&'static str> {
     holds.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
+/// The flag with the rule ids under which its splits keep their users. A file numbers unnamed rules by their place.
+pub fn with_live_ids(mut flag: Flag, live: &Flag) -> Flag {
+    let is_same = |(own, known): (&v1::Rule, &v1::Rule)| {
+        own.conditions == known.conditions
+            && (own.id == known.id || [own, known].iter().all(|rule| rule.id.starts_with("rule-")))
+    };
+    if flag.rules.len() == live.rules.len() && flag.rules.iter().zip(&live.rules).all(is_same) {
+        flag.rules.iter_mut().zip(&live.rules).for_each(|(own, known)| own.id.clone_from(&known.id));
+    }
+    definition::keep_buckets(flag, live)
+}
+
 /// Each after the entries that it needs. A cycle is left for the server to name.
 fn in_order<'a, T>(
     all: &'a BTreeMap<String, T>,
@@ -228,7 +240,7 @@ impl<'a> Plan<'a> {
         for (key, wanted) in flags_in_order(&file.flags) {
             let (present, mut flag) = (live.flags.get(key), wanted.clone());
             if let Some(present) = present {
-                flag = definition::keep_buckets(flag, present);
+                flag = with_live_ids(flag, present);
                 // As the server would write it. It names a fault in the split itself.
                 let mut settled = flag.clone();
                 let _ = featureops_state::settle_sticky_splits(&mut settled, Some(present));
