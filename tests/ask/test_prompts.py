@@ -33,14 +33,13 @@ class Prompts(unittest.TestCase):
 
         def rows() -> dict[str, list[dict[str, float]]]:
             return {
-                own["metric"]["name"]: own["cells"]
+                own["metric"]["metric"]: own["cells"]
                 for own in node.run("experiment status assistant-test")["result"].get("metrics", [])
             }
 
         wait_for("the users", lambda: sum(int(own.get("users", 0)) for own in rows().get("cost", [])) == USERS)
         for metric in ("helpful", "cost", "latency"):
             self.assertGreater(sum(own.get("mean", 0) for own in rows()[metric]), 0, metric)
-        edit = (
-            f"{os.environ['FEATUREOPS_BIN']} --server {node.url} flag set assistant --update --put-variant brief={{}}"
-        )
-        self.assertIn("experiment", subprocess.run(edit.split(), capture_output=True, text=True, check=False).stderr)
+        edit = [os.environ["FEATUREOPS_BIN"], "--server", node.url, "flag", "set", "assistant", "--update"]
+        ended = subprocess.run([*edit, "--put-variant", "brief={}"], capture_output=True, check=False, env={})
+        self.assertIn(b"experiment", ended.stderr)

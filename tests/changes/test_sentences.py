@@ -187,7 +187,9 @@ class Sentences(NodeTest):
         self.assertEqual((variants[::3], set(variants)), (variants[1::3], {"on", "off"}))
 
     def test_an_account_is_no_user_and_an_audiences_answer_has_its_exceptions(self):
-        self.create("seats", 'country = "FR" and plan = "free" -> on', "r: always -> sticky on=0%,off=100% by account_id")
+        self.create(
+            "seats", 'country = "FR" and plan = "free" -> on', "r: always -> sticky on=0%,off=100% by account_id"
+        )
         self.say("enable seats for account big-42")
         self.assertEqual(self.node.variants([{"targetingKey": "u", "account_id": "big-42"}])["seats"], ["on"])
         answer = self.ask("do free users get seats?")["text"].splitlines()[0]
