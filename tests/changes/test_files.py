@@ -1,4 +1,4 @@
-"""A file undoes only what it changed: flags files with `drift: keep`, in a folder, with approval and two environments."""
+"""A file undoes only what it changed: `drift: keep`, in a folder, with approval and two environments."""
 
 import copy
 import json
