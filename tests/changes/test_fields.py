@@ -76,11 +76,12 @@ class Fields(NodeTest):
 
         paths = {
             "masked": lambda key, edit: node.call("FlagService/SetFlag", write(key, edit, updateMask=",".join(edit))),
-            "timed": lambda key, edit: submit(key, edit, applyTime=soon(4)),
             "approved": approved,
             "promoted": promoted,
             "reverted": reverted,
             "forms": kept_by_forms,
+            # Last, because a promotion must be tried again if a schedule fires during it.
+            "timed": lambda key, edit: submit(key, edit, applyTime=soon(4)),
         }
         # Overrides belong to their environment.
         cases = [(path, field) for path in paths for field in EDITS if (path, field) != ("promoted", "forced")]

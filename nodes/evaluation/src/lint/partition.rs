@@ -101,7 +101,28 @@ fn shortened(mut part: Part) -> Part {
             _ => part.exceptions.push(exception),
         }
     }
+    part.conditions = with_one_list(part.conditions);
     part
+}
+
+/// Says "one of a, b, and not a" as "b".
+fn with_one_list(conditions: Vec<Condition>) -> Vec<Condition> {
+    let includes = |own: &Condition| match own.operator() {
+        Operator::In | Operator::Equals if own.options.is_none() => Some(true),
+        Operator::NotIn | Operator::NotEquals if own.options.is_none() => Some(false),
+        _ => None,
+    };
+    let mut kept = Vec::<Condition>::new();
+    for own in conditions {
+        let list =
+            kept.iter_mut().find(|list| list.attribute == own.attribute && includes(list) == Some(true));
+        let stays = |value: &_| Some(own.values.contains(value)) == includes(&own);
+        match list.filter(|list| list.values.iter().any(stays)) {
+            Some(list) => list.values.retain(stays),
+            None => kept.push(own),
+        }
+    }
+    kept
 }
 
 #[cfg(test)]
