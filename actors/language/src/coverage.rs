@@ -145,8 +145,8 @@ impl Parser {
             _ if is_about_flag && unused.iter().any(|phrase| phrase.has("ask_impact")) => {
                 Some(format!("I do not estimate risks. `featureops impact assess {}` does.", first.intent.flag))
             }
-            // An answer that leaves out a time, an amount or a name is the answer to another question.
-            _ if unused.iter().any(|phrase| phrase.has("ask_essential")) => {
+            // An answer that leaves out a time, an amount or a name is the answer to another question. The list of all changes includes it.
+            _ if rule != "answers_changes" && unused.iter().any(|phrase| phrase.has("ask_essential")) => {
                 let words: Vec<String> = unused.iter().map(|phrase| phrase.text().replace("xname", "the experiment")).collect();
                 Some(format!("I can show {}, but that leaves out \"{}\". Ask without it, or give an instruction such as \"turn on FLAG\".", first.reading(), words.join("\", \"")))
             }

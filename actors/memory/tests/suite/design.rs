@@ -54,7 +54,10 @@ fn without_data_no_idea_or_number_is_invented() {
     let [own] = found.hypotheses.as_slice() else { panic!("{found:?}") };
     assert_eq!((found.metric.as_str(), own.source.as_str()), ("purchase", "own"));
     assert_eq!([own.baseline, own.minimum_effect, own.sample_size, own.probability_of_success], [None; 4]);
-    assert!(found.notes[0].contains("language model") && !found.notes.concat().contains(char::is_numeric));
+    assert!(found.notes[0].contains("language model"), "{:?}", found.notes);
+    assert!(
+        own.duration.is_none() && !format!("{}{}", own.hypothesis, own.evidence).contains(char::is_numeric)
+    );
 }
 
 #[test]

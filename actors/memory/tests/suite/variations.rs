@@ -68,7 +68,7 @@ fn a_model_cannot_add_a_claim_or_drop_its_condition() {
 }
 
 #[test]
-fn past_winners_return_with_priors_but_without_their_claims() {
+fn past_winners_return_without_their_claims_or_a_forecast_that_all_share() {
     let mut entries = history().entries().to_vec();
     for (element, value) in [
         ("checkout button", "Make it yours"),
@@ -84,7 +84,7 @@ fn past_winners_return_with_priors_but_without_their_claims() {
     assert!(
         found
             .iter()
-            .all(|each| each.prior.is_some() && !text(each).contains("free") && !text(each).contains("Join"))
+            .all(|each| each.prior.is_none() && !text(each).contains("free") && !text(each).contains("Join"))
     );
 }
 
@@ -148,4 +148,17 @@ fn added_words_follow_the_capitals_of_the_text() {
         found.iter().all(|own| !own.ends_with("Report now") && !own.starts_with("Ready to")),
         "{found:?}"
     );
+}
+
+#[test]
+fn forecasts_that_differ_are_kept() {
+    let past = (0..12).map(|number| {
+        let (pattern, lift) = [("urgency", 0.2), ("copy", 0.0), ("layout", -0.1)][number % 3];
+        let mut own = entry(&format!("past-{number}"), "", lift, 0.02);
+        own.effects[0].pattern = pattern.into();
+        own
+    });
+    let found =
+        generate(&brief("checkout button", "Buy"), &Memory::new(past.collect()), &[]).unwrap().variations;
+    assert!(found.len() > 1 && found.iter().all(|each| each.prior.is_some()), "{found:?}");
 }
