@@ -34,6 +34,7 @@ pub struct Forecast {
     /// The present harm in units of the limit.
     pub level: f64,
     /// Its expected growth in a period.
+    #[doc(hidden)]
     pub slope: f64,
 }
 

@@ -32,6 +32,7 @@ pub struct Situation {
     /// The arms' shares by period, while they change.
     pub shares: BTreeMap<i64, Vec<u32>>,
     /// The share that a rollout's own rule gave its variant, by period. Unlike `shares`, it can be 100%.
+    #[doc(hidden)]
     pub staged: BTreeMap<i64, u32>,
     /// All randomized users have the same shares, so events should too.
     pub checks_ratio: bool,
@@ -46,6 +47,7 @@ pub struct Situation {
     /// The flag has a rollout. The users of its other rules are no control for that.
     pub is_rollout: bool,
     /// The evidence is for `guard/4`, from feature level 7 on.
+    #[doc(hidden)]
     pub is_latest: bool,
     /// The first period after a rollout's last breach.
     pub(crate) totals_from: i64,

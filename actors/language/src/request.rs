@@ -100,12 +100,16 @@ pub struct Step {
     /// Its audience is everyone except some, who must not have the flag.
     pub excepts: bool,
     /// It sets a share to 0%, and does not ask to turn the flag off.
+    #[doc(hidden)]
     pub is_zero_share: bool,
     /// It asks for a rollout that no guardrail watches.
+    #[doc(hidden)]
     pub by_time: bool,
     /// What its share is a share of, if not of users: "accounts" or "tenants".
+    #[doc(hidden)]
     pub unit: String,
     /// The attribute that identifies those. Empty if none is known to.
+    #[doc(hidden)]
     pub unit_attribute: String,
     /// The metrics that a question names, or the guardrails of a new experiment.
     pub metrics: Vec<String>,

@@ -95,6 +95,7 @@ impl State {
 
     /// Whether a member's name stands for someone. An address is that of a person whom the console or single sign-on let in.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_named(&self, who: &Principal, name: &str) -> bool {
         match name.strip_prefix(GROUP) {
             Some(group) => {
@@ -109,6 +110,7 @@ impl State {
 
     /// The ids of someone's teams, in order.
     #[must_use]
+    #[doc(hidden)]
     pub fn teams_of(&self, who: &Principal) -> Vec<String> {
         let has =
             |team: &Team| team.members.iter().chain(&team.reviewers).any(|name| self.is_named(who, name));
@@ -158,6 +160,7 @@ impl State {
 
     /// The team of a key, which is empty if it has none. `None`: no environment has the key.
     #[must_use]
+    #[doc(hidden)]
     pub fn team_of(&self, flag: &str) -> Option<&str> {
         self.records_of_key(flag).next().map(|own| own.team.as_str())
     }

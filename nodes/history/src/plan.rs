@@ -44,10 +44,13 @@ pub struct Subject {
     /// For a holdout: the first ship. Only users who met a shipped flag count, from that meeting. 0: all do.
     pub shipped_ms: i64,
     /// For a holdout: when each of the experiments shipped.
+    #[doc(hidden)]
     pub ships_ms: std::collections::BTreeMap<String, i64>,
     /// Earlier events do not count. 0: all do.
+    #[doc(hidden)]
     pub since_ms: i64,
     /// Another system assigned the users.
+    #[doc(hidden)]
     pub is_external: bool,
     /// The weights follow the results.
     pub learns: bool,
