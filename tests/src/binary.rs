@@ -61,7 +61,7 @@ pub fn featureops() -> &'static Path {
             manifest.to_str().unwrap(),
             "--workspace",
             "--test",
-            "released_paths",
+            "binary",
             "--profile",
             profile,
             "--target-dir",

@@ -15,6 +15,8 @@ use crate::measure::{limit, tested_as, z_score};
 use crate::{ALL_TRAFFIC, Measured};
 
 const MAX_LISTED: usize = 5;
+/// A segment is named if it has this many times the harm of the unnamed traffic, of which there are this many events.
+const CONCENTRATED: (f64, f64) = (3.0, 20.0);
 
 /// The incident's metric, by the variants of one flag.
 pub struct FlagEvidence {
@@ -88,14 +90,31 @@ pub fn segments(affected: &SegmentTotals, reference: &SegmentTotals) -> Vec<Inci
         let &[reference_n, reference_sum] =
             reference.get(labels).filter(|[n, _]| *n > 0.0).unwrap_or(&overall);
         let values = names.iter().map(|name| value(labels, name)).collect();
-        (reference_n > 0.0).then_some(localize::Leaf {
-            values,
-            actual,
-            expected: n * reference_sum / reference_n,
-        })
+        (reference_n > 0.0)
+            .then_some((n, localize::Leaf { values, actual, expected: n * reference_sum / reference_n }))
     });
-    let found = localize::localize(&leaves.collect::<Vec<_>>()).into_iter().take(MAX_LISTED);
+    let (events, leaves): (Vec<f64>, Vec<localize::Leaf>) = leaves.unzip();
+    let found = localize::localize(&leaves);
+    let holds = |conditions: &[(usize, String)], leaf: &localize::Leaf| {
+        conditions.iter().all(|(at, value)| leaf.values.get(*at) == Some(value))
+    };
+    // Events, and their mean distance from what was expected.
+    let harm = |is_in: &dyn Fn(&localize::Leaf) -> bool| {
+        let own = events.iter().zip(&leaves).filter(|(_, leaf)| is_in(leaf));
+        let (n, excess) =
+            own.fold((0.0, 0.0), |(n, sum), (more, leaf)| (n + more, sum + leaf.actual - leaf.expected));
+        (n, excess / f64::max(n, f64::MIN_POSITIVE))
+    };
+    let (overall, rest) =
+        (harm(&|_| true).1, harm(&|leaf| !found.iter().any(|own| holds(&own.conditions, leaf))));
+    let least = overall.abs().max(CONCENTRATED.0 * overall.signum() * rest.1);
     found
+        .into_iter()
+        .filter(|own| {
+            rest.0 >= CONCENTRATED.1
+                && overall.signum() * harm(&|leaf| holds(&own.conditions, leaf)).1 > least
+        })
+        .take(MAX_LISTED)
         .map(|segment| IncidentSegment {
             attributes: segment
                 .conditions

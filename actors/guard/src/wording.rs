@@ -163,6 +163,11 @@ pub fn unproven(check: &GateCheck) -> String {
         _ if check.few_users => format!(
             "too few users send the events of variant '{variant}' to exclude gross harm; check them, and go on by hand"
         ),
+        _ if check.missing_events > 0.0 => format!(
+            "variant '{variant}' should have about {:.0} requests here, and has next to none; they may crash or hang \
+             before their span ends. If the variant no longer makes them, go on by hand",
+            check.missing_events
+        ),
         _ if events <= 0.0 => format!("variant '{variant}' has no events yet"),
         (Some(worst), None) if (worst - check.limit) * (check.limit - check.expected) < 0.0 => {
             format!(

@@ -49,7 +49,20 @@ impl Parser {
         };
         let says_only = (tokens.has("only") && !tokens.has("only_share")) || tokens.has("just_audience");
         remove(tokens, "nobody_else");
+        let starts_with_place =
+            tokens.first().is_some_and(|token| ["in", "on", "within", "for"].contains(&&*token.word));
         let audience = audience::read(tokens, &mut intent)?;
+        let is_account = |token: &&Token| {
+            token.raw.to_lowercase().split(' ').any(|word| ["account", "accounts"].contains(&word))
+                && token.condition().is_some_and(|own| own.attribute == crate::USER)
+        };
+        if let Some(token) = audience.iter().find(is_account) {
+            return Err(format!(
+                "Which attribute identifies {}? I do not see one such as accountId. Write the condition with \
+                 `featureops flag on` or `flag off` and --for, or say \"user\" if it is the targeting key.",
+                token.raw
+            ));
+        }
         let may_be_relative = clauses::shares(tokens, &mut intent, &mut pace)?;
         if !intent.audience.is_empty() || intent.percent.is_some() {
             remove(tokens, "only");
@@ -128,6 +141,9 @@ impl Parser {
             return Err("When should that happen?".to_owned());
         }
         intent.only = gives && !is_new && !intent.audience.is_empty() && (says_only || restricts);
+        if intent.only && starts_with_place && intent.audience.len() > 1 {
+            return Err("Should users elsewhere keep the flag? If so, disable it for those who must lose it. If not, name the whole audience after \"restrict it to\".".to_owned());
+        }
         if !reasons.support(&intent) {
             return Err(format!(
                 "\"{}\" seems to contradict the request. Repeat the request alone.",

@@ -297,6 +297,7 @@ impl Parser {
             intent,
             restores: tokens.has("task_again"),
             excepts: tokens.has("except"),
+            names_default: tokens.has_word("default") && !tokens.has("any_guardrail"),
             ..self.with_unit(&tokens)
         };
         Ok(Step { direction: direction(&step, &tokens), ..step })

@@ -410,6 +410,7 @@ impl Parser {
         if intent.action == Action::Create && !intent.audience.is_empty() {
             intent.percent.get_or_insert(100.0);
         }
+        step.names_default = tokens.has_word("default") && !tokens.has("any_guardrail");
         step.is_zero_share = step.intent.percent == Some(0.0) && !tokens.has("says_off");
         step.intent = validate(step.intent, &self.catalog)?;
         Ok(Step { direction: chat::direction(&step, tokens), ..step })

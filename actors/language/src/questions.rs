@@ -136,7 +136,8 @@ impl Parser {
         intent.tag = label(tokens, "tag");
         intent.owner = label(tokens, "owner");
         intent.author = label(tokens, "author");
-        if tokens.has("targeting") {
+        // "On for everyone" is a state, although it ends like an audience.
+        if tokens.has("targeting") && !tokens.has("state_full") {
             intent.audience = conditions(tokens);
             tokens.retain(|token| token.condition().is_none() && !token.is("audience_noun"));
         }

@@ -102,6 +102,9 @@ pub struct Step {
     /// It sets a share to 0%, and does not ask to turn the flag off.
     #[doc(hidden)]
     pub is_zero_share: bool,
+    /// It speaks of the flag's default, which serves only those whom no rule serves.
+    #[doc(hidden)]
+    pub names_default: bool,
     /// It asks for a rollout that no guardrail watches.
     #[doc(hidden)]
     pub by_time: bool,

@@ -501,7 +501,8 @@ pub fn design_with_ideas(
     let best = patterns.iter().map(|each| each.pattern.as_str()).find(|id| *id != crate::patterns::OTHER);
     let lower_is_better = metric.direction() == Direction::LowerIsBetter;
     let mut opportunities = weak_segments(&observed.segments, key(metric), lower_is_better, best);
-    opportunities.extend(funnel_drop(&plan.funnel));
+    // Easing the way to a refund would bring more of them.
+    opportunities.extend(funnel_drop(&plan.funnel).filter(|_| !lower_is_better));
     opportunities.extend(patterns);
     opportunities.extend(ideas.iter().map(|idea| Opportunity {
         source: "model",

@@ -140,6 +140,32 @@ impl State {
             .map(|own| own.create_ms)
     }
 
+    /// The log time from which an event has arrived by loads, if it still does.
+    pub(crate) fn loaded_since_ms(&self, environment: &str, event: &str) -> Option<i64> {
+        let plain = self.store.get(LoadedEvent::COLLECTION, &key(environment, &record_id(event)));
+        let plain =
+            plain.filter(|_| complete_ms(self, environment, event).is_some()).map(|own| own.create_ms);
+        plain.into_iter().chain(self.replaced_since_ms(environment, event)).min()
+    }
+
+    /// The first period within `span` that replacing loads have skipped, although they have brought later rows.
+    pub(crate) fn skipped_period(
+        &self,
+        environment: &str,
+        event: &str,
+        span: (i64, i64),
+    ) -> Option<(i64, i64)> {
+        complete_ms(self, environment, event)?;
+        let periods = self.stored::<ReplacedRows>(environment, &record_id(event))?.value.periods;
+        // Plain loads may have brought the rows before the first period.
+        let has_plain = self.loaded_since_ms(environment, event) < self.replaced_since_ms(environment, event);
+        let first = if has_plain { i64::MAX } else { i64::MIN };
+        let ends = std::iter::once(first).chain(periods.iter().map(|own| own.end_ms));
+        let skipped =
+            ends.zip(&periods).map(|(end_ms, next)| (end_ms.max(span.0), next.start_ms.min(span.1)));
+        skipped.into_iter().find(|(start_ms, end_ms)| start_ms < end_ms)
+    }
+
     /// The log time of a user's last erasure, from [`REPLACING_LEVEL`] on.
     pub(crate) fn erased_ms(&self, environment: &str, user_hash: u64) -> Option<i64> {
         let id = erased_id(user_hash);

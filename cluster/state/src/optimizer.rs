@@ -25,7 +25,7 @@ pub const PHASES_LEVEL: u32 = 5;
 const PHASES_RULES_VERSION: u32 = 3;
 /// The feature level that adds the balanced allocation, durations, and one estimator for all decisions.
 pub const AUTOPILOT_LEVEL: u32 = 7;
-const AUTOPILOT_RULES_VERSION: u32 = 4;
+pub(crate) const AUTOPILOT_RULES_VERSION: u32 = 4;
 /// The default minimum duration. Only an explicit one below it shortens follow-up.
 const WEEK_SECONDS: i64 = 7 * DAY_SECONDS;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;

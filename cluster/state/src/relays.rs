@@ -53,7 +53,9 @@ pub(crate) fn needs_level(command: &C) -> bool {
         C::ImportFlags(import) => {
             let mut segments =
                 import.imported_segments.iter().flat_map(|own| &own.set).flat_map(|own| &own.segment);
-            import.flags.iter().any(of_flag) || segments.any(of_segment)
+            import.flags.iter().any(of_flag)
+                || segments.any(of_segment)
+                || import.imported_segments.iter().any(|own| !own.kept.is_empty())
         }
         C::CreateSchedule(create) => create.schedule.iter().any(|schedule| match &schedule.action {
             Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),

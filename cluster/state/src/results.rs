@@ -230,8 +230,17 @@ impl State {
                 follow_up_end_ms(record).is_none_or(|end_ms| since_ms <= end_ms + self.late_ms(record))
             })
         };
+        let span = (
+            record.generations.last().map_or(i64::MAX, |own| own.opened_ms),
+            follow_up_end_ms(record).unwrap_or(i64::MAX),
+        );
+        let skipped = |own: &Metric| self.skipped_period(&record.environment, own.event_name(), span);
+        let (skipped_start_ms, skipped_end_ms) =
+            parts.iter().flatten().chain([&definition]).find_map(skipped).unwrap_or_default();
         let mut metric = ResultMetric {
             metric: key.to_owned(),
+            skipped_start_ms,
+            skipped_end_ms,
             replaced: parts.iter().flatten().chain([&definition]).any(is_replaced),
             role: role.into(),
             form: form_of(&definition).into(),
@@ -242,7 +251,7 @@ impl State {
             ..ResultMetric::default()
         };
         // A metric can be redefined after the end, but the ledger's sums keep their meaning.
-        if let Some(input) = record.metrics.iter().find(|own| own.metric == key) {
+        if let Some(input) = self.judged_metrics(record).iter().find(|own| own.metric == key) {
             metric.set_form(form_of(&Metric { kind: input.kind, ..Metric::default() }));
             metric.lower_is_better = input.lower_is_better;
             if role == Role::Guardrail {
@@ -260,8 +269,11 @@ impl State {
             v1::Role::Guardrail => Role::Guardrail,
             v1::Role::Secondary | v1::Role::Unspecified => Role::Secondary,
         };
-        let mut metrics: Vec<_> =
-            record.metrics.iter().map(|own| self.result_metric(record, &own.metric, role(own))).collect();
+        let mut metrics: Vec<_> = self
+            .judged_metrics(record)
+            .iter()
+            .map(|own| self.result_metric(record, &own.metric, role(own)))
+            .collect();
         let declared =
             record.definition.iter().flat_map(|own| &own.secondary_metrics).map(|key| (key, false));
         let added = record.definition.iter().flat_map(|own| &own.added_metrics).map(|key| (key, true));

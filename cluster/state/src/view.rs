@@ -146,7 +146,7 @@ impl State {
             frozen_position: frozen.position,
             digest: strata_digest(&strata),
             log_time_ms: frozen.log_time_ms,
-            metrics: record.metrics.clone(),
+            metrics: self.judged_metrics(record),
             strata,
             learner: record.learner,
             arms: definition
@@ -223,7 +223,7 @@ impl State {
         Some(ExperimentView {
             experiment: self.experiment_message(record),
             arms: totals(ledger, definition.arms.len()),
-            metrics: record.metrics.clone(),
+            metrics: self.judged_metrics(record),
             strata: ledger.strata.messages(ledger.base_minute, None),
             inputs: self.inputs(record, &now),
             verdicts: named(&ledger.verdicts),

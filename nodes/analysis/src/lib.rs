@@ -12,6 +12,8 @@ mod options;
 mod quantiles;
 pub mod report;
 pub mod rivals;
+#[doc(hidden)]
+pub mod run;
 pub mod sample;
 pub mod stats;
 pub mod sums;

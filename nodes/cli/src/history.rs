@@ -46,7 +46,7 @@ pub struct SetArgs {
     /// A folder that all nodes share, or s3://bucket/prefix. An empty value selects a single node's data folder. The files move there.
     #[arg(long)]
     url: Option<String>,
-    /// How long events are kept, 1d to 400d [initially: 90d].
+    /// How long events are kept after they arrive, also loaded ones that are older, 1d to 400d [initially: 90d].
     #[arg(long, value_name = "DAYS", value_parser = parse_days)]
     retention: Option<u32>,
     /// The size at which the oldest files are deleted, such as 500MiB [initially: 10GiB].
@@ -168,7 +168,7 @@ fn describe(page: &mut Page, history: &v1::History) {
     page.facts([
         ("location", history.location.clone()),
         ("since", moment_text(history.start_time.as_ref())),
-        ("retention", format!("{}d", settings.retention_days)),
+        ("retention", format!("{}d from an event's arrival or load", settings.retention_days)),
         ("size", format!("{} of {}", HumanBytes(history.bytes), HumanBytes(settings.max_bytes))),
         ("files", count_text(history.files)),
         ("events in files", count_text(history.events)),

@@ -39,6 +39,7 @@ mod flag;
 mod guardrail;
 mod help;
 mod history;
+mod http;
 mod impact;
 mod incident;
 mod layer;

@@ -63,8 +63,11 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::FailedChange => ("failed", "change show"),
     };
     // An experiment's summary says what is wrong, and its detail is too long for a table.
-    let shown = if item.kind() == item::Kind::Experiment { 0 } else { MAX_DETAIL };
-    let detail: String = item.detail.chars().take(shown).collect();
+    let detail = match item.detail.char_indices().nth(MAX_DETAIL).and_then(|(at, _)| item.detail.get(..at)) {
+        _ if item.kind() == item::Kind::Experiment => String::new(),
+        Some(start) => format!("{} …", start.rsplit_once(' ').map_or(start, |(words, _)| words)),
+        None => item.detail.clone(),
+    };
     let environment = item.name.split('/').nth(1).unwrap_or_default();
     [
         environment,

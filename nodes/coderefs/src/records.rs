@@ -11,7 +11,7 @@ const COLLECTIONS: &str = "flags features items spec";
 /// A file with any other section at its top may also use a flag.
 const OTHER_SECTIONS: &str = "$schema $evaluators metadata version namespace segments strategies featureStrategies \
     featureEnvironments contextFields featureTags tags tagTypes dependencies projects environments links _links \
-    totalCount nextPageToken query meta status dateUpdated apiVersion kind";
+    totalCount nextPageToken query meta status dateUpdated apiVersion kind drift environment exported guardrails metrics name";
 /// Fields that the definition of a flag has, and that a setting or a price list does not.
 const DEFINING_FIELDS: &str = "defaultVariant variations strategies featureStrategies safeVariant";
 

@@ -6,6 +6,8 @@ pub mod clickhouse;
 pub mod features;
 pub mod kafka;
 mod redis_connection;
+#[doc(hidden)]
+pub mod segment;
 pub mod settings;
 pub mod warehouse;
 

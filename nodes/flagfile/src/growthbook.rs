@@ -184,6 +184,9 @@ impl Export<'_> {
                 let tests = entries(expected).map(|(operator, value)| {
                     let logic = or_impossible(self.operator(subject, operator, value, out));
                     let test = self.native(subject, operator, value).map_or(logic.clone(), |native| both(native, logic));
+                    if operator.starts_with("$v") {
+                        out.note("GrowthBook compares any text as a version. Here 2.1 equals 2.1.0, and 2024.01.15 or 2.1.1 (45) match nothing; send versions such as 2024.1.15");
+                    }
                     let is_order = ["$lt", "$lte", "$gt", "$gte", "$veq", "$vlt", "$vlte", "$vgt", "$vgte"].contains(&operator);
                     if matches!(operator, "$lt" | "$lte" | "$vlt" | "$vlte") {
                         out.note("a user without the compared attribute is not below the bound; older GrowthBook SDKs count it as 0");

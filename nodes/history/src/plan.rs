@@ -357,7 +357,8 @@ impl Plan {
     /// A query leaves out users who enrolled after this, because the metric's period has not begun or ended for them.
     pub(crate) fn last_enrollment_ms(&self, metric: &MetricPlan) -> i64 {
         let begun_ms = match metric.start_minutes() {
-            0 => i64::MAX,
+            // A holdout follows users until now, and those who came after the last load would all count as zero.
+            0 if self.subject.holdout.is_empty() || metric.loaded_ms.is_none() => i64::MAX,
             minutes => metric.end_ms(&self.subject) - minutes * MINUTE_MS,
         };
         if self.complete_windows { begun_ms.min(metric.complete_before_ms(&self.subject)) } else { begun_ms }

@@ -1,6 +1,6 @@
 //! Runs a tool: its request, the write that some tools add to a plan, and the trimming of its reply.
 
-use featureops_text::internal::catalogue;
+use crate::catalogue;
 use rmcp::model::JsonObject;
 use serde_json::{Value, json};
 use tonic::metadata::AsciiMetadataValue;

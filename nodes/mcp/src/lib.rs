@@ -4,6 +4,8 @@
 
 mod alone;
 mod calls;
+#[doc(hidden)]
+pub mod catalogue;
 mod rpc;
 mod tools;
 

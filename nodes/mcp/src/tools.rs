@@ -1,6 +1,6 @@
 //! The tools, and the request that each one makes.
 
-use featureops_text::internal::catalogue;
+use crate::catalogue;
 use rmcp::model::{JsonObject, ToolAnnotations};
 use serde_json::{Value, json};
 

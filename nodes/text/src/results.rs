@@ -1,5 +1,8 @@
 //! The words for phases, and for the verdicts of messages that have no `result`.
 
+#[doc(hidden)]
+pub mod fallback;
+
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::{ArmDecision, ContrastStatus, FollowUpStatus, PhaseResult, StatedSentence};
 

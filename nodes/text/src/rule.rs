@@ -500,13 +500,8 @@ impl Parser<'_> {
             return Err(self.error_at(start, message));
         }
         if sum != 10_000 {
-            return Err(self.error_at(
-                start,
-                format!(
-                    "weights must sum to 100% (10000 basis points); these sum to {}%",
-                    sum as f64 / 100.0
-                ),
-            ));
+            return Err(self
+                .error_at(start, format!("weights must sum to 100%; these sum to {}%", sum as f64 / 100.0)));
         }
         let attribute = if self.keyword("by") { self.variant()? } else { String::new() };
         let hashing = if self.keyword("hashed") { Some(Box::new(self.hashing()?)) } else { None };

@@ -21,3 +21,6 @@ pub trait Rpc: prost::Message + Clone + 'static {
 }
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
+/// The event under which the history keeps the traits of an `identify` call.
+pub const TRAITS_EVENT: &str = "(identify)";

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use featureops_text::internal::segment::{Reader, read_all};
+use featureops_connectors::segment::{Reader, read_all};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

@@ -8,8 +8,7 @@ use serde_json::Value;
 
 type Names = &'static [&'static str];
 
-const IO: Names =
-    &["tokio", "ractor", "openraft", "sled", "tonic", "axum", "hyper", "reqwest", "ureq", "tracing"];
+const IO: Names = &["tokio", "ractor", "openraft", "sled", "tonic", "axum", "hyper", "reqwest", "tracing"];
 const STORAGE: Names = &["sled", "openraft"];
 const STATISTICS: Names = &["statrs", "linfa", "libm", "ndarray", "rand", "rand_distr"];
 

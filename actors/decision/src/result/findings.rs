@@ -97,6 +97,15 @@ pub(super) fn warnings(
             );
             say("stale_load", false, text);
         }
+        if metric.skipped_end_ms != 0 {
+            let [from, until] = [metric.skipped_start_ms, metric.skipped_end_ms]
+                .map(|ms| featureops_proto::timestamp(ms / 1_000 * 1_000));
+            let text = format!(
+                "No load has covered the events of {name} from {from} until {until}, so that period counts as if it had none. \
+                 Load it with 'featureops event load --replace'."
+            );
+            say("skipped_load", false, text);
+        }
         let is_read = history.is_some_and(|history| history.unreadable.is_empty());
         if is_judged
             && (is_read || metric.replaced && !is_from_history(inputs))

@@ -139,6 +139,37 @@ fn worse_by(rule: &GuardRule, expected: f64, factor: f64) -> f64 {
     expected + sign(rule) * distance.max(tolerance(rule, limit(rule), expected))
 }
 
+/// Whether one side of a route has next to none of the other's events.
+fn is_unused(own: &Summary, other: &Summary) -> bool {
+    other.weight >= UNUSED.1 && own.weight < UNUSED.0 * other.weight
+}
+
+/// A failed check for a route whose requests have vanished under the variant, as when they crash before their span ends.
+///
+/// `all` is the same guardrail over all routes. It has as many events as before if the variant calls another route instead.
+pub fn vanished<'p>(
+    pair: &Pair,
+    all: &Pair,
+    mut routes: impl Iterator<Item = &'p Pair>,
+) -> Option<GateCheck> {
+    let sides = |own: &Pair| Some([own.control.as_ref()?, own.treated.as_ref()?].map(Summary::of));
+    let ([control, treated], [all_control, all_treated]) = (sides(pair)?, sides(all)?);
+    let rule = pair.rule.as_ref().filter(|rule| !rule.route.is_empty() && !rule.hold_only)?;
+    let replaces = |[before, now]: [Summary; 2]| {
+        before.weight < UNUSED.0 * now.weight && now.weight > control.weight / 2.0
+    };
+    let is_missing = is_unused(&treated, &control)
+        && (!control.knows_users() || control.cell.groups() >= MIN_GROUPS)
+        && all_control.weight - all_treated.weight > control.weight / 2.0
+        && !routes.any(|own| sides(own).is_some_and(replaces));
+    is_missing.then(|| GateCheck {
+        rule: Some(rule.clone()),
+        variant: pair.variant.clone(),
+        missing_events: control.weight,
+        ..GateCheck::default()
+    })
+}
+
 /// `all_control`: control over all routes. `periods` have been summed, each of `minutes`. `None` if the pair is not gated.
 pub fn check(
     pair: &Pair,
@@ -151,13 +182,10 @@ pub fn check(
     let (rule, sides) = (pair.rule.as_ref()?, [pair.control.as_ref()?, pair.treated.as_ref()?]);
     let ([mut control, treated], is_route) = (sides.map(Summary::of), !rule.route.is_empty());
     let requests = control.cell.events + treated.cell.events;
-    let is_unused = |own: &Summary, other: &Summary| {
-        is_route && other.weight >= UNUSED.1 && own.weight < UNUSED.0 * other.weight
-    };
     if is_route && (control.cell.events <= 0.0 || is_unused(&control, &treated)) {
         // A route that only the variant calls may fail as much as all others do.
         control = Summary::of(all_control.filter(|_| pair.is_rate)?);
-    } else if is_unused(&treated, &control) || requests <= 0.0 {
+    } else if (is_route && is_unused(&treated, &control)) || requests <= 0.0 {
         return None;
     }
     let mut check = GateCheck {

@@ -75,6 +75,12 @@ impl Gate {
                 share,
                 situation.is_latest,
             )
+            .or_else(|| {
+                let routes = pairs().filter(|own| {
+                    own.variant == pair.variant && own.rule.as_ref().map(whole).as_ref() == Some(&rule)
+                });
+                check::vanished(pair, pooled.filter(|_| situation.is_latest)?, routes)
+            })
             .filter(|_| is_split(&pair.variant))
         };
         let mut checks: Vec<GateCheck> = pairs().filter_map(check).collect();

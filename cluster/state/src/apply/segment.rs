@@ -136,7 +136,7 @@ impl State {
     ) -> Result<(), Refusal> {
         for own in &c.imported_segments {
             let set = own.set.clone().unwrap_or_default();
-            let name = set.segment.as_ref().map(|segment| segment.name.clone()).unwrap_or_default();
+            let name = set.segment.as_ref().map_or(&own.kept, |segment| &segment.name).clone();
             let key = parse(&name, Collection::Segments)?;
             if !name.starts_with(&format!("{}/", c.parent)) {
                 return refuse(
@@ -145,6 +145,15 @@ impl State {
                     &name,
                     format!("is not a segment of {}", c.parent),
                 );
+            }
+            if !own.kept.is_empty() {
+                let noted = |record: &Arc<SegmentRecord>| SegmentRecord {
+                    import_digest: own.digest,
+                    ..record.as_ref().clone()
+                };
+                let record = self.segments.get(&key).map(noted);
+                self.write_segment(&key, record.map(Arc::new), self.segment_units.get(&key).cloned());
+                continue;
             }
             self.set_segment(ctx, &set, effects)?;
             if self.segment_units.get(&key).is_some_and(|units| units.len() > 0) {

@@ -100,7 +100,12 @@ impl State {
         self.devices.retain(|_, user| !names.contains(&user));
         erased.history = self.erase_from_history(only.as_deref(), unit);
         self.erase_from_export(only.as_deref(), &ids);
-        erased.segments = self.take_off_lists(ctx, unit, covers, effects)?;
+        let listed = if self.feature_level() >= crate::teams::LEVEL {
+            Vec::from_iter(ids.clone())
+        } else {
+            vec![unit]
+        };
+        erased.segments = self.take_off_lists(ctx, &listed, covers, effects)?;
         let took_effect = erased.experiments + erased.waiting + erased.segments > 0;
         self.erasures.count += u64::from(took_effect);
         // The entry that asks for it has the hash, too, whoever it found.
@@ -148,18 +153,18 @@ impl State {
         ledgers.filter_map(|(_, ledger)| ledger.first_alias(unit)).chain([unit]).collect()
     }
 
-    /// Takes the unit off every list that it is on.
+    /// Takes ids, which are in ascending order, off every list that they are on.
     fn take_off_lists(
         &mut self,
         ctx: &Context,
-        unit: u64,
+        ids: &[u64],
         covers: impl Fn(&str) -> bool,
         effects: &mut Vec<Effect>,
     ) -> Result<u32, Refusal> {
         let lists = self.segment_units.iter().filter(|((environment, _), _)| covers(environment));
         let changed: Vec<(Key, crate::segments::Units)> = lists
             .filter_map(|(key, units)| {
-                let change = units.changed(&[], &[unit]);
+                let change = units.changed(&[], ids);
                 (change.removed > 0).then(|| (key.clone(), change.units))
             })
             .collect();

@@ -9,13 +9,14 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    AutonomyLevel, Flag, Guard, GuardArm, GuardProgress, GuardRule, Guardrail, Role, Rollout,
+    AutonomyLevel, Flag, Guard, GuardArm, GuardProgress, GuardRule, Guardrail, MetricInput, Role, Rollout,
 };
 
 use super::{LEVEL, PER_USER, logic, shares};
 use crate::State;
 use crate::allocation::{BUCKETS, weights_of};
 use crate::flags::above;
+use crate::optimizer::AUTOPILOT_RULES_VERSION;
 use crate::oversight::ActionClass;
 use crate::rollouts::active;
 use crate::state::key;
@@ -72,13 +73,6 @@ impl GuardPlan {
     }
 }
 
-/// The guardrails that the experiment leaves to the flag's guard.
-fn per_event(record: &ExperimentRecord) -> impl Iterator<Item = &Guardrail> {
-    record.definition.iter().flat_map(|definition| &definition.guardrails).filter(|guardrail| {
-        record.metrics.iter().any(|input| input.metric == guardrail.metric && input.role() == Role::Secondary)
-    })
-}
-
 /// Whether two definitions differ in nothing but metadata.
 #[must_use]
 pub fn serves_alike(a: &Flag, b: &Flag) -> bool {
@@ -108,6 +102,34 @@ impl State {
                 }),
                 _ => true,
             }
+    }
+
+    /// An experiment's metrics. A guardrail whose events arrive by loads has no recent ones to compare, so users' totals judge it.
+    pub(crate) fn judged_metrics(&self, record: &ExperimentRecord) -> Vec<MetricInput> {
+        let mut all = record.metrics.clone();
+        let current = record.definition.iter().filter(|own| own.rules_version >= AUTOPILOT_RULES_VERSION);
+        for guardrail in current.flat_map(|own| &own.guardrails) {
+            let input =
+                all.iter_mut().find(|own| own.metric == guardrail.metric && own.role() == Role::Secondary);
+            let Some(input) = input else { continue };
+            let metric = self.metric(&record.environment, &input.metric);
+            let since_ms = metric.and_then(|own| self.loaded_since_ms(&record.environment, own.event_name()));
+            if since_ms.is_some_and(|ms| record.end_ms == 0 || ms <= record.end_ms) {
+                input.set_role(Role::Guardrail);
+                (input.limit_basis_points, input.minimum_units) =
+                    (guardrail.limit_basis_points, guardrail.minimum_units);
+            }
+        }
+        all
+    }
+
+    /// The guardrails that the experiment leaves to the flag's guard.
+    fn per_event<'r>(&self, record: &'r ExperimentRecord) -> Vec<&'r Guardrail> {
+        let metrics = self.judged_metrics(record);
+        let is_left = |own: &&Guardrail| {
+            metrics.iter().any(|input| input.metric == own.metric && input.role() == Role::Secondary)
+        };
+        record.definition.iter().flat_map(|definition| &definition.guardrails).filter(is_left).collect()
     }
 
     pub(super) fn resolve_rule(&self, environment: &str, rule: &GuardRule) -> GuardRule {
@@ -145,7 +167,7 @@ impl State {
             .unarchived_experiments()
             .filter(|record| record.end_ms == 0 && !record.generations.is_empty());
         let experiments = live
-            .filter(|record| per_event(record).next().is_some() || !self.experiment_guard(record).is_empty())
+            .filter(|record| !self.per_event(record).is_empty() || !self.experiment_guard(record).is_empty())
             .filter_map(|record| Some(key(&record.environment, &record.definition.as_ref()?.flag)));
         let rollouts =
             self.flags.iter().filter(|(_, record)| active(record).is_some()).map(|(key, _)| key.clone());
@@ -312,7 +334,7 @@ impl State {
         plan.grows |= definition.policy() != Policy::Fixed;
         plan.targeted |=
             !definition.layer.is_empty() || !matches!(definition.policy(), Policy::Fixed | Policy::Ramp);
-        let rules = per_event(record).map(|guardrail| GuardRule {
+        let rules = self.per_event(record).into_iter().map(|guardrail| GuardRule {
             metric: guardrail.metric.clone(),
             statistic: guardrail.statistic.clone(),
             limit_basis_points: guardrail.limit_basis_points,

@@ -117,6 +117,13 @@ impl Question {
             since_ms => format!("only events from {} until now count", moment(since_ms)),
         };
         result.notes.push(note("period", text));
+        let loaded = self.plan.metrics.iter().filter_map(|own| Some((&own.key, moment(own.loaded_ms?))));
+        result.notes.extend(loaded.map(|(metric, time)| {
+            note(
+                "loaded",
+                format!("the events of {metric} are loaded up to {time}, so later users are left out"),
+            )
+        }));
     }
 
     pub(super) fn check_holdout_share(&self, result: &mut QueryResult) {

@@ -17,6 +17,7 @@ use featureops_history::plan::{MetricPlan, Plan, Subject};
 use featureops_history::query::{self, Answer, note};
 use featureops_history::source::{Progress, Source};
 use featureops_history::sql::{self, Dialect, Location};
+use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{
     DecisionInputs, Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult, QueryRow,
@@ -26,7 +27,6 @@ use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
-use featureops_text::internal::segment::TRAITS_EVENT;
 use tonic::Status;
 
 use super::{History, gaps_of_plan, holdout, ledger, loads, parts, unavailable};

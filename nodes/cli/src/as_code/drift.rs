@@ -158,7 +158,7 @@ impl<'a> Drift<'a> {
                 changed => changed,
             };
             let changed = self.chosen(key, changed, is_seen);
-            let turns_off = part == STATE && flag.disabled && live.trip.is_none();
+            let turns_off = part == STATE && flag.disabled;
             if is_held && changed != Changed::Here && !turns_off {
                 // It is merged once the flag is free again.
                 next.insert(part.clone(), before);
@@ -225,6 +225,11 @@ impl<'a> Drift<'a> {
             self.note(path, entry);
         }
         changed == Some(Changed::File)
+    }
+
+    /// Whether an earlier version of the file gave this segment its list.
+    pub fn had_list(&self, key: &str) -> bool {
+        self.base.contains_key(&format!("lists.{key}"))
     }
 
     /// Whether an earlier version of the file had this flag. One that has moved to files of another name is forgotten.

@@ -177,7 +177,10 @@ impl<'a> Plan<'a> {
         for (key, wanted) in segments_in_order(&file.segments) {
             let (present, count) =
                 (live.segments.get(key).cloned().unwrap_or_default(), self.operations.len());
-            if let Some(users) = file.lists.get(key) {
+            let lacks_list = wanted.unit_count == 0 && present.unit_count > 0;
+            let has_dropped_list = self.drift.as_ref().is_some_and(|drift| drift.had_list(key));
+            let nobody = (lacks_list && has_dropped_list).then(Vec::new);
+            if let Some(users) = file.lists.get(key).or(nobody.as_ref()) {
                 let segment = Segment {
                     name: wanted.name.clone(),
                     clauses: present.clauses.clone(),
@@ -194,6 +197,8 @@ impl<'a> Plan<'a> {
                 self.offer(("lists", key), sorted.as_bytes(), live, operation);
             } else if wanted.unit_count > 0 && present.unit_count == 0 {
                 self.notes.push(format!("segment {key} has no list here, and the file cannot hold one; name its file with 'list:', or add its users with 'featureops segment add'"));
+            } else if lacks_list {
+                self.notes.push(format!("segment {key} keeps a list of users that the file does not name; to empty it, give 'list:' an empty file"));
             }
             let segment = definition::segment(wanted.clone());
             let live = (segment != definition::segment(present.clone()))
@@ -250,7 +255,7 @@ impl<'a> Plan<'a> {
                 }
                 if let Some(reason) = hold(present) {
                     // Switching off is never held back.
-                    if flag.disabled && !present.disabled && present.trip.is_none() {
+                    if flag.disabled && !present.disabled {
                         let edit = Some(v1::edit_flag_request::Edit::TurnOff(Default::default()));
                         let request = v1::EditFlagRequest { name: flag.name, edit, end_time: None };
                         self.push(("flags", key), Operation::EditFlag(request));

@@ -13,6 +13,7 @@ use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_text::stored::display;
 use tokio::time::Instant;
 
+use super::campaign::Campaign;
 use super::offer::Offer;
 use super::shop::{self, BEST, BUTTONS};
 use super::traffic::{Traffic, outcome};
@@ -119,14 +120,15 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         rates.join(", ")
     ));
     start(tour).await?;
-    // The test of the next part runs during the same days.
-    let mut offer = Offer::start(tour).await?;
+    // The test of the next part and the campaign run during the same days.
+    let (mut offer, mut campaign) = (Offer::start(tour).await?, Campaign::start(tour).await?);
     // The first visitor must already see the experiments.
     tour.skip_to(START_DAYS_AGO * DAY_MS - 1_000).await?;
     let (mut traffic, mut users, mut peak) = (Traffic::new(tour, FLAG, 0), Users::default(), 0_u32);
     let mut steps = 0..STEPS;
     for step in steps.by_ref() {
         offer.visit(step).await?;
+        campaign.visit(step).await?;
         users.visit(&mut traffic, step).await?;
         let (status, hours) = (users.counted(tour).await?, (step + 1) * STEP_HOURS);
         tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from(hours) * HOUR_MS).await?;
@@ -142,7 +144,12 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         }
     }
     ends_within(tour, TIMEOUT).await?;
-    let request = v1::ListDecisionsRequest { parent: PARENT.to_owned(), page_size: 1, ..Default::default() };
+    let request = v1::ListDecisionsRequest {
+        parent: PARENT.to_owned(),
+        flag: FLAG.to_owned(),
+        page_size: 1,
+        ..Default::default()
+    };
     for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions
     {
         tour.screen.say(&format!("\nLast decision: {}", display(&decision.reason)));
@@ -155,6 +162,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     tour.check(shipped, "the best button ships to everyone");
     for step in steps {
         offer.visit(step).await?;
+        campaign.visit(step).await?;
         tokio::time::sleep(Duration::from_millis(100)).await;
         tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from((step + 1) * STEP_HOURS) * HOUR_MS).await?;
     }

@@ -1,8 +1,9 @@
 //! `featureops demo`: a tour of a small shop on a temporary node.
 //!
-//! The visitors, the older flags' usage and code references, and the passage of time are simulated. Every decision,
+//! The visitors, the older flags' usage and code references, the past results and the passage of time are simulated. Every decision,
 //! incident and estimate comes from the node. `--assert` checks each part of the tour.
 
+mod campaign;
 mod clock;
 mod experiment;
 mod flags;
@@ -139,6 +140,7 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     let release = Box::pin(release::run(&mut tour)).await?;
     Box::pin(flags::find_stale(&mut tour, experiment::START_DAYS_AGO)).await?;
     Box::pin(flags::assess_impact(&mut tour)).await?;
+    Box::pin(campaign::present(&mut tour)).await?;
 
     let request = v1::VerifyAuditRequest {};
     let audit = reply(AdministrationServiceClient::new(tour.channel()).verify_audit(request).await)?;
@@ -152,7 +154,6 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     }
     tour.screen.say(&format!("\nThe tour took {:.0} s.", started.elapsed().as_secs_f64()));
     if args.keep {
-        Box::pin(shop::start_campaign(&tour)).await?;
         Box::pin(release::request_next(&tour)).await?;
         tour.screen.say(&format!(
             "Open {url}/console/ to approve a change in the inbox, decide on the mixed result,\n\
@@ -196,6 +197,15 @@ enum Shown {
     Impact(impact::ImpactCommand),
     #[command(subcommand)]
     Rollout(crate::rollout::RolloutCommand),
+    #[command(subcommand)]
+    Campaign(crate::campaign::CampaignCommand),
+    #[command(subcommand)]
+    Design(ShownDesign),
+}
+
+#[derive(clap::Subcommand)]
+enum ShownDesign {
+    Goal(crate::memory::design::GoalArgs),
 }
 
 impl Tour {
@@ -229,6 +239,10 @@ impl Tour {
             Shown::Incident(command) => Box::pin(incident::run(&self.session, command)).await,
             Shown::Stale(command) => Box::pin(stale::run(&self.session, command)).await,
             Shown::Rollout(command) => Box::pin(crate::rollout::run(&self.session, command)).await,
+            Shown::Campaign(command) => Box::pin(crate::campaign::run(&self.session, command)).await,
+            Shown::Design(ShownDesign::Goal(args)) => {
+                Box::pin(crate::memory::design::run(&self.session, args)).await
+            }
             Shown::Impact(command) => Box::pin(impact::run(&self.session, command)).await,
         };
         result.or_else(ignore_closed_output)

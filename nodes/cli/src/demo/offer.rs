@@ -1,11 +1,11 @@
 //! Part 2 of the tour: an A/B test brings more orders, but less revenue and more refunds.
 
+use featureops_analysis::run;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::metric::{Direction, Kind};
-use featureops_text::internal::run;
 
 use super::experiment::STEP_HOURS;
 use super::traffic::{Traffic, outcome};

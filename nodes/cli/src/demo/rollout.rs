@@ -136,12 +136,10 @@ async fn run_minute(tour: &mut Tour, traffic: &mut Traffic, ago: i64) -> Result<
 /// Exports log records by OTLP/HTTP.
 async fn send_logs(server: &str, records: &[Value]) -> Result<(), Failure> {
     let url = format!("{server}/v1/logs");
-    let body = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}).to_string();
-    let sent = tokio::task::spawn_blocking(move || {
-        let agent =
-            ureq::Agent::config_builder().proxy(None).timeout_global(Some(TIMEOUT)).build().new_agent();
-        let response = agent.post(url.as_str()).header("Content-Type", "application/json").send(body);
-        response.map(drop).map_err(|error| Failure::internal(format!("{url}: {error}")))
-    });
-    sent.await.map_err(|error| Failure::internal(error.to_string()))?
+    let body = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]});
+    let sent = async {
+        let client = crate::http::client().no_proxy().timeout(TIMEOUT).build()?;
+        client.post(&url).json(&body).send().await?.error_for_status()
+    };
+    sent.await.map(drop).map_err(|error| Failure::internal(format!("{url}: {error}")))
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_decision::traffic::Behavior;
@@ -112,27 +111,6 @@ pub fn change(id: &str, reason: &str, operations: Vec<v1::ask_step::Request>) ->
         ..Default::default()
     };
     v1::SubmitChangeRequest { change: Some(change), ..Default::default() }
-}
-
-/// Starts a campaign whose first round of generated texts waits for approval.
-pub async fn start_campaign(tour: &Tour) -> Result<(), Failure> {
-    let button = v1::Flag {
-        r#type: v1::ValueType::String as i32,
-        variants: BTreeMap::from([("control".to_owned(), Value::from("Buy"))]),
-        default_variant: Some("control".to_owned()),
-        safe_variant: Some("control".to_owned()),
-        ..flag("checkout-button", "growth", "Text of the checkout button", &[])?
-    };
-    set_flag(tour, button).await?;
-    let campaign = v1::Campaign {
-        name: format!("{PARENT}/campaigns/checkout-button"),
-        flag: "checkout-button".to_owned(),
-        primary_metric: "purchase".to_owned(),
-        guardrails: vec![v1::Guardrail { metric: "error".to_owned(), ..Default::default() }],
-        ..Default::default()
-    };
-    let request = v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() };
-    reply(CampaignServiceClient::new(tour.channel()).create_campaign(request).await).map(drop)
 }
 
 /// Sales lost against always showing the best button, given the users of each variant.

@@ -94,7 +94,7 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
     }
     if sum != 10_000 {
         return Err(Failure::usage(format!(
-            "shares must sum to 100% (10000 basis points); these sum to {}%",
+            "shares must sum to 100%; these sum to {}%",
             f64::from(sum) / 100.0
         )));
     }

@@ -1,7 +1,8 @@
 //! Phases: the results of earlier ones, and the notice that a new one begins.
 
 use featureops_proto::v1;
-use featureops_text::internal::{fallback, result::row_of};
+use featureops_text::internal::result::row_of;
+use featureops_text::results::fallback;
 use featureops_text::results::{NEW_PHASE, PHASES_OVERLAP, phase_end_text};
 use featureops_text::span::moment_text;
 use featureops_text::window::WAITING_RULES;

@@ -2,8 +2,8 @@
 
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{ExperimentResult, MetricResult};
-pub use featureops_text::internal::fallback::of_status;
 use featureops_text::internal::result as text;
+pub use featureops_text::results::fallback::of_status;
 use prost_types::Timestamp;
 
 use crate::page::{Cell, Page, Tone};

@@ -3,7 +3,8 @@
 use clap::Subcommand;
 use featureops_api::internal::unary;
 use featureops_proto::v1;
-use featureops_text::internal::{fallback, result::reading_text};
+use featureops_text::internal::result::reading_text;
+use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
 
 use crate::failure::{Exit, Failure};

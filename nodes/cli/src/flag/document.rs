@@ -144,6 +144,14 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     if let Some(hint) = hint.as_ref().filter(|_| !matches!(session.settings.output, Output::Table)) {
         progress(hint);
     }
+    let is_version_2 =
+        done.environment.iter().all(|own| own.fractional() != v1::FractionalVersion::FractionalVersion3);
+    if file.source.is_empty() && is_version_2 && text.contains("fractional") {
+        progress(
+            "note: flagd's libraries hash `fractional` in two ways, and this environment uses version 2, as the Node.js provider does. \
+             If your services use version 3, as Python's provider 0.6 does, their users move unless you run 'featureops environment set --fractional 3'",
+        );
+    }
     session.show(&done, |page| {
         if !file.source.is_empty() {
             page.line(

@@ -23,10 +23,7 @@ pub struct FetchArgs {
 }
 
 async fn download(url: &str) -> Result<Vec<u8>, reqwest::Error> {
-    // Fails only if a provider is installed already.
-    #[allow(deprecated, reason = "the whole binary uses ring for TLS")]
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder()
+    let client = crate::http::client()
         .connect_timeout(Duration::from_secs(30))
         .read_timeout(Duration::from_secs(300))
         .build()?;

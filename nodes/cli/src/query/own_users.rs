@@ -5,8 +5,8 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 
 use featureops_datafile::Table;
+use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::v1;
-use featureops_text::internal::segment::TRAITS_EVENT;
 use featureops_tools::facts::events::EventColumns;
 use prost::Message as _;
 

@@ -242,7 +242,12 @@ fn table(page: &mut Page, survey: &Survey) {
 }
 
 /// Prints the patch or opens the pull request, whose description lists `evidence`.
-pub fn remove(session: &Session, args: &RemoveArgs, value: &str, evidence: &[String]) -> Result<(), Failure> {
+pub async fn remove(
+    session: &Session,
+    args: &RemoveArgs,
+    value: &str,
+    evidence: &[String],
+) -> Result<(), Failure> {
     let target = args.pr.then(|| Target::check(&args.path, &args.pull_request)).transpose()?;
     let removal = args.source.analyze(&args.path, None, |code, wrappers, progress| {
         featureops_coderefs::remove(code, wrappers, &args.flag, value, progress)
@@ -254,10 +259,12 @@ pub fn remove(session: &Session, args: &RemoveArgs, value: &str, evidence: &[Str
     if let Some(command) = args.verify.as_ref().filter(|_| !diff.is_empty()) {
         Project::open(&args.path)?.verify(command, &removal)?;
     }
-    let url = target
-        .filter(|_| !diff.is_empty())
-        .map(|target| target.open(&args.flag, &diff, &description(args, value, &removal, evidence)))
-        .transpose()?;
+    let url = match target.filter(|_| !diff.is_empty()) {
+        Some(target) => {
+            Some(target.open(&args.flag, &diff, &description(args, value, &removal, evidence)).await?)
+        }
+        None => None,
+    };
     if session.settings.output != Output::Table {
         let files: Vec<_> = removal.changes.iter().map(|change| &change.path).collect();
         let report = json!({

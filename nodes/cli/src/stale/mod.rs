@@ -65,6 +65,7 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
                 &value,
                 &flag.map(|flag| live::evidence(session, flag)).unwrap_or_default(),
             )
+            .await
         }
     }
 }

@@ -5,7 +5,6 @@
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -72,7 +71,7 @@ fn is_loopback(url: &str) -> bool {
         host == "localhost"
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
     };
-    url.parse::<ureq::http::Uri>().is_ok_and(|url| url.host().is_some_and(local))
+    url.parse::<reqwest::Url>().is_ok_and(|url| url.host_str().is_some_and(local))
 }
 
 impl<'a> Target<'a> {
@@ -124,12 +123,13 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the pull request's address.
-    pub fn open(&self, flag: &str, diff: &str, description: &str) -> Result<String, Failure> {
+    pub async fn open(&self, flag: &str, diff: &str, description: &str) -> Result<String, Failure> {
         let title = format!("Remove feature flag {flag}");
         let branch =
             format!("featureops/remove-{}", flag.replace(|c: char| !c.is_alphanumeric() && c != '_', "-"));
         self.push(&branch, &title, diff)?;
         self.create(&json!({ "title": title, "head": branch, "base": self.base, "body": description }))
+            .await
             .map_err(|failure| {
                 failure.note(format!("the branch {branch} is pushed; running the command again reuses it"))
             })
@@ -158,37 +158,30 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    fn create(&self, request: &Value) -> Result<String, Failure> {
-        #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
-        let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-        let agent = ureq::Agent::config_builder()
-            .tls_config(ureq::tls::TlsConfig::builder().unversioned_rustls_crypto_provider(provider).build())
-            .proxy(ureq::Proxy::try_from_env().filter(|_| !is_loopback(&self.endpoint)))
-            .timeout_global(Some(API_TIMEOUT))
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .build()
-            .new_agent();
-        let failed = |error: ureq::Error| Failure::new(Exit::Unknown, format!("{}: {error}", self.endpoint));
-        let mut response = agent
-            .post(self.endpoint.as_str())
-            .header("Authorization", format!("Bearer {}", self.token.trim()))
-            .header("Content-Type", "application/json")
-            .send(request.to_string())
-            .map_err(failed)?;
-        let body: Value =
-            serde_json::from_str(&response.body_mut().read_to_string().map_err(failed)?).unwrap_or_default();
+    async fn create(&self, request: &Value) -> Result<String, Failure> {
+        let client = crate::http::client().timeout(API_TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        let client = if is_loopback(&self.endpoint) { client.no_proxy() } else { client };
+        let sent = async {
+            let call = client.user_agent("featureops").build()?.post(&self.endpoint);
+            let response = call.bearer_auth(self.token.trim()).json(request).send().await?;
+            reqwest::Result::Ok((response.status(), response.json::<Value>().await.unwrap_or_default()))
+        };
+        let (status, body) = sent.await.map_err(|error| {
+            let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |own| own.source());
+            let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+            Failure::new(Exit::Unknown, format!("{}: {cause}", self.endpoint))
+        })?;
         let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str);
         let message =
             text("/errors/0/message").or(text("/message")).unwrap_or("no pull request in the response");
-        let exit = match (response.status().as_u16(), text("/html_url")) {
+        let exit = match (status.as_u16(), text("/html_url")) {
             (201, Some(url)) => return Ok(url.to_owned()),
             (401 | 403, _) => Exit::NotPermitted,
             (404, _) => Exit::NotFound,
             _ if message.contains("already exists") => Exit::Conflict,
             _ => Exit::Refused,
         };
-        Err(Failure::new(exit, format!("{} answered {}: {message}", self.endpoint, response.status())))
+        Err(Failure::new(exit, format!("{} answered {status}: {message}", self.endpoint)))
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! An outcome waits only briefly for its exposure. If one partition ran ahead of another through a backlog, outcomes would be lost.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use tokio::time::Instant;
 
 use super::client::{self, Client, Context, TIMEOUT, Worker};
 use super::partition::{Buffer, merge};
-use super::{Settings, Start};
+use super::{Message, Offsets, Polled, Settings, Start};
 use crate::Result;
 
 const MAX_PARTITIONS: usize = 512;
@@ -26,30 +25,6 @@ const END_OFFSET_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request for metadata waits before the connection's errors are read.
 const CONNECT_STEP: Duration = Duration::from_secs(2);
 const FETCH_STEP: Duration = Duration::from_millis(20);
-
-/// The next offset to read, by `{topic}/{partition}`.
-pub type Offsets = BTreeMap<String, i64>;
-
-/// A Kafka record.
-#[derive(Default)]
-pub struct Message {
-    pub topic: Arc<str>,
-    pub partition: i32,
-    pub offset: i64,
-    pub time_ms: i64,
-    /// `None` for a tombstone.
-    pub value: Option<Vec<u8>>,
-}
-
-/// Records, and the consumer's position after them.
-pub struct Polled {
-    pub messages: Vec<Message>,
-    pub offsets: Offsets,
-    /// Records still to read.
-    pub lag: u64,
-    /// Records that the broker deleted before they were read, or that cannot be decoded.
-    pub lost: u64,
-}
 
 /// A consumer without a group. The caller stores the offsets, and reconnects from them after any error.
 pub struct Consumer(Worker<Reader>);

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use featureops_text::internal::segment::{FIELDS, Message, Reader};
+use crate::segment::{FIELDS, Message, Reader};
 
 use crate::Result;
 use crate::settings::{choice, pairs};

@@ -1,19 +1,61 @@
 //! Kafka: settings, a consumer and a producer.
 
+#[cfg(not(feature = "kafka"))]
+mod absent;
+#[cfg(feature = "kafka")]
 mod client;
+#[cfg(feature = "kafka")]
 mod consumer;
 mod mapping;
+#[cfg(feature = "kafka")]
 mod partition;
+#[cfg(feature = "kafka")]
 mod producer;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-pub use consumer::{Consumer, Message, Offsets, Polled};
+#[cfg(not(feature = "kafka"))]
+pub use absent::{Consumer, Producer};
 pub use mapping::{Event, Mapping};
-pub use producer::{Outgoing, Producer};
+#[cfg(feature = "kafka")]
+pub use {consumer::Consumer, producer::Producer};
 
 use crate::Result;
 use crate::settings::{Secret, choice};
+
+/// The next offset to read, by `{topic}/{partition}`.
+pub type Offsets = BTreeMap<String, i64>;
+
+/// A Kafka record.
+#[derive(Default)]
+pub struct Message {
+    pub topic: Arc<str>,
+    pub partition: i32,
+    pub offset: i64,
+    pub time_ms: i64,
+    /// `None` for a tombstone.
+    pub value: Option<Vec<u8>>,
+}
+
+/// Records, and the consumer's position after them.
+pub struct Polled {
+    pub messages: Vec<Message>,
+    pub offsets: Offsets,
+    /// Records still to read.
+    pub lag: u64,
+    /// Records that the broker deleted before they were read, or that cannot be decoded.
+    pub lost: u64,
+}
+
+/// A record to send.
+pub struct Outgoing {
+    pub key: String,
+    pub value: Vec<u8>,
+    pub header: (&'static str, String),
+    pub time_ms: i64,
+}
 
 /// A SASL mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +149,10 @@ impl Settings {
         } else if self.tls_cert.is_some() != self.tls_key.is_some() {
             "set kafka.tls_cert and kafka.tls_key together"
         } else {
+            #[cfg(feature = "kafka")]
             return client::config(self).map(drop);
+            #[cfg(not(feature = "kafka"))]
+            return if has_topic { absent::refuse() } else { Ok(()) };
         };
         Err(problem.to_owned())
     }
@@ -118,6 +163,19 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(not(feature = "kafka"))]
+    fn a_build_without_kafka_refuses_its_settings_by_name() {
+        let settings = Settings {
+            brokers: vec!["broker:9092".into()],
+            topics: vec!["in".into()],
+            ..Settings::default()
+        };
+        assert!(settings.check().unwrap_err().contains("kafka.brokers"));
+        assert_eq!(Settings::default().check(), Ok(()));
+    }
+
+    #[test]
+    #[cfg(feature = "kafka")]
     fn incomplete_settings_name_what_is_missing() {
         let valid = || Settings {
             brokers: vec!["broker:9092".into()],

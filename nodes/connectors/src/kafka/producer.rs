@@ -6,17 +6,9 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 
-use super::Settings;
 use super::client::{self, Context, TIMEOUT, Worker};
+use super::{Outgoing, Settings};
 use crate::Result;
-
-/// A record to send.
-pub struct Outgoing {
-    pub key: String,
-    pub value: Vec<u8>,
-    pub header: (&'static str, String),
-    pub time_ms: i64,
-}
 
 pub struct Producer {
     /// Dropped before the worker's copy, which waits for the network when it goes.

@@ -1,6 +1,6 @@
 //! What past experiments found: search, forecasts and success rates by kind of change.
 
-use featureops_text::internal::fallback::reading_of;
+use featureops_text::results::fallback::reading_of;
 
 use crate::pages::prelude::*;
 

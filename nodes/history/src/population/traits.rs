@@ -4,7 +4,7 @@
 
 use std::cmp::Reverse;
 
-use featureops_text::internal::segment::TRAITS_EVENT;
+use featureops_proto::internal::TRAITS_EVENT;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 

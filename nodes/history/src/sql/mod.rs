@@ -11,7 +11,7 @@ pub use answer::analyze;
 use answer::ladder;
 pub use dialect::Dialect;
 use dialect::{Property, joined};
-use featureops_text::internal::segment::TRAITS_EVENT;
+use featureops_proto::internal::TRAITS_EVENT;
 
 use crate::MINUTE_MS;
 use crate::audience::Rule;

@@ -42,9 +42,12 @@ export class FeatureOpsProvider implements Provider {
     {
       finally: ({ flagKey }, { errorCode, variant, flagMetadata }) => {
         const receipt = this.bulk.isCurrent ? flagMetadata[RECEIPT] : undefined;
-        if (receipt) this.exposed = this.bulk.fields.targetingKey;
-        if (receipt && variant && this.exposed) this.recent.note(this.exposed, flagKey, variant);
-        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, { receipt, noExposure: !receipt, errorCode });
+        // A relay that cannot reach a node marks an experiment's answer in place of a receipt.
+        const exposes = Boolean(receipt) || (this.bulk.isCurrent && flagMetadata.featureopsExperiment === true);
+        if (exposes) this.exposed = this.bulk.fields.targetingKey;
+        if (exposes && variant && this.exposed) this.recent.note(this.exposed, flagKey, variant);
+        const read = { receipt, needsContext: exposes, noExposure: !exposes, errorCode };
+        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, read);
       },
     },
   ];

@@ -3,9 +3,9 @@
 use featureops_language::conversation::{self, Reply};
 use featureops_language::request::{Request, Verb};
 use featureops_llm::Prompt;
+use featureops_mcp::catalogue;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskRequest, AskResponse, AskTurn};
-use featureops_text::internal::catalogue;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;

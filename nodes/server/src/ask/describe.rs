@@ -3,7 +3,7 @@
 use featureops_evaluation::lint;
 use featureops_proto::v1::{Flag, Guard, GuardRule, Rollout, Schedule, Webhook};
 use featureops_text::format::{key_of, plural, share_text, shell_word, value_text};
-use featureops_text::rule::describe_rule;
+use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::moment_text;
 use featureops_text::words;
 use prost_types::Timestamp;
@@ -62,7 +62,7 @@ impl Setup {
                 .iter()
                 .map(|needed| format!("requires: {} = {}", needed.flag, needed.variants.join(" or "))),
         );
-        lines.extend(flag.rules.iter().map(|rule| format!("rule: {}", describe_rule(rule))));
+        lines.extend(flag.rules.iter().map(|rule| format!("rule: {}", describe_rule_in_percent(rule))));
         lines.push(format!("targeting: {}", flag.targeting));
         let arms = flag
             .allocation

@@ -6,8 +6,8 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::{self, AskPlan, AskResponse, AskStep, metric};
 use featureops_text::format::key_of;
-use featureops_text::internal::fallback;
 use featureops_text::internal::result::{caution, reading_title};
+use featureops_text::results::fallback;
 use tonic::Status;
 
 use super::catalog::Values;

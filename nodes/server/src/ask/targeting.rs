@@ -9,7 +9,7 @@ use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::share_text;
-use featureops_text::rule::{describe_clause, describe_rule};
+use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 
 use super::catalog::{Values, plain_text};
 pub use crate::changes::share::{ALL, share};
@@ -262,8 +262,9 @@ impl Target {
             .take_while(|rule| !serves_them(rule))
             .filter(|rule| before.rules.contains(rule));
         let earlier = earlier.take(if flag.disabled { 0 } else { 5 });
-        let mut notes: Vec<String> =
-            earlier.map(|rule| format!("This rule takes precedence: {}", describe_rule(rule))).collect();
+        let mut notes: Vec<String> = earlier
+            .map(|rule| format!("This rule takes precedence: {}", describe_rule_in_percent(rule)))
+            .collect();
         if !self.turns_off
             && flag.default_variant() == self.variant
             && !self.is_for_all()

@@ -130,7 +130,7 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
         match Experiments(Arc::clone(&caller.host)).get_experiment_status(request).await {
             Ok(status) => {
                 own.result =
-                    Some(featureops_text::internal::fallback::of_status(status.get_ref()).into_owned())
+                    Some(featureops_text::results::fallback::of_status(status.get_ref()).into_owned())
             }
             Err(error) => review.warnings.push(format!(
                 "The result of {} cannot be read: {}.",

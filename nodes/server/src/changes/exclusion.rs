@@ -62,12 +62,20 @@ pub fn restore_rule(lifted: &mut Flag, past: &[Flag], audience: &[Condition]) {
         return;
     }
     let has = |rules: &[Rule], other: &Rule| rules.iter().any(|own| own.id == other.id);
-    // A rule that is newer may narrow it, but one for all of its users would hide it.
-    let comes_first = |other: &Rule| {
-        has(ahead, other)
-            || !has(&then.rules, other)
-                && excludes(lifted, other)
-                && !lint::covers(&other.conditions, audience)
+    // An exclusion moves to the top, so only a definition in which neither rule is one shows their order.
+    let was_ahead = |other: &Rule| {
+        past.iter().find_map(|flag| {
+            let place = |id: &str| flag.rules.iter().position(|own| own.id == id && !excludes(flag, own));
+            Some(place(&other.id)? < place(&rule.id)?)
+        })
+    };
+    let comes_first = |other: &Rule| match excludes(lifted, other) {
+        // A newer exclusion narrows it, but one of all its users would hide it.
+        true => {
+            let is_newer = !then.rules.iter().any(|own| own.id == other.id && excludes(then, own));
+            has(ahead, other) || is_newer && !lint::covers(&other.conditions, audience)
+        }
+        false => was_ahead(other).unwrap_or_else(|| has(ahead, other)),
     };
     let at = lifted.rules.iter().rposition(comes_first).map_or(0, |at| at + 1);
     if !has(&lifted.rules, rule) {

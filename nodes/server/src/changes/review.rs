@@ -177,7 +177,7 @@ fn rollout_warnings(environment: &str, (before, state): (&State, &State), flag: 
         .map(|rule| {
             format!(
                 "{key}: the rollout does not reach the users of this earlier rule: {}.",
-                featureops_text::rule::describe_rule(rule)
+                featureops_text::rule::describe_rule_in_percent(rule)
             )
         })
         .collect();
@@ -595,7 +595,9 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
         Command::CloseEnrollment(close) => {
             format!("close the experiment {} to new users, who get the default", key(&close.name))
         }
-        Command::ImportFlags(import) if import.flags.is_empty() && !import.imported_segments.is_empty() => {
+        Command::ImportFlags(import)
+            if import.flags.is_empty() && import.imported_segments.iter().any(|own| own.set.is_some()) =>
+        {
             format!("replace the users of {}", plural(import.imported_segments.len() as u64, "segment"))
         }
         Command::ImportFlags(import) if import.promoted_from.is_empty() => {

@@ -39,7 +39,7 @@ impl BackupService for Backups {
         &self,
         request: Request<StreamBackupRequest>,
     ) -> Result<Response<Self::StreamBackupStream>, Status> {
-        person(&self.0, &request)?;
+        let caller = person(&self.0, &request)?.id;
         let host = Arc::clone(&self.0);
         let StreamBackupRequest { with_unit_key, local, with_history } = request.into_inner();
         host.goes_on()?;
@@ -79,7 +79,7 @@ impl BackupService for Backups {
             has_history: with_history,
         };
         let (sender, receiver) = mpsc::channel(BACKUP_FRAMES_MAX);
-        tracing::info!(position = head.position, with_unit_key, with_history, "streaming a backup");
+        tracing::info!(caller, position = head.position, with_unit_key, with_history, "streaming a backup");
         tokio::spawn(stream(Arc::clone(&host), state, head, key, sender, permit));
         Ok(Response::new(until_end(&self.0, ReceiverStream::new(receiver))))
     }

@@ -174,7 +174,7 @@ fn guarded_metrics(state: &featureops_state::State, environment: &str) -> Vec<(S
 
 /// Why an event was not counted. Traits need no metric.
 fn detail_for(name: &str, verdict: i32) -> &'static str {
-    let is_traits = name == featureops_text::internal::segment::TRAITS_EVENT
+    let is_traits = name == featureops_proto::internal::TRAITS_EVENT
         && verdict == featureops_proto::v1::Verdict::UnknownMetric as i32;
     if is_traits {
         "these are users' traits, which the history keeps for breakdowns; no metric is needed"

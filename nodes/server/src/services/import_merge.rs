@@ -87,11 +87,14 @@ impl Merge {
                 return false;
             }
             let (ours, theirs, empty) = (digests(live), digests(flag), digests(&Flag::default()));
-            let mut kept = Vec::new();
+            let is_made_here = base.is_none() && !live.archived && self.conflicts != Conflicts::Overwrite;
+            let (mut kept, mut replaced) = (Vec::new(), Vec::new());
             for (field, kind) in FIELDS {
                 let part = part_of(field);
                 let known =
                     base.as_ref().and_then(|base| Some((*base.file.get(part)?, *base.here.get(part)?)));
+                // Both sides have written a flag that was made here and is in the file.
+                let known = known.or((is_made_here && self.conflicts == Conflicts::Keep).then_some((0, 0)));
                 // Files have no place for these, or often leave them out.
                 let is_optional = *kind == Kind::Label
                     || ["safe_variant", "stale_after_seconds", "for_clients"].contains(field);
@@ -120,6 +123,9 @@ impl Merge {
                         let is_ours = |(_, here): &(u64, u64)| {
                             part == STATE && live.disabled && ours.get(part) != Some(here)
                         };
+                        let name = part.replace('_', " ");
+                        replaced
+                            .extend((is_made_here && differs && !replaced.contains(&name)).then_some(name));
                         next.here.extend(known.filter(is_ours).map(|(_, here)| (part.to_owned(), here)));
                         continue;
                     }
@@ -132,6 +138,14 @@ impl Merge {
             if is_held && merge::keep_safe_value(flag, live) {
                 let message =
                     "is tripped or was switched off here, and keeps serving the same value".to_owned();
+                self.warnings.push(ImportWarning { path: path.clone(), message });
+            }
+            if !replaced.is_empty() {
+                let turns_on = if live.disabled && !flag.disabled { ", which turns it on" } else { "" };
+                let message = format!(
+                    "was made here, and the file replaces its {}{turns_on}; 'flag revert' takes that back, and --keep prevents it",
+                    replaced.join(" and ")
+                );
                 self.warnings.push(ImportWarning { path: path.clone(), message });
             }
             if !kept.is_empty() {
@@ -212,7 +226,14 @@ impl Merge {
                     self.conflicting.push(format!("segments.{id}"));
                 }
                 self.warn(format!("segments.{id}"), "stays as it was changed here");
-                return None;
+                // The next import of the same file then meets no conflict.
+                let settles =
+                    digest != own.digest && state.feature_level() >= featureops_state::relays::LEVEL;
+                return settles.then(|| log::ImportedSegment {
+                    digest: own.digest,
+                    kept: name,
+                    ..Default::default()
+                });
             }
             _ => {}
         }

@@ -9,12 +9,12 @@ use arc_swap::Guard;
 use featureops_automation::guard::outcomes::Guarded;
 use featureops_connectors::Result;
 use featureops_connectors::kafka::{Message, Offsets, Polled};
+use featureops_connectors::segment::Attributes;
 use featureops_core::ingest::validation::detail;
 use featureops_proto::log::Batch;
 use featureops_proto::log::event_log::Source;
 use featureops_proto::v1::Verdict;
 use featureops_state::connectors::KAFKA_IN;
-use featureops_text::internal::segment::Attributes;
 
 use crate::host::Host;
 use crate::services::facts::Facts;

@@ -261,6 +261,11 @@ fn metadata(
     }
     if let Some(receipt) = question.receipt(answer) {
         fields.insert(RECEIPT_ATTRIBUTE.to_owned(), Value::from(receipt));
+    } else if answer.kept.as_ref().is_some_and(|own| own.propensity().is_none())
+        && answer.evaluation.assignment.is_some()
+    {
+        // A relay without a node cannot sign a receipt, and a page must still report that it showed the variant.
+        fields.insert("featureopsExperiment".to_owned(), Value::from(true));
     }
     if !is_current {
         fields.insert(STALE_ATTRIBUTE.to_owned(), Value::from(true));

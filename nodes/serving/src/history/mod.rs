@@ -323,7 +323,11 @@ pub fn status(host: &Host, state: &State) -> History {
     let start_ms = state
         .history_header()
         .map_or(0, |header| header.start_ms.max(state.history_progress(WRITER).deleted_ms));
-    let mut gaps = gaps(state, start_ms + 1, i64::MAX);
+    // Files that the size limit deleted are a gap until the retention would have done so.
+    let oldest_ms =
+        state.log_time_ms() - i64::from(settings.retention_days) * featureops_state::learning::DAY_MS;
+    let is_early = state.history_progress(WRITER).deleted_ms >= start_ms.max(oldest_ms).max(1);
+    let mut gaps = gaps(state, start_ms + i64::from(!is_early), i64::MAX);
     gaps.drain(..gaps.len().saturating_sub(MAX_GAPS));
     let report = record(state, check::REPORT);
     let mut history = History {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use featureops_core::publish::view::View;
 use featureops_core::{mirror, usage};
@@ -16,16 +15,14 @@ use featureops_evaluation::{
 };
 use featureops_proto::timestamp;
 use featureops_proto::v1::{
-    EvaluateResponse, EvaluationError, LocalEvaluation, Reason, RelayRules, ResolveFlagsRequest,
+    EvaluateResponse, EvaluationError, LocalEvaluation, Reason, RelayRules, RelayedRead,
 };
 use parking_lot::Mutex;
 use prost::Message as _;
 use prost_types::Struct;
 use prost_types::value::Kind;
-use tonic::Code;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::upstream::within;
 use super::{Relay, is_enriched};
 use crate::answer::{Answer, Question};
 use crate::connectors::features::Flags;
@@ -33,9 +30,10 @@ use crate::host::Host;
 
 /// After this time a node is asked again, and the exposure is reported again.
 const FRESH_MS: u64 = 60_000;
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a failure, requests do not wait for a node for this long.
 const PAUSE_MS: u64 = 2_000;
+/// A queued exposure reaches a node within this time, unless there is an outage.
+const TRANSIT_MS: u64 = 2_000;
 const SHARDS: usize = 16;
 /// Each shard has two generations of this size, so the cache holds 65,536 to 131,072 answers.
 const GENERATION: usize = 4_096;
@@ -121,6 +119,16 @@ fn hash_of<'n>(attributes: &Struct, names: impl Iterator<Item = &'n str>, seed: 
     xxh3_128_with_seed(&bytes, seed)
 }
 
+/// Every change of the flag ends its entries, also one that restores an earlier definition.
+fn seed(flag: &CompiledFlag) -> u64 {
+    flag.face() ^ flag.face_position()
+}
+
+fn identity_key(flag: &CompiledFlag, attributes: &Struct) -> u128 {
+    let identity = [TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE];
+    hash_of(attributes, identity.into_iter().chain(flag.unit_attribute()), seed(flag))
+}
+
 /// The relay's own evaluation and, if a node's answer is needed, its key in the cache.
 fn evaluate<'s>(
     rules: &RelayRules,
@@ -129,25 +137,38 @@ fn evaluate<'s>(
     now_ms: i64,
 ) -> (Evaluation<'s>, Option<u128>) {
     let (evaluation, need) = evaluate_alone(snapshot, flag, context, now_ms);
-    let identity = [TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE]
-        .into_iter()
-        .chain(flag.unit_attribute());
-    // Every change of the flag ends its entries, also one that restores an earlier definition.
-    let seed = flag.face() ^ flag.face_position();
     let key = match if is_enriched(rules, flag) && evaluation.reason != Reason::Stale {
         Need::Context
     } else {
         need
     } {
         Need::Nothing => None,
-        Need::Identity => Some(hash_of(attributes, identity, seed)),
-        _ => Some(xxh3_128_with_seed(&attributes.encode_to_vec(), seed)),
+        Need::Identity => Some(identity_key(flag, attributes)),
+        _ => Some(xxh3_128_with_seed(&attributes.encode_to_vec(), seed(flag))),
     };
     (evaluation, key)
 }
 
 /// The flags to ask a node about: key, version and key in the cache.
-pub struct Missing(Vec<(String, u64, u128)>);
+pub struct Missing {
+    flags: Vec<(String, u64, u128)>,
+    /// The user has just signed in on a device whose exposure no node may have yet.
+    follows_visitor: bool,
+}
+
+/// The contexts with which a signed-in user's device may have read flags before.
+fn as_visitor(attributes: &Struct, context: &Context<'_>) -> Vec<Struct> {
+    let is_linked =
+        context.unit().zip(context.anonymous_id()).is_some_and(|(user, device)| user != device.as_str());
+    let Some(device) = attributes.fields.get(ANONYMOUS_ID_ATTRIBUTE).filter(|_| is_linked) else {
+        return Vec::new();
+    };
+    let (key, id) = (TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE);
+    let form = |names: &[&str]| Struct {
+        fields: names.iter().map(|name| ((*name).to_owned(), device.clone())).collect(),
+    };
+    vec![form(&[key]), form(&[id]), form(&[key, id])]
+}
 
 impl Relay {
     /// Adds the node's context values for flagd's protocols and OFREP, and finds the answers to fetch before the evaluation.
@@ -177,39 +198,38 @@ impl Relay {
             return None;
         }
         let context = Context::new(attributes);
-        let missing = candidates.into_iter().filter_map(|flag| {
+        let missing = candidates.iter().filter_map(|flag| {
             let key = evaluate(&rules, (snapshot, flag), (attributes, &context), view.now_ms()).1?;
             let is_known =
                 self.answers.get(key).is_some_and(|own| own.of_node.is_some() && own.is_fresh(now_ms));
             (!is_known).then(|| (flag.key().to_owned(), flag.flag_version(), key))
         });
-        Some(Missing(missing.collect())).filter(|missing| !missing.0.is_empty())
+        let flags = Some(Vec::from_iter(missing)).filter(|own| !own.is_empty())?;
+        let follows_visitor = as_visitor(attributes, &context).iter().any(|visitor| {
+            let mut entries =
+                candidates.iter().filter_map(|flag| self.answers.get(identity_key(flag, visitor)));
+            entries.any(|own| now_ms < own.time_ms + TRANSIT_MS)
+        });
+        Some(Missing { flags, follows_visitor })
     }
 
-    pub(crate) async fn fetch_answers(&self, host: &Host, Missing(missing): Missing, attributes: &Struct) {
+    pub(crate) async fn fetch_answers(&self, host: &Host, missing: Missing, attributes: &Struct) {
+        let Missing { flags: missing, follows_visitor } = missing;
+        // A node gives the user the visitor's variant only if it has the visitor's exposure.
+        if follows_visitor {
+            super::events::send_reads(self, host).await;
+        }
         // Without contact with the cluster, one request at a time waits to see whether a node answers all the same.
         if !featureops_core::replication::freshness::status(host).1 {
             self.answers.paused_until_ms.store(host.clock.monotonic_ms() + PAUSE_MS, Ordering::Relaxed);
         }
         self.counters.forwarded_reads.fetch_add(1, Ordering::Relaxed);
         let flags = missing.iter().map(|(flag, ..)| flag.clone()).collect();
-        let request = self.upstream.request(ResolveFlagsRequest {
-            parent: self.parent(),
-            flags,
-            context: Some(attributes.clone()),
-        });
-        let answered =
-            within(ASK_TIMEOUT, async { self.upstream.client()?.resolve_flags(request).await }).await;
+        let answered = self.forwarder.ask(RelayedRead { flags, context: attributes.encode_to_vec() }).await;
         let now_ms = host.clock.monotonic_ms();
-        let paused_until_ms = match &answered {
-            // One caller's oversized context says nothing about the node.
-            Err(status) if !matches!(status.code(), Code::InvalidArgument | Code::OutOfRange) => {
-                now_ms + PAUSE_MS
-            }
-            _ => 0,
-        };
+        let paused_until_ms = if answered.is_some() { 0 } else { now_ms + PAUSE_MS };
         self.answers.paused_until_ms.store(paused_until_ms, Ordering::Relaxed);
-        let answers = answered.map(|own| own.into_inner().evaluations).unwrap_or_default();
+        let answers = answered.unwrap_or_default().evaluations;
         let mut answers: BTreeMap<String, EvaluateResponse> =
             answers.into_iter().map(|own| (own.flag.clone(), own)).collect();
         for (flag, version, key) in missing {

@@ -84,6 +84,12 @@ pub(super) fn save_reads<'a>(relay: &'a Relay, host: &Host) -> impl Future<Outpu
     async move { drop(join_all(saves).await) }
 }
 
+/// Waits briefly until a node has the reads so far.
+pub(super) async fn send_reads(relay: &Relay, host: &Host) {
+    save_reads(relay, host).await;
+    let _ = tokio::time::timeout(RETRY, relay.queue.sent()).await;
+}
+
 impl Relay {
     /// Returns once a caller's batch is on disk, with the caller's rights and the events' times.
     pub(crate) async fn track(

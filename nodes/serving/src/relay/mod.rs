@@ -9,6 +9,7 @@
 pub(crate) mod answers;
 mod events;
 mod folder;
+mod forward;
 mod queue;
 mod rules;
 mod status;
@@ -36,6 +37,7 @@ pub struct Relay {
     upstream: Upstream,
     folder: Arc<Folder>,
     answers: answers::Answers,
+    forwarder: forward::Forwarder,
     queue: queue::Queue,
     reads: events::Reads,
     pub counters: Counters,
@@ -65,8 +67,8 @@ impl Relay {
     ) -> Result<Arc<Self>, String> {
         let folder = Arc::new(folder);
         let queue = queue::Queue::open(Arc::clone(&folder), queue_bytes)?;
-        let (answers, reads, counters) = Default::default();
-        Ok(Arc::new(Self { environment, name, upstream, folder, answers, queue, reads, counters }))
+        let (answers, forwarder, reads, counters) = Default::default();
+        Ok(Arc::new(Self { environment, name, upstream, folder, answers, forwarder, queue, reads, counters }))
     }
 
     #[must_use]
@@ -97,6 +99,7 @@ impl Relay {
                 rules::follow(relay, host, Arc::clone(&digest))
             }),
             Task::with("relay status", &both, |(relay, host)| status::keep_reporting(relay, host)),
+            Task::with("relay reads", self, forward::keep_forwarding),
             Task::with("relay exposures", &both, |(relay, host)| events::keep_saving(relay, host)),
             Task::with("relay events", &both, |(relay, host)| events::keep_sending(relay, host)),
         ]

@@ -102,6 +102,15 @@ impl Queue {
         }
     }
 
+    /// Waits until the files that are there now, or being written, have been sent.
+    pub async fn sent(&self) {
+        drop(self.0.writing.lock().await);
+        let next = self.0.files.lock().next;
+        while self.0.files.lock().parts.front().is_some_and(|(oldest, _)| *oldest < next) {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    }
+
     /// Reads at most so many files, as far as they fit into one report.
     pub async fn oldest(&self, most: usize) -> io::Result<Oldest> {
         let numbers: Vec<u64> =

@@ -15,14 +15,15 @@ use featureops_core::{refusal, request, store, usage};
 use featureops_evaluation::evaluate_flag;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::{
-    EvaluateAllResponse, RelayStatus, RelayedBatch, ReportRelayRequest, ReportRelayResponse,
-    ResolveFlagsRequest, RulesUpdate, Verdict, WatchRulesRequest,
+    EvaluateAllResponse, RelayStatus, RelayedBatch, RelayedRead, ReportRelayRequest, ReportRelayResponse,
+    ResolveFlagsRequest, ResolveFlagsResponse, RulesUpdate, Verdict, WatchRulesRequest,
 };
 use featureops_proto::{ErrorCode, timestamp};
 use featureops_state::relays::LEVEL;
 use featureops_state::store::{delete_record, put_record};
 use futures_util::future::join_all;
-use prost_types::Timestamp;
+use prost::Message as _;
+use prost_types::{Struct, Timestamp};
 use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
@@ -40,6 +41,8 @@ const PACE: Duration = Duration::from_millis(250);
 const MAX_TRANSIT_MS: i64 = 20_000;
 /// Batches in one report.
 pub(crate) const MAX_BATCHES: usize = 256;
+/// Reads in one call.
+pub(crate) const MAX_READS: usize = 256;
 /// The verdicts that a provider would log as a mistake of its application.
 const MISTAKES: [Verdict; 7] = [
     Verdict::UnknownMetric,
@@ -72,6 +75,36 @@ impl Relays {
             return Err(refusal::not_found("parent", &format!("environments/{environment}")));
         }
         Ok(environment.to_owned())
+    }
+
+    async fn resolve(
+        &self,
+        environment: &str,
+        RelayedRead { flags, context }: RelayedRead,
+        extensions: &Extensions,
+    ) -> Result<EvaluateAllResponse, Status> {
+        let context =
+            Struct::decode(&*context).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let only = flags.first().filter(|_| flags.len() == 1).map(String::as_str);
+        let attributes =
+            Evaluations(Arc::clone(&self.0)).attributes(environment, only, Some(context)).await?;
+        let published = Arc::clone(&self.0.publisher.load());
+        let view = View::new(&self.0, &published, environment);
+        let (context, mut walk, mut evaluations) =
+            (view.context(&attributes), Walk::new(&attributes, extensions), Vec::new());
+        for flag in flags
+            .iter()
+            .collect::<std::collections::BTreeSet<_>>()
+            .into_iter()
+            .filter_map(|key| view.flag(key))
+        {
+            let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
+            // The relay has the values.
+            let answer = response(&self.0, &view, flag.key(), &context, &evaluation);
+            evaluations.push(featureops_proto::v1::EvaluateResponse { value: None, ..answer });
+            walk.passed(flag, &evaluation).await?;
+        }
+        Ok(EvaluateAllResponse { evaluations })
     }
 
     /// An error is one that a later attempt may not meet.
@@ -200,28 +233,21 @@ impl RelayService for Relays {
     async fn resolve_flags(
         &self,
         request: Request<ResolveFlagsRequest>,
-    ) -> Result<Response<EvaluateAllResponse>, Status> {
-        let (_, extensions, ResolveFlagsRequest { parent, flags, context }) = request.into_parts();
+    ) -> Result<Response<ResolveFlagsResponse>, Status> {
+        let (_, extensions, ResolveFlagsRequest { parent, reads }) = request.into_parts();
         let environment = self.environment(&parent, &extensions)?;
-        let only = flags.first().filter(|_| flags.len() == 1).map(String::as_str);
-        let attributes = Evaluations(Arc::clone(&self.0)).attributes(&environment, only, context).await?;
-        let published = Arc::clone(&self.0.publisher.load());
-        let view = View::new(&self.0, &published, &environment);
-        let (context, mut walk, mut evaluations) =
-            (view.context(&attributes), Walk::new(&attributes, &extensions), Vec::new());
-        for flag in flags
-            .iter()
-            .collect::<std::collections::BTreeSet<_>>()
-            .into_iter()
-            .filter_map(|key| view.flag(key))
-        {
-            let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
-            // The relay has the values.
-            let answer = response(&self.0, &view, flag.key(), &context, &evaluation);
-            evaluations.push(featureops_proto::v1::EvaluateResponse { value: None, ..answer });
-            walk.passed(flag, &evaluation).await?;
+        if reads.len() > MAX_READS {
+            return Err(refusal::invalid(
+                "reads",
+                reads.len(),
+                format!("are too many; send at most {MAX_READS}"),
+            ));
         }
-        Ok(Response::new(EvaluateAllResponse { evaluations }))
+        let answers =
+            join_all(reads.into_iter().map(|read| self.resolve(&environment, read, &extensions))).await;
+        // One caller's oversized context must not fail the others' reads. The relay marks its own answer as stale.
+        let answers = answers.into_iter().map(Result::unwrap_or_default).collect();
+        Ok(Response::new(ResolveFlagsResponse { answers }))
     }
 
     async fn report_relay(

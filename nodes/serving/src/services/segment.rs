@@ -15,6 +15,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::routing::{get, post};
 use base64::Engine as _;
+use featureops_connectors::segment::{Body, Call};
 use featureops_core::access::grant::Grant;
 use featureops_core::access::{Admitted, Now, rules};
 use featureops_core::paths::SEGMENT;
@@ -23,7 +24,6 @@ use featureops_core::refusal;
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::Verdict;
 use featureops_proto::v1::token::Role;
-use featureops_text::internal::segment::{Body, Call};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 

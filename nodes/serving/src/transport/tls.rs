@@ -65,10 +65,10 @@ impl Identity {
         Ok(Self { chain, key })
     }
 
-    /// When its certificate expires, in Unix milliseconds; `None` if that cannot be read.
+    /// When the first certificate of its chain to expire does so, in Unix milliseconds; `None` if that cannot be read.
     #[must_use]
     pub fn expires_ms(&self) -> Option<i64> {
-        self.chain.first().and_then(|own| not_after_ms(own))
+        self.chain.iter().filter_map(|own| not_after_ms(own)).min()
     }
 }
 

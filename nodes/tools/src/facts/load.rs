@@ -197,7 +197,13 @@ impl Report {
             )
         }));
         let Repeats { equal, different, .. } = self.in_file;
-        warnings.extend((equal + different > 0).then(|| {
+        warnings.extend((equal > 0 && args.period.replace).then(|| {
+            format!(
+                "the file repeats {} exactly, with the id, and each copy counts; if a join has doubled them, correct the export and load it again",
+                plural(equal, "row")
+            )
+        }));
+        warnings.extend((equal + different > 0 && !args.period.replace).then(|| {
             format!(
                 "skipped {} with the id of an earlier row of this file; if each is an event, see --id-column",
                 plural(equal + different, "row")
@@ -274,7 +280,7 @@ fn read(
         match check() {
             Ok(Some((event, ms))) => {
                 times.add(ms);
-                if !args.period.replace {
+                if !(args.period.replace && event.id.is_empty()) {
                     ids.add(&event, row.line());
                 }
                 report.value += event.value.unwrap_or(0.0);
@@ -288,7 +294,9 @@ fn read(
     rows.check(&args.file, args.skip_malformed)?;
     (report.rows, report.malformed) = (rows.rows, rows.malformed);
     (report.ids, report.in_file) = ids.finish();
-    if let Some([first, second]) = report.in_file.example.filter(|_| !args.skip_malformed) {
+    if let Some([first, second]) =
+        report.in_file.example.filter(|_| !args.skip_malformed && !args.period.replace)
+    {
         let rows = plural(report.in_file.different, "row");
         return Err(invalid(format!("has {rows} with the id of a different row, as lines {first} and {second} have"))
             .note("nothing was loaded; name the columns that together identify a row, as in --id-column id --id-column line")
@@ -465,6 +473,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     if let Some(event) = replaced {
         let LoadArgs { allow_overlap, dry_run, period: PeriodArgs { allow_removal, .. }, .. } = args;
         let options = replace::Options { rows: Rows::Event(event), allow_removal, allow_overlap, dry_run };
+        report.ids = Vec::new();
         report.sent = replace::send(session, spool, Facts::Outcomes, &times, options).await?;
     } else {
         check_overlap(session, &args, &events, (std::mem::take(&mut report.ids), &times)).await?;

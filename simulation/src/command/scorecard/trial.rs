@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_analysis::run;
 use featureops_decision::chance::Chance;
 use featureops_decision::confidence::{ratio, two_sided_radius};
 use featureops_decision::internal::result::judge;
@@ -15,7 +16,6 @@ use featureops_server::tasks::owners::frozen_view;
 use featureops_simulation::programme::fold::{Fault, Fold};
 use featureops_state::history::HISTORY;
 use featureops_state::store::{CLUSTER, put_record};
-use featureops_text::internal::run;
 
 use super::scenario::{Scenario, Strategy, Variant};
 use super::sums::{self, Counts, Hour};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use featureops_proto::v1::Flag;
 use featureops_proto::v1::rule::Serve;
 use featureops_text::format::{count_text, key_of, plural, share_text};
-use featureops_text::rule::{describe_clause, describe_rule};
+use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 
 use super::{Cause, Obstacle, Obstacles, Reach};
 
@@ -120,7 +120,7 @@ fn name(flag: &Flag, obstacle: &Obstacle) -> String {
                     };
                     format!("{clause} -> split {}", parts.collect::<Vec<_>>().join(","))
                 }
-                _ => describe_rule(rule),
+                _ => describe_rule_in_percent(rule),
             };
             if let Some((end, _)) = text.char_indices().nth(RULE_CHARS_MAX) {
                 text.replace_range(end.., "...");

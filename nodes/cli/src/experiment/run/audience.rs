@@ -1,8 +1,8 @@
 //! The part of `experiment run` that narrows a test: to some users, to some variants, or to confirm an earlier finding.
 
+use featureops_analysis::run;
 use featureops_proto::Collection::Segments;
 use featureops_proto::v1::{self, Experiment, Segment, SegmentClause};
-use featureops_text::internal::run;
 use featureops_text::rule::describe_clause;
 
 use crate::failure::Failure;

@@ -1,7 +1,7 @@
 //! Refuses a flag that cannot have an experiment, with the command that fixes it.
 
+use featureops_analysis::run::{Obstacle, obstacle};
 use featureops_proto::v1::Flag;
-use featureops_text::internal::run::{Obstacle, obstacle};
 
 use crate::failure::{Exit, Failure};
 use crate::render::key_of;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use featureops_analysis::run::{free_key, stem_of};
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{EventSummary, Metric};
-use featureops_text::internal::run::{free_key, stem_of};
 use featureops_text::nearest::nearest;
 use featureops_text::window::{window_seconds, window_text};
 

@@ -10,13 +10,13 @@ mod telemetry;
 use std::time::Duration;
 
 use clap::Args;
+use featureops_analysis::run;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::{self, AutonomyLevel, ChangeRequest, Experiment};
 use featureops_terminal::recording::Recording;
 use featureops_text::internal::result::goal;
-use featureops_text::internal::run;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{days_to_verdict, window_text};
 use featureops_text::words;

@@ -55,6 +55,6 @@ pub async fn choose(
     };
     Ok(with_defaults(
         guardrail::resolved(session, chosen).await?,
-        featureops_text::internal::run::default_guardrails(defaults),
+        featureops_analysis::run::default_guardrails(defaults),
     ))
 }

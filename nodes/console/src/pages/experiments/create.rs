@@ -1,7 +1,7 @@
 //! Creating an experiment from a flag, a metric and a kind, and editing a draft.
 
+use featureops_analysis::run::{self, Obstacle};
 use featureops_text::draft::remove_generated_arms;
-use featureops_text::internal::run::{self, Obstacle};
 
 use super::advanced;
 use crate::pages::changes::submit::{self as change, Change};

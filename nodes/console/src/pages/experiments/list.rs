@@ -1,6 +1,6 @@
 //! The list of experiments, each with its result.
 
-use featureops_text::internal::fallback;
+use featureops_text::results::fallback;
 use v1::experiment::State;
 
 use super::{headline, shipping};

@@ -18,7 +18,7 @@ mod traffic;
 mod uplift;
 
 use featureops_text::check::ship_point;
-use featureops_text::internal::fallback;
+use featureops_text::results::fallback;
 use v1::experiment::State;
 
 use super::changes::submit as change;

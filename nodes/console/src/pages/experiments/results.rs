@@ -1,7 +1,7 @@
 //! An experiment's results: the result message, then the lift over time, segments, and a bandit's traffic.
 
-use featureops_text::internal::fallback;
 use featureops_text::internal::result::says;
+use featureops_text::results::fallback;
 use v1::experiment::State;
 use v1::experiment_check::Point;
 use v1::experiment_result::Reading;

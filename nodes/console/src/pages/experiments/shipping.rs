@@ -2,7 +2,8 @@
 
 use featureops_proto::PERSONALIZED_ARM;
 use featureops_text::check::{is_ship_point, ship_point};
-use featureops_text::internal::{fallback, result as format};
+use featureops_text::internal::result as format;
+use featureops_text::results::fallback;
 use v1::bandit_settings::Algorithm;
 use v1::experiment_check::Point;
 

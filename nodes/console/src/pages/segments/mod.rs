@@ -161,7 +161,12 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
         Ok(v1::SegmentClause { conditions: conditions::parse(group, &prefix(index))? })
     };
     let mut clauses = submitted_groups(cx).iter().enumerate().map(clause).collect::<Result<_>>()?;
-    named::insert(cx, stored, &mut clauses)?;
+    let read = |field: &'static str| {
+        upload::read(cx.form.raw(field), &cx.form.text("column")).map_err(|problem| invalid(field, problem))
+    };
+    let lists = [("add", read("add")?), ("remove", read("remove")?)];
+    let [_, (_, removed)] = &lists;
+    named::insert(cx, stored, &mut clauses, &removed.keys)?;
     let draft = v1::Segment {
         name: name.clone(),
         clauses,
@@ -172,13 +177,11 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
     if draft != *stored {
         operations.push(Operation::SetSegment(v1::SetSegmentRequest {
             segment: Some(draft),
-            etag: cx.form.text("base"),
+            etag: if cx.action() == "save" { cx.form.text("reviewed_etag") } else { stored.etag.clone() },
             ..Default::default()
         }));
     }
-    for field in ["add", "remove"] {
-        let list = upload::read(cx.form.raw(field), &cx.form.text("column"))
-            .map_err(|problem| invalid(field, problem))?;
+    for (field, list) in lists {
         notes.extend(list.describe(field));
         operations.extend(list.keys.chunks(CHUNK).map(|keys| {
             let (add, remove) =
@@ -211,7 +214,14 @@ async fn review(cx: &Context, stored: &v1::Segment) -> Result<Markup> {
     }
     check_free(cx, stored, &key).await?;
     let preview = Change::new(cx, operations)?.preview(cx).await?;
-    Ok(change::panel(cx, &preview, false, ui::bullets(&notes)))
+    let more = html! {
+        (hidden("reviewed_etag", &stored.etag))
+        @if cx.form.raw("base") != stored.etag {
+            (ui::banner(Tone::Warning, "Someone else changed this segment while you were editing", html! { p { "The review compares your form with their version. Saving replaces their conditions and named users." } }))
+        }
+        (ui::bullets(&notes))
+    };
+    Ok(change::panel(cx, &preview, false, more))
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {

@@ -18,7 +18,7 @@ fn clause(keys: &[&str]) -> v1::SegmentClause {
 
 fn lines(text: &str) -> Vec<&str> {
     let mut seen = std::collections::BTreeSet::new();
-    text.lines().map(str::trim).filter(|key| !key.is_empty() && seen.insert(*key)).collect()
+    text.split(['\n', ',']).map(str::trim).filter(|key| !key.is_empty() && seen.insert(*key)).collect()
 }
 
 /// The place of the clause that is the short list, and its keys as lines. Saving those lines gives the same clause.
@@ -45,14 +45,20 @@ pub fn fields(cx: &Context, segment: &v1::Segment) -> Markup {
         "Named users",
         html! {
             p.muted { "Up to " (KEYS_MAX) " keys that your application sends as " code { (ATTRIBUTE) } ". Everyone who can view flags can read them." }
-            (cx.field(FIELD, "User keys").initial(&keys).example("One key per line").area())
+            (cx.field(FIELD, "User keys").initial(&keys).hint("One key per line, or separated by commas.").area())
         },
     )
 }
 
-/// Puts the submitted list among the other clauses, where it was before.
-pub fn insert(cx: &Context, stored: &v1::Segment, clauses: &mut Vec<v1::SegmentClause>) -> Result<()> {
-    let keys = lines(cx.form.raw(FIELD));
+/// Puts the submitted list among the other clauses, where it was before. "Users to remove" leave it too.
+pub fn insert(
+    cx: &Context,
+    stored: &v1::Segment,
+    clauses: &mut Vec<v1::SegmentClause>,
+    removed: &[String],
+) -> Result<()> {
+    let mut keys = lines(cx.form.raw(FIELD));
+    keys.retain(|key| removed.iter().all(|own| own != key));
     if keys.len() > KEYS_MAX {
         return Err(invalid(
             FIELD,

@@ -100,7 +100,8 @@ pub(super) fn keep_order(target: &Target, before: &Flag, after: &mut Flag) {
     let slots = ordered.rules.iter_mut().filter(|rule| place(&rule.id).is_some());
     slots.zip(known).for_each(|(slot, rule)| *slot = rule);
     let is_same = |conditions: &Vec<_>| lint::shares(&ordered, conditions) == lint::shares(after, conditions);
-    if after.rules.iter().map(|rule| &rule.conditions).chain(&target.audiences).all(is_same) {
+    let moves_nobody = lint::partition(&ordered, after).iter().all(|own| own.before == own.after);
+    if moves_nobody && after.rules.iter().map(|rule| &rule.conditions).chain(&target.audiences).all(is_same) {
         *after = ordered;
     }
 }

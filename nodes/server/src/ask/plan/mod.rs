@@ -504,11 +504,23 @@ impl Planner<'_> {
         let mut versions = history
             .iter()
             .flat_map(|history| history.newest_first())
-            .filter_map(|version| Some((version.flag_version, version.definition?)));
-        let (version, flag) = versions.nth(1).ok_or_else(|| format!("{key} has no earlier version."))?;
+            .filter_map(|version| Some((version.flag_version, version.time, version.definition?)));
+        let changed_ms = versions.next().and_then(|own| own.1).as_ref().map(featureops_proto::unix_ms);
+        let (version, _, flag) = versions.next().ok_or_else(|| format!("{key} has no earlier version."))?;
         let (before, after) =
             (self.setup.flag.clone(), Flag { name: caller.name("flags", key), ..definition(flag) });
         self.overtake(later::Overtaking::Edit { before: &before, after: &after, target: None });
+        let is_newer = |own: &&Schedule| {
+            own.create_time.as_ref().map(featureops_proto::unix_ms) > changed_ms
+                && !key_of(&own.name).ends_with(super::precondition::END)
+        };
+        if let Some(later) = self.setup.schedules.iter().find(is_newer) {
+            return Err(format!(
+                "The last change to {key} has not happened yet, and is scheduled for {}. To take it back, say \"cancel the scheduled changes to {key}\". \
+                 To restore the version before the present one, use `featureops flag revert`.",
+                describe::schedule_text(later).trim_end_matches('.')
+            ));
+        }
         self.write_if_changed(format!("Restore the definition of version {version}"), after);
         Ok(())
     }

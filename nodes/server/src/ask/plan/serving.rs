@@ -216,6 +216,15 @@ impl Planner<'_> {
         // An experiment lets its flag be switched.
         let editable = Flag { allocation: flag.allocation.clone().filter(|_| !is_switch), ..flag.clone() };
         let target = Target::new((&editable, &past), (self.request, &wanted), values, &mut self.notes)?;
+        let is_plain = matches!(intent.action, Action::Enable | Action::Disable) && wanted.percent.is_none();
+        if self.request.names_default
+            && is_plain
+            && target.is_for_all()
+            && !intent.everyone
+            && !flag.rules.is_empty()
+        {
+            return self.set_default(flag, &target.variant);
+        }
         let cancelled = match self.switched(&flag, intent, &target)? {
             Some((next, description)) => {
                 let by = match (target.turns_off, flag.disabled && self.request.lasts_hours.is_none()) {
@@ -237,6 +246,20 @@ impl Planner<'_> {
             None => self.retarget(intent, &target, &past, start)?,
         };
         self.undo_later(&target, &Self::after_ends(&flag, &cancelled), start)
+    }
+
+    fn set_default(&mut self, flag: Flag, variant: &str) -> Result<(), String> {
+        let has_catch_all = flag.rules.iter().any(|rule| rule.conditions.is_empty());
+        if has_catch_all || flag.disabled || self.intent.start.is_some() || self.request.lasts_hours.is_some()
+        {
+            return Err(format!(
+                "The default of {} serves only those whom no rule serves. Name an audience, or say \"for everyone\".",
+                self.intent.flag
+            ));
+        }
+        let description = format!("Make \"{variant}\" the default. The flag's rules still come first");
+        self.write_if_changed(description, Flag { default_variant: Some(variant.to_owned()), ..flag });
+        Ok(())
     }
 
     /// `past` starts with the flag at the start. Returns the schedules that this overtakes.

@@ -49,13 +49,21 @@ fn limits(state: &State) -> Finding {
 fn history(state: &State) -> Option<Finding> {
     let settings = state.records_history().then(|| featureops_serving::history::settings(state))?;
     let bytes: u64 = parts(state).map(|part| part.files.values().sum::<u64>()).sum();
-    let detail = format!("{} of {} MiB", count_text(bytes >> 20), count_text(settings.max_bytes >> 20));
+    let detail =
+        format!("{} of {} MiB", count_text(bytes.div_ceil(1 << 20)), count_text(settings.max_bytes >> 20));
     let running =
         state.running_experiments().into_iter().filter_map(|own| state.experiment_by_number(own.experiment));
     let oldest = running.filter_map(|own| Some((unix_ms(own.start_time.as_ref()?), own.name))).min();
     let fault = oldest.and_then(|(start_ms, name)| {
         let days_left = i64::from(settings.retention_days) - (state.log_time_ms() - start_ms) / DAY_MS;
-        if bytes as f64 >= NEAR * settings.max_bytes as f64 {
+        let progress = state.history_progress(featureops_state::history::WRITER);
+        if progress.deleted_ms >= start_ms {
+            Some(format!(
+                "the running experiment {} has lost events: {}",
+                key_of(&name),
+                progress.deleted_cause
+            ))
+        } else if bytes as f64 >= NEAR * settings.max_bytes as f64 {
             Some(format!(
                 "{detail}; at the limit the oldest files go, which the running experiment {} may need",
                 key_of(&name)

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use featureops_connectors::segment::{self, Call, Message};
 use featureops_core::ingest::events::Envelope;
 use featureops_core::ingest::properties::fit;
 use featureops_core::ingest::validation::detail;
@@ -14,10 +15,10 @@ use featureops_core::limits::EVENTS_MAX;
 use featureops_core::publish::intake::Definitions;
 use featureops_core::publish::registry::Registry;
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
+use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::log::event_log::Source;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict, metric};
-use featureops_text::internal::segment::{self, Call, Message, TRAITS_EVENT};
 use prost_types::value::Kind;
 use xxhash_rust::xxh3::xxh3_64;
 

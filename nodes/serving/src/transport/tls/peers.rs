@@ -342,7 +342,7 @@ impl Transport for Secured {
             };
             let stream = greeting.await.map_err(|error| refused_by_connector(&address, &error))?;
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            if let Some(end_ms) = certificates.first().and_then(|own| not_after_ms(own)) {
+            if let Some(end_ms) = certificates.iter().filter_map(|own| not_after_ms(own)).min() {
                 let mut shown = self.tls.shown.lock();
                 if shown.len() < SAID_MAX || shown.contains_key(&address) {
                     shown.insert(address, end_ms);

@@ -20,8 +20,6 @@ use paths::{Found, Node, members, scalar};
 /// Segment's limits.
 pub const MAX_MESSAGE_BYTES: usize = 32 << 10;
 pub const MAX_MESSAGES: usize = 2_500;
-/// The event under which the history keeps the traits of an `identify` call.
-pub const TRAITS_EVENT: &str = "(identify)";
 /// Larger Unix times are milliseconds. As seconds this is the year 5138.
 const MAX_UNIX_SECONDS: f64 = 1e11;
 /// A smaller difference between two clocks may be the request's time on the way.
@@ -462,7 +460,7 @@ impl<'w> Attributes<'w> {
         let json = if fits || is_wanted { json } else { "\"\"" };
         *spent += name.len() + size(json);
         if *spent <= MAX_MESSAGE_BYTES {
-            let value = serde_json::from_str(json).map_or_else(|_| "".into(), crate::json::value);
+            let value = serde_json::from_str(json).map_or_else(|_| "".into(), featureops_text::json::value);
             self.values.insert(name.into_owned(), value);
         }
     }

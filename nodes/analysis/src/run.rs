@@ -10,7 +10,7 @@ use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{self, AutonomyLevel, Environment, Experiment, Flag, GuardRule, Metric};
 use prost_types::FieldMask;
 
-use crate::format::key_of;
+use featureops_text::format::key_of;
 
 /// No stored metric has this etag, so a write with it never replaces one.
 const NEW_METRIC: &str = "m0";
