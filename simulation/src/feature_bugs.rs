@@ -56,7 +56,7 @@ fn lost_approval(observed: &mut Observed) -> Option<()> {
 /// An author's approval is accepted.
 fn self_approval(observed: &mut Observed) -> Option<()> {
     let mut reviews = observed.approvals.changes.iter_mut().flat_map(|change| &mut change.reviews);
-    reviews.find(|review| !review.is_allowed())?.outcome = Outcome::Acknowledged;
+    reviews.find(|review| !review.is_allowed(&Default::default()))?.outcome = Outcome::Acknowledged;
     Some(())
 }
 

@@ -46,6 +46,7 @@ pub(crate) struct Observed {
     pub approvals: Approvals,
     pub rollouts: Vec<Rollout>,
     pub results: Results,
+    pub loads: Vec<crate::workload::loads::Count>,
     pub counters: BTreeMap<&'static str, u64>,
 }
 
@@ -80,6 +81,8 @@ pub(crate) mod counter {
     pub const SHIPPED: &str = "experiment shipped automatically";
     pub const HISTORY_COMPARED: &str = "result read from the history";
     pub const HISTORY_SHIPPED: &str = "experiment shipped on the history's sums";
+    pub const LOAD_REPLACED: &str = "replacing load committed";
+    pub const TEAM_REFUSED: &str = "approval refused for a team's reviewers";
 
     pub const ALWAYS: &[&str] = &[
         CHANGE_APPLIED,
@@ -87,6 +90,7 @@ pub(crate) mod counter {
         CHANGE_WITHDRAWN,
         CHANGE_RACED,
         CHANGE_RETRIED,
+        TEAM_REFUSED,
         ROLLOUT_COMPLETED,
         ROLLOUT_ROLLED_BACK,
         ROLLOUT_PAUSED,
@@ -96,7 +100,7 @@ pub(crate) mod counter {
         RESULT_COMPARED,
         SHIPPED,
     ];
-    pub const WITH_HISTORY: &[&str] = &[HISTORY_COMPARED, HISTORY_SHIPPED];
+    pub const WITH_HISTORY: &[&str] = &[HISTORY_COMPARED, HISTORY_SHIPPED, LOAD_REPLACED];
 }
 
 impl Observed {

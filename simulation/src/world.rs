@@ -421,6 +421,9 @@ fn clients(
             add(Box::pin(rollouts::run(simulation.clone(), recorder.clone(), kind)));
         }
         add(Box::pin(results::run(simulation.clone(), recorder.clone(), options.has_history(plan))));
+        if options.has_history(plan) {
+            add(Box::pin(crate::workload::loads::run(simulation.clone(), recorder.clone())));
+        }
     }
     if let Some(brim) = &plan.brim {
         add(Box::pin(crowd::run(simulation.clone(), brim.clone())));

@@ -13,14 +13,16 @@ from node import PARENT, free_port, is_up, running, serve, wait_for
 def main(model: str) -> None:
     port = free_port()
     url = f"http://127.0.0.1:{port}"
-    options = (
-        f"--host 127.0.0.1 --port {port} -c 2048 -t 1 -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
-    )
+    options = f"--host 127.0.0.1 --port {port} -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
+    # conda-forge's build has no AVX, which makes flash attention and a cache of half-precision numbers slow.
+    options += " -c 4096 -fa off -ctk f32 -ctv f32 -t 1"
     llama = ["llama-server", "-m", model, *options.split()]
     settings = [f"llm.endpoint={url}", "llm.timeout_seconds=280", "limits.request_timeout_seconds=300"]
 
     with running(*llama), serve(*settings, "llm.model=test") as node:
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
+        variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask"}
+        subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
         node.ask("create a flag called dark-mode")
         before = node.flags()
         for text in ["bestow dark mode on 10% of users", "nuke dark mode from orbit", "should we kill dark mode?"]:
@@ -30,8 +32,6 @@ def main(model: str) -> None:
             assert response["source"] == "model" or ("was rejected" in note and "schema" not in note), response
             assert not (text.endswith("?") and "plan" in response), response
         assert node.flags() == before
-        variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask"}
-        subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
 
     with running(*llama, "--embeddings", "--pooling", "mean"), serve(*settings, "llm.embedding_model=test") as node:
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)

@@ -232,6 +232,29 @@ class Files(FilesTest):
         plain = self.node.command(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
         self.assertEqual((plain.returncode, "turns wallet back on" in plain.stderr), (0, True))
 
+    def test_a_file_turns_a_tripped_flag_off(self):
+        on = FLAG | {"defaultVariant": "on"}
+        self.apply(self.kept({"coupons": on}))
+        self.node.ok("trip coupons --reason errors")
+        self.assertEqual(self.apply(self.kept({"coupons": on | {"disabled": True}}))["state"], "applied")
+        self.node.ok("resume coupons --reason fixed")
+        self.assertNotEqual(self.node.variants([{}])["coupons"], ["on"])
+        self.apply(self.kept({"coupons": on}))
+        self.assertEqual(self.node.variants([{}])["coupons"], ["on"])
+
+    def test_a_list_that_leaves_the_file_leaves_the_segment(self):
+        self.write("early.txt", "ada\ngrace\n")
+        flags, segment = {"labs": FLAG | {"rules": ["in-segment(early) -> on"]}}, {"clauses": ['plan = "pro"']}
+        users = [{"targetingKey": "ada"}, {"targetingKey": "joan", "plan": "pro"}]
+        self.apply(self.kept(flags, segments={"early": segment | {"list": "early.txt"}}))
+        self.assertEqual(self.node.variants(users)["labs"], ["on", "on"])
+        path = self.kept(flags, segments={"early": segment})
+        self.apply(path)
+        self.assertEqual(self.node.variants(users)["labs"], ["off", "on"])
+        self.node.ok("segment add early --unit ada")
+        self.assertIn("its list stays", self.apply(path)["drift"][0])
+        self.assertEqual(self.node.variants(users)["labs"], ["on", "on"])
+
     def test_the_first_apply_of_an_export_knows_who_changed_what(self):
         for key in ("maps", "tours"):
             self.node.ok(f"flag create {key}")

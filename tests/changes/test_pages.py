@@ -99,3 +99,23 @@ class Pages(NodeTest):
         node.ok("flag off cart")
         node.page("flags/cart", Forms(node.page("flags/cart", form, "review")).having("reviewed"), "save")
         self.assertEqual((node.flag("cart")["rules"][0]["name"], node.flag("cart")["disabled"]), ("Customers", True))
+
+    def test_the_segment_editor_removes_named_users_and_survives_another_edit(self):
+        node, users = self.node, [{"targetingKey": own} for own in ("ada", "grace", "joan")]
+        node.ok("segment set early")
+        node.ok("flag create labs")
+        node.ok("flag on labs --for 'in-segment(early)'")
+
+        def save(meanwhile=None, **fields):
+            form = [
+                [name, fields.get(name, value)] for name, value in Forms(node.page("segments/early")).having("base")
+            ]
+            if meanwhile:
+                node.ok(meanwhile)
+            page = node.page("segments/early", form, "review")
+            self.assertEqual("Someone else changed" in page, bool(meanwhile))
+            node.page("segments/early", Forms(page).having("reviewed"), "save")
+            return node.variants(users)["labs"]
+
+        self.assertEqual(save(named="ada, grace"), ["on", "on", "off"])
+        self.assertEqual(save("segment set early --description Testers", remove="grace"), ["on", "off", "off"])

@@ -165,6 +165,43 @@ class Sentences(NodeTest):
                 self.assertEqual((before - named - self.holders(key), self.holders(key) & named), (set(), set()), rules)
         self.assertGreater(undone, 3 * len(SEEDS))
 
+    def test_overlapping_exclusions_end_in_any_order_and_leave_the_rules_as_they_were(self):
+        audiences = {"Germany": ("country", "DE"), "pro users": ("plan", "pro"), "users in France": ("country", "FR")}
+        for seed in SEEDS:
+            rng = random.Random(seed)
+            for number in range(5):
+                key, shares = f"overlap-{seed}-{number}", ["on", "sticky off=70%,on=30%", "sticky off=20%,on=80%"]
+                rules = [f'{value}: {name} = "{value}" -> {rng.choice(shares)}' for name, value in audiences.values()]
+                self.create(key, *rng.sample(rules, 3))
+                before, excluded = self.holders(key), set()
+                for who in rng.sample(list(audiences), 3):
+                    self.say(f"turn off {key} for {who}")
+                    excluded.add(who)
+                for who in rng.sample(list(audiences), 3):
+                    self.say(f"turn {key} back on for {who}")
+                    excluded.remove(who)
+                    lost = set().union(*(self.among(*audiences[own]) for own in excluded))
+                    self.assertEqual(self.holders(key), before - lost, (rules, who, self.node.flag(key)["rules"]))
+                who = rng.choice(list(audiences))
+                self.say(f"turn off {key} for {who} for 3 hours")
+                self.assertEqual(self.holders(key), before - self.among(*audiences[who]), (rules, who))
+
+    def test_a_word_that_narrows_a_sentence_is_not_dropped(self):
+        self.create(
+            "ledger", 'country = "DE" -> on', 'p: plan = "pro" -> sticky on=30%,off=70%', 'plan = "free" -> off'
+        )
+        before = self.holders("ledger")
+        self.assertNotIn("plan", self.ask("set the default of ledger to off"))
+        for text in ("disable ledger for account b7", "in France, restrict ledger to pro users"):
+            self.assertEqual(self.ask(text)["kind"], "CLARIFICATION", text)
+        self.say("set the default of ledger to on")
+        rest = self.among("plan", "enterprise")
+        self.assertEqual(self.holders("ledger"), before | rest)
+        self.say("enable ledger for users in France tomorrow")
+        self.assertIn("has not happened yet", self.ask("undo the last change to ledger")["text"])
+        self.create("everywhere", "always -> on")
+        self.assertEqual(self.ask("which flags are on for everyone?")["flags"], ["everywhere"])
+
     def named(self, key):
         return [rule for rule in self.node.flag(key)["rules"] if rule.get("conditions")]
 

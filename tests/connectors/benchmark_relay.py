@@ -13,7 +13,7 @@ import struct
 import time
 from pathlib import Path
 
-from benchmark_ofrep import BOOLEAN, FLAGS, RULES, measure, processor_seconds, start
+from benchmark_ofrep import BOOLEAN, FLAGS, RULES, SCRIPT, USERS, measure, processor_seconds, start
 from servers import BINARY, Node, Sandbox, free_port, http, wait_for
 
 RELAY_FLAGS = 1_000
@@ -88,7 +88,12 @@ def compare_relay(sandbox: Sandbox, node: Node) -> None:
         f"an idle relay with {RELAY_FLAGS} flags: {heap_mb(relay.pid):.0f} MB of heap (target: 50)"
     )
     targets = [(relay.pid, address), (node.process.pid, node.address)]
-    for name, flag in [("a percentage", "flag-2"), ("an experiment", "checkout")]:
+    for name, flag, users in [
+        ("a percentage", "flag-2", USERS),
+        ("an experiment, mostly first reads", "checkout", USERS),
+        ("an experiment, returning users", "checkout", 1_000),
+    ]:
+        (sandbox.folder / "post.lua").write_text(SCRIPT % users)
         path = f"ofrep/v1/evaluate/flags/{flag}"
         rounds = [
             [measure(sandbox, pid, f"http://{at}/{path}", 5) for pid, at in targets]

@@ -154,6 +154,36 @@ class Corrections(TableTest):
 
         wait_for("the reallocation", lambda: share() > 5_000, seconds=90)
 
+    def test_a_guardrail_on_a_mean_trips_on_loaded_rows(self):
+        self.node.run("metric set returned --event return --kind mean --value total --direction lower --window 1d")
+        users = self.enroll([30] * 600, options="--primary-metric revenue --guardrail returned")
+        returns = [row for row in self.orders(users) if row["id"] % 4 == 1 or row["id"] % 40 == 0]
+        self.replace([row | {"total": 15 + row["id"] % 9} for row in returns], name="return")
+        wait_for("the trip", lambda: self.node.read("experiment get test")["state"] == "TRIPPED", seconds=60)
+
+    def test_rows_that_a_join_has_doubled_are_reported(self):
+        rows = self.orders(self.enroll([30] * 6))
+        self.assertEqual(self.replace([*rows, rows[0] | {"total": 3}])["warnings"], [])
+        self.assertRegex(self.replace(rows + rows[:2])["warnings"][0], "repeats 2 rows exactly")
+
+    def test_a_period_that_no_load_covered_is_reported_until_it_is_loaded(self):
+        exposures, orders = Exposures.past(self, 400)
+
+        def load(first, last):
+            start, end = (self.now - days * DAY for days in (first, last))
+            rows = [row for row in orders if stamp(start) <= row["time"] < stamp(end)]
+            self.load("", f"{self.file(rows)} --event '{ORDER}' --replace --from {start} --until {end}")
+
+        load(20, 12)
+        load(9, 0)
+        Exposures.load_exposures(self, exposures)
+        for period in ((40, 20), (12, 9)):
+            self.assertIn(
+                f"until {stamp(self.now - period[1] * DAY)[:10]}", warnings(self.result("past"))["skipped_load"]
+            )
+            load(*period)
+        self.assertNotIn("skipped_load", warnings(self.result("past")))
+
 
 class Spellings(TableTest):
     def test_local_times_are_noticed_and_a_zone_corrects_them(self):
@@ -363,3 +393,22 @@ class Questions(TableTest):
         self.assertEqual((counted(), counted("--since second")), ([60, 80], [60, 20]))
         self.assertEqual((counted("--last 1h"), counted(f"--since {self.now - DAY}")), ([60, 80], [60, 80]))
         self.assertIn("neither a time nor", node.error("holdout query quarter --metric brief --since third"))
+
+    def test_a_holdout_leaves_out_users_who_came_after_the_last_load(self):
+        node = self.node
+        node.run("holdout set quarter --share 30% --everywhere true")
+        node.start_experiment("--primary-metric revenue")
+        node.run("experiment stop test --ship b")
+
+        def counted(metric):
+            rows = node.read(f"holdout query quarter --metric {metric}").get("rows", [])
+            return sum(own.get("users", 0) for own in rows)
+
+        node.run("metric set visits --event visit --kind count")
+        time.sleep(1.5)
+        self.replace([{"id": 1, "user_id": "early", "time": stamp(self.now - HOUR), "total": 5}])
+        for number in range(30):
+            node.evaluate(f"late-{number}")
+        wait_for("the users", lambda: counted("visits") == 30)
+        self.assertEqual(counted("revenue"), 0)
+        self.assertIn("loaded", notes(node.read("holdout query quarter --metric revenue")))

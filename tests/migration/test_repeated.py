@@ -163,6 +163,19 @@ class Repeated(MovingTest):
         self.assertIn("segments.Home-market: stays", self.load(local, segments=segments("FR")).stdout)
         self.assertIn("segments.Home-market", self.load(local, segments=segments("ES")).stderr)
         self.assertTrue(self.values({"country": "IT"})["local"])
+        self.assertEqual(self.load(local, segments=segments("ES"), options="--keep").returncode, 0)
+        self.assertEqual(self.load(local, segments=segments("ES")).returncode, 0)
+        self.assertTrue(self.values({"country": "IT"})["local"])
+        self.assertIn("segments.Home-market", self.load(local, segments=segments("PT")).stderr)
+
+    def test_a_flag_that_was_made_here_is_kept_or_its_replacement_is_named(self):
+        for key in ("pilot", "trial"):
+            self.ok(f"flag create {key}")
+            self.ok(f"flag off {key}")
+        self.load(feature("pilot", 100), options="--keep")
+        report = self.load(feature("pilot", 100), feature("trial", 100))
+        self.assertRegex(report.stdout, "trial: was made here.*turns it on")
+        self.assertEqual((self.holders("pilot"), bool(self.holders("trial"))), (set(), True))
 
     def test_json_logic_keeps_its_buckets_until_it_is_converted(self):
         self.ok(f"flag import {self.file(flagd({'fractional': [['on', 25], ['off', 75]]}))}")

@@ -78,7 +78,7 @@ class Server:
         assert status == 200, text
         return json.loads(text)
 
-    def report(self, outcomes: list[dict[str, Any]], token: str, **fields: str) -> tuple[int, str]:
+    def report(self, outcomes: list[dict[str, Any]], token: str, **fields: object) -> tuple[int, str]:
         return self.call(REPORT, {"batchId": str(uuid.uuid4()), "outcomes": outcomes, **fields}, token)
 
     def metric(self, name: str) -> float:

@@ -1,7 +1,9 @@
 """What a relay queues in an outage keeps its caller's rights and its time, and nothing is lost unreported."""
 
+import json
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
 from local_cluster import wait_for
@@ -107,3 +109,38 @@ class Queue(unittest.TestCase):
         wait_for("each exposure to be counted or reported", lambda: accounted() >= users)
         self.assertEqual(accounted(), users)
         self.assertEqual(relay.report([{"metric": "purchase", "unit": "buyer"}], self.service)[0], 200)
+
+    def start_experiment(self, flag: str) -> None:
+        self.cluster.run(f"flag create {flag}")
+        self.cluster.run(f"experiment run {flag} --metric sale")
+
+    def test_a_user_who_signs_in_at_once_keeps_the_visitors_variant(self) -> None:
+        self.start_experiment("menu")
+        relay = self.cluster.relay()
+        for number in range(20):
+            seen = relay.evaluate("menu", f"device-{number}", self.service)["value"]
+            context = {"targetingKey": f"member-{number}", "anonymousId": f"device-{number}"}
+            text = relay.call("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
+            self.assertEqual(json.loads(text)["value"], seen, number)
+
+    def test_a_page_can_report_what_it_showed_during_an_outage(self) -> None:
+        self.start_experiment("menu")
+        self.cluster.run("flag create plain")
+        relay = self.cluster.relay()
+        self.cluster.stop_nodes()
+        for number in range(10):
+            context = {"targetingKey": f"reader-{number}"}
+            flags = json.loads(relay.call("/ofrep/v1/evaluate/flags", {"context": context}, self.service)[1])["flags"]
+            (shown,) = (own for own in flags if own.get("metadata", {}).get("featureopsExperiment"))
+            evaluations = [{"flag": shown["key"], "variant": shown["variant"], "context": context}]
+            self.assertEqual(relay.report([], self.service, evaluations=evaluations)[0], 200)
+        self.cluster.start_nodes()
+        wait_for("the exposures", lambda: self.cluster.read("experiment status menu-test").get("exposedUnits") == "10")
+
+    def test_reads_that_share_a_call_get_their_own_answers(self) -> None:
+        self.start_experiment("menu")
+        relay, users = self.cluster.relay(), [f"user-{number}" for number in range(200)]
+        with ThreadPoolExecutor(32) as pool:
+            answers = list(pool.map(lambda user: relay.evaluate("menu", user, self.service), users))
+        expected = [self.cluster.nodes[0].evaluate("menu", user, self.service)["value"] for user in users]
+        self.assertEqual([own["value"] for own in answers], expected)

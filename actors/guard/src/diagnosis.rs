@@ -180,7 +180,12 @@ pub fn recovery(
     after: RangeInclusive<i64>,
 ) -> (Recovery, Option<f64>) {
     let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
-    let [during, after] = [during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+    let [before, during, after] =
+        [i64::MIN..=during.start() - 1, during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+    // Control's value in a short incident can be too good by chance. The earlier level counts too, if it is not far off.
+    let usual = measured.statistic(&before);
+    let is_lucky = before.events >= 30.0 && sign(rule) * (usual - expected) > 0.0 && (0.5..=2.0).contains(&(usual / expected));
+    let expected = if is_lucky { usual } else { expected };
     // A query gives one value a period.
     if after.events < if rule.query.is_empty() { 30.0 } else { 3.0 } {
         return (Recovery::Unverified, None);
@@ -239,4 +244,31 @@ pub fn similar(incident: &Incident, past: impl Iterator<Item = Incident>) -> Vec
     found.sort_by(|a, b| b.similarity.total_cmp(&a.similarity));
     found.truncate(3);
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 40 requests of 50 ms in each segment, of which `slowness` says how much longer they take.
+    fn named(slowness: impl Fn(&str, &str) -> f64) -> Vec<IncidentSegment> {
+        let (mut affected, mut reference) = (SegmentTotals::new(), SegmentTotals::new());
+        for country in ["DE", "FR", "US"] {
+            for platform in ["android", "ios", "web"] {
+                let labels = vec![format!("country={country}"), format!("platform={platform}")];
+                affected.insert(labels.clone(), [40.0, 2_000.0 * slowness(country, platform)]);
+                reference.insert(labels, [40.0, 2_000.0]);
+            }
+        }
+        segments(&affected, &reference)
+    }
+
+    #[test]
+    fn only_harm_that_spares_the_others_is_concentrated() {
+        let noise = |country: &str, platform: &str| f64::from(country.as_bytes()[0] % 5) / 4.0 + platform.len() as f64 / 9.0;
+        assert_eq!(named(|country, platform| 3.0 + noise(country, platform)), []);
+        let found = named(|_, platform| if platform == "ios" { 5.0 } else { 1.0 });
+        let attributes = BTreeMap::from([("platform".to_owned(), "ios".to_owned())]);
+        assert_eq!(Vec::from_iter(found.into_iter().map(|own| own.attributes)), [attributes]);
+    }
 }

@@ -62,14 +62,14 @@ pub fn durable(observed: &Observed) -> Finding {
 pub fn approved(observed: &Observed) -> Finding {
     let (mut finding, approvals) = (Finding::default(), &observed.approvals);
     for change in &approvals.changes {
-        for review in change.reviews.iter().filter(|review| !review.is_allowed()) {
+        for review in change.reviews.iter().filter(|review| !review.is_allowed(change)) {
             finding.case(review.outcome != Outcome::Acknowledged, || {
                 format!("{} approved {}", review.principal, change.id)
             });
         }
         if !change.writes.is_empty() {
             let mut reviews =
-                change.reviews.iter().filter(|own| own.is_allowed() && own.outcome != Outcome::Rejected);
+                change.reviews.iter().filter(|own| own.is_allowed(change) && own.outcome != Outcome::Rejected);
             let is_withdrawn =
                 change.is_acknowledged(Verdict::Reject) || change.is_acknowledged(Verdict::Cancel);
             finding.case(reviews.any(|own| own.verdict == Verdict::Approve) && !is_withdrawn, || {

@@ -27,7 +27,8 @@ pub fn claimed_once(observed: &Observed) -> Finding {
 }
 
 /// X1: a result counts each acknowledged exposure and order once, for the unit that links lead to, from the source that
-/// its phase began with. One that says it is stale or has a gap may count less, and never more.
+/// its phase began with. One that says it is stale or has a gap may count less, and never more. A replaced period has
+/// the rows of its last committed load.
 pub fn counted(observed: &Observed) -> Finding {
     let mut finding = Finding::default();
     let source = if observed.results.has_history { Source::History } else { Source::Ledger };
@@ -41,6 +42,9 @@ pub fn counted(observed: &Observed) -> Finding {
             })
         };
         finding.case(holds, || format!("a result differs from the acknowledged events: {reading:?}"));
+    }
+    for count in &observed.loads {
+        finding.case(count.possible.contains(&count.found), || format!("a period's rows are no committed table's: {count:?}"));
     }
     finding
 }

@@ -5,6 +5,7 @@
 
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::team_service_client::TeamServiceClient;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::{timestamp, unix_ms, v1};
 
@@ -20,6 +21,8 @@ const CHANGES_MAX: usize = 90;
 const AUTHOR: &str = "human:author";
 const AGENT: &str = "agent:assistant";
 const REVIEWERS: [&str; 2] = ["human:reviewer-1", "human:reviewer-2"];
+/// Their team lets only the first reviewer approve.
+const TEAM_FLAGS: [&str; 3] = ["a", "d", "g"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
@@ -43,9 +46,11 @@ pub struct Review {
 }
 
 impl Review {
-    /// Only another person may approve or reject.
-    pub fn is_allowed(&self) -> bool {
-        REVIEWERS.contains(&self.principal) || (self.principal, self.verdict) == (AUTHOR, Verdict::Cancel)
+    /// Only another person may approve or reject, and only a team's reviewer may approve a change to its flags.
+    pub fn is_allowed(&self, change: &Change) -> bool {
+        let is_reserved = self.verdict == Verdict::Approve && change.has_team();
+        REVIEWERS.iter().take(if is_reserved { 1 } else { 2 }).any(|own| *own == self.principal)
+            || (self.principal, self.verdict) == (AUTHOR, Verdict::Cancel)
     }
 }
 
@@ -73,6 +78,10 @@ pub struct Change {
 }
 
 impl Change {
+    fn has_team(&self) -> bool {
+        self.flags.iter().any(|flag| TEAM_FLAGS.contains(flag))
+    }
+
     pub fn is_acknowledged(&self, verdict: Verdict) -> bool {
         self.reviews.iter().any(|review| review.verdict == verdict && review.outcome == Outcome::Acknowledged)
     }
@@ -156,6 +165,7 @@ impl Workload {
         for flag in FLAGS {
             self.first.create_flag(flag, &[]).await?;
         }
+        self.create_team().await?;
         let request = v1::SetChangePolicyRequest {
             parent: format!("environments/{ENVIRONMENT}"),
             policy: Some(v1::ChangePolicy { require_approval: true }),
@@ -179,6 +189,20 @@ impl Workload {
             self.first.sleep_between(500, 500).await;
         }
         self.read_final_state().await
+    }
+
+    async fn create_team(&mut self) -> Option<()> {
+        let (client, reviewers) = (&mut self.first, vec!["reviewer-1".to_owned()]);
+        let team = v1::Team { name: "teams/payments".to_owned(), reviewers, require_reviewer: true, ..Default::default() };
+        let request = v1::SetTeamRequest { team: Some(team), request_id: client.request_id(), ..Default::default() };
+        client.require(rpc!(TeamServiceClient, set_team), &request).await?;
+        let request = v1::AssignTeamRequest {
+            team: "payments".to_owned(),
+            flags: TEAM_FLAGS.map(str::to_owned).into(),
+            request_id: client.request_id(),
+            ..Default::default()
+        };
+        client.require(rpc!(TeamServiceClient, assign_team), &request).await.map(drop)
     }
 
     async fn submit(&mut self) -> Change {
@@ -222,6 +246,13 @@ impl Workload {
         if self.first.rng.percent(30) {
             let principal = if self.first.rng.percent(70) { AUTHOR } else { AGENT };
             let review = review(&mut self.first, change, (Verdict::Approve, principal)).await;
+            change.reviews.push(review);
+        }
+        if change.has_team() && self.first.rng.percent(40) {
+            let review = review(&mut self.first, change, (Verdict::Approve, other)).await;
+            if review.outcome == Outcome::Rejected {
+                self.first.recorder.count(counter::TEAM_REFUSED);
+            }
             change.reviews.push(review);
         }
         let (first, second, is_race) = match self.first.rng.between(0, 9) {

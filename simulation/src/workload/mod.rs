@@ -13,6 +13,7 @@ pub mod crowd;
 pub mod eraser;
 pub mod flood;
 pub mod lister;
+pub(crate) mod loads;
 pub mod operator;
 pub mod overseer;
 pub(crate) mod results;

@@ -233,7 +233,8 @@ impl Tour {
 
     /// Prints a command and runs it.
     async fn show(&mut self, words: &[&str]) -> Result<(), Failure> {
-        self.screen.say(&format!("\n$ featureops {}", words.join(" ")));
+        let quoted = |word: &&str| if word.contains(' ') { format!("'{word}'") } else { (*word).to_owned() };
+        self.screen.say(&format!("\n$ featureops {}", Vec::from_iter(words.iter().map(quoted)).join(" ")));
         let shown = Shown::try_parse_from(words).map_err(|error| Failure::internal(error.to_string()))?;
         let result = match shown {
             Shown::Incident(command) => Box::pin(incident::run(&self.session, command)).await,

@@ -46,6 +46,7 @@ fn changelogs_and_exports_are_listed_but_do_not_count() {
         ("NEWS", "fast-pay is gone"),
         ("backup.json", r#"{"version": 1, "features": [{"name": "fast-pay", "strategies": []}]}"#),
         ("all.json", r#"{"flags": {"fast-pay": {"defaultVariant": "on", "variants": {"on": true}}}}"#),
+        ("kept.yaml", "drift: keep\nname: shop\nflags:\n  fast-pay: {defaultVariant: 'on'}\n"),
         ("all.yaml", "flags:\n  fast-pay:\n    defaultVariant: 'on'\n"),
     ] {
         let survey = scanned(&[file], &["fast-pay"]);

@@ -1,6 +1,7 @@
 //! A relay's answers: from the rules where those decide, otherwise a node's, and in an outage the best that the rules give.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -38,7 +39,7 @@ const SHARDS: usize = 16;
 /// Each shard has two generations of this size, so the cache holds 65,536 to 131,072 answers.
 const GENERATION: usize = 4_096;
 
-type Generation = BTreeMap<u128, Arc<Entry>>;
+type Generation = HashMap<u128, Arc<Entry>, BuildHasherDefault<DefaultHasher>>;
 
 struct Entry {
     /// `None` for the relay's own approximation.
@@ -93,7 +94,8 @@ impl Answers {
         if let Some(shard) = self.shards.get(key as usize % SHARDS) {
             let [young, old] = &mut *shard.lock();
             if young.len() >= GENERATION {
-                *old = std::mem::take(young);
+                std::mem::swap(young, old);
+                young.clear();
             }
             young.insert(key, Arc::clone(&entry));
         }
@@ -214,7 +216,8 @@ impl Relay {
     }
 
     pub(crate) async fn fetch_answers(&self, host: &Host, missing: Missing, attributes: &Struct) {
-        let Missing { flags: missing, follows_visitor } = missing;
+        let Missing { flags: mut missing, follows_visitor } = missing;
+        missing.sort_unstable();
         // A node gives the user the visitor's variant only if it has the visitor's exposure.
         if follows_visitor {
             super::events::send_reads(self, host).await;
@@ -229,16 +232,15 @@ impl Relay {
         let now_ms = host.clock.monotonic_ms();
         let paused_until_ms = if answered.is_some() { 0 } else { now_ms + PAUSE_MS };
         self.answers.paused_until_ms.store(paused_until_ms, Ordering::Relaxed);
-        let answers = answered.unwrap_or_default().evaluations;
-        let mut answers: BTreeMap<String, EvaluateResponse> =
-            answers.into_iter().map(|own| (own.flag.clone(), own)).collect();
+        let mut answers = answered.unwrap_or_default().evaluations.into_iter().peekable();
+        // A node answers in the order of the keys, and leaves out the flags that it lacks.
         for (flag, version, key) in missing {
             let is_usable = |own: &EvaluateResponse| {
                 own.flag_version >= version
                     && own.error() == EvaluationError::Unspecified
                     && own.reason() != Reason::Stale
             };
-            if let Some(own) = answers.remove(&flag).filter(is_usable) {
+            if let Some(own) = answers.next_if(|own| own.flag == flag).filter(is_usable) {
                 let (reason, propensity) = (own.reason(), own.propensity_basis_points);
                 self.answers.put(
                     key,

@@ -229,3 +229,12 @@ fn a_dominant_account_holds_the_rollout_and_is_named() {
         );
     }
 }
+
+#[test]
+fn a_variant_whose_requests_vanish_on_one_route_does_not_complete() {
+    let harm = Some(Harm { who: Who::Route, how: How::MissingData, when: When::AtOnce });
+    let cases = seeds(4, 100).map(|seed| Case::plain(seed, RATES[2], harm));
+    for (case, outcome) in each(cases, &|case| roll_out(case, 5 * 60)) {
+        assert!(outcome.end != End::Completed, "{case:?} {:?}", outcome.reasons);
+    }
+}

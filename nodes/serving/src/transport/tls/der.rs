@@ -63,6 +63,23 @@ ggIB
         );
     }
 
+    const ISSUER: &str = "-----BEGIN CERTIFICATE-----
+MIIBNjCB6aADAgECAhRlrTnoEaJltNHDSNUFcCf1WEl8dTAFBgMrZXAwETEPMA0G
+A1UEAwwGaXNzdWVyMB4XDTI2MTIzMDIzMTkwMloXDTI3MDEyOTIzMTkwMlowETEP
+MA0GA1UEAwwGaXNzdWVyMCowBQYDK2VwAyEAAbiMl0UgRwHKw1MU3pW0hr6r8Kfi
+1n0aMU4M6OtXgXyjUzBRMB0GA1UdDgQWBBST3wxrhamVQGEnEZmF1f/FM0LqTTAf
+BgNVHSMEGDAWgBST3wxrhamVQGEnEZmF1f/FM0LqTTAPBgNVHRMBAf8EBTADAQH/
+MAUGAytlcANBAO8xuYtD/St6UOmhLi7Ub1TdMPnADQF9IX2aVSKe+8Ynzye/BIny
+MO2Ckca3SzQJrVmUYFDSqTWNdSdCSGjHzA8=
+-----END CERTIFICATE-----";
+
+    #[test]
+    fn a_chain_expires_with_its_first_certificate_to_do_so() {
+        let chain = [CERTIFICATE, ISSUER].map(|own| CertificateDer::from_pem_slice(own.as_bytes()).unwrap()).into();
+        let key = tokio_rustls::rustls::pki_types::PrivateKeyDer::Pkcs8(Vec::new().into());
+        assert_eq!(super::super::Identity { chain, key }.expires_ms(), Some(1_801_264_742_000));
+    }
+
     #[test]
     fn what_is_no_certificate_has_no_end() {
         for bytes in
