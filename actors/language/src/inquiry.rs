@@ -460,12 +460,14 @@ impl Parser {
             |rule| about.tokens.locate(rule, 0).and_then(|range| about.tokens.get(range)).unwrap_or_default();
         let count = within("ask_count").numbers().pop().map(|count| count as usize);
         step.intent.count = count.or(about.has("ask_one").then_some(1));
+        // In "what did payments change?", a word of some flag's name is a team or a person.
+        let asks_what_someone_did = about.tokens.iter().map(|token| &token.word).take(2).eq(["what", "did"]);
         let is_person = |token: &&Token| {
             matches!(token.word.as_str(), "i" | "me" | "my")
                 || (token.is_name()
                     && token.kind == Kind::Word
                     && !["answers_any", "answers_history", "system"].iter().any(|rule| token.is(rule))
-                    && !self.flag_words.contains_key(&token.word))
+                    && (asks_what_someone_did || !self.flag_words.contains_key(&token.word)))
         };
         let clause = within("ask_author");
         let author = clause.iter().skip(2 * usize::from(clause.has("ask_show_me"))).find(is_person);

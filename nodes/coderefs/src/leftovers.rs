@@ -24,7 +24,7 @@ const MAX_DEFINING_FILES: usize = 1;
 pub struct Leftovers {
     /// Code, tests and configuration that still use the flag.
     pub uses: Vec<Reference>,
-    /// Comments, documents and changelogs that name it, and cannot affect the program.
+    /// Comments, documents, changelogs and files of flag definitions that name it. They are no use of the flag.
     pub in_prose: Vec<Reference>,
     /// Names that resemble the key, with no sign that they mean the flag.
     pub lookalikes: Vec<Reference>,
@@ -54,7 +54,7 @@ pub fn leftovers(
                 own if mention.is_namesake || mention.ambiguous && !speaks_of_flags(&own.code) => {
                     &mut found.lookalikes
                 }
-                own if mention.is_prose() || crate::records::is_changelog(&own.path) => &mut found.in_prose,
+                own if mention.is_prose() || source.is_record => &mut found.in_prose,
                 _ => &mut found.uses,
             };
             list.extend((list.len() < MAX_LISTED).then_some(mention.reference));

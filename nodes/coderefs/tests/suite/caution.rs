@@ -51,6 +51,8 @@ fn changelogs_and_exports_are_listed_but_do_not_count() {
     ] {
         let survey = scanned(&[file], &["fast-pay"]);
         assert_eq!((survey.scan.unreferenced.len(), survey.uncounted.len()), (1, 1), "{file:?}");
+        let repository = featureops_coderefs::Repository::from_files([file]);
+        assert_eq!(featureops_coderefs::leftovers(&repository, &[], "fast-pay", &|_, _| {}).uses, [], "{file:?}");
     }
     for file in [
         ("README.md", "Turn on `fast-pay`"),
