@@ -7,13 +7,13 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{
     AutonomyLevel, Campaign, CampaignRound, CampaignVariant, Flag, GuardAction, ValueType, decision,
 };
-use featureops_proto::{Collection, ErrorCode, check_id, id_of, timestamp};
+use featureops_proto::{Collection, check_id, id_of, timestamp};
 use prost::Message as _;
 use prost_types::Value;
 use prost_types::value::Kind;
 
 use crate::State;
-use crate::apply::{Context, refuse};
+use crate::apply::{Context, invalid, not_permitted};
 use crate::oversight::{ActionClass, default_levels};
 use crate::state::{Key, key};
 use crate::store::{Change, Resource};
@@ -34,7 +34,7 @@ impl Resource for Campaign {
         if is_stopped && change.new.is_none() {
             return Ok(());
         }
-        refuse(ErrorCode::NotPermitted, "name", change.id, "only campaign commands change a campaign")
+        not_permitted("name", change.id, "only campaign commands change a campaign")
     }
 }
 
@@ -69,8 +69,8 @@ fn contains_text(value: &Value) -> bool {
 /// # Errors
 /// It may not.
 pub fn check_variant(campaign: &Campaign, flag: &Flag, variant: &CampaignVariant) -> Result<(), Refusal> {
-    let invalid = |message: &str| refuse(ErrorCode::InvalidArgument, "variant", &variant.variant, message);
-    let Some(value) = &variant.value else { return invalid("is not a variant of the flag; give it a value") };
+    let bad = |message: &str| invalid("variant", &variant.variant, message);
+    let Some(value) = &variant.value else { return bad("is not a variant of the flag; give it a value") };
     let has_type = matches!(
         (flag.r#type(), &value.kind),
         (ValueType::Boolean, Some(Kind::BoolValue(_)))
@@ -81,17 +81,17 @@ pub fn check_variant(campaign: &Campaign, flag: &Flag, variant: &CampaignVariant
     let existing = flag.variants.get(&variant.variant);
     let is_served = |name: &String| flag.variants.get(name) == Some(value);
     if existing.is_none() && check_id(&variant.variant).is_err() {
-        invalid("a name has 1 to 128 letters, digits or . _ - :")
+        bad("a name has 1 to 128 letters, digits or . _ - :")
     } else if !has_type {
-        invalid("its value does not have the flag's type")
+        bad("its value does not have the flag's type")
     } else if variant.encoded_len() > MAX_VARIANT_BYTES || !is_servable(value, 0) {
-        invalid("a value has at most 4 KiB, 8 levels and numbers up to 9e15")
+        bad("a value has at most 4 KiB, 8 levels and numbers up to 9e15")
     } else if existing.is_some_and(|existing| existing != value) {
-        invalid("the flag has this variant with another value; choose another name")
+        bad("the flag has this variant with another value; choose another name")
     } else if is_served(&campaign.champion) || is_served(&campaign.baseline) {
-        invalid("has the value of the current or the original default")
+        bad("has the value of the current or the original default")
     } else if campaign.blocked.iter().any(|blocked| blocked.value == variant.value) {
-        invalid("did harm, or a person rejected or reverted it")
+        bad("did harm, or a person rejected or reverted it")
     } else {
         Ok(())
     }

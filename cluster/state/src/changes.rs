@@ -198,10 +198,7 @@ pub(crate) fn uses_new_targeting(command: &C) -> bool {
             .flat_map(|segment| &segment.clauses)
             .flat_map(|clause| &clause.conditions)
             .any(is_new),
-        C::CreateSchedule(create) => create.schedule.iter().any(|schedule| match &schedule.action {
-            Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),
-            _ => false,
-        }),
+        C::CreateSchedule(create) => scheduled_flag(create).is_some_and(of_flag),
         _ => false,
     }
 }
@@ -226,14 +223,17 @@ pub(crate) fn needs_strict_level(command: &C) -> bool {
         C::SetSegment(set) => {
             !set.segment.iter().flat_map(|own| &own.clauses).flat_map(|own| &own.conditions).all(is_plain)
         }
-        C::CreateSchedule(create) => create.schedule.iter().any(|schedule| match &schedule.action {
-            Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),
-            _ => false,
-        }),
+        C::CreateSchedule(create) => scheduled_flag(create).is_some_and(of_flag),
         C::ExecuteSchedule(execute) => !execute.together.is_empty(),
         C::CreateToken(create) => {
             create.token.iter().any(|token| !token.environment_roles.is_empty() || token.client_flags_only)
         }
         _ => false,
     }
+}
+
+/// The flag that a new schedule writes, if it writes one.
+pub(crate) fn scheduled_flag(create: &featureops_proto::log::CreateSchedule) -> Option<&Flag> {
+    let Some(schedule::Action::Change(change)) = &create.schedule.as_ref()?.action else { return None };
+    change.flag.as_ref()
 }

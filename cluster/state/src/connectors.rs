@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, ConnectorCheckpoint, Ingested, OutboxEntry, OutboxHeader, Refusal};
 use featureops_proto::v1::Decision;
 use prost::Message as _;
 
-use crate::apply::refuse;
+use crate::apply::invalid;
 use crate::state::key;
 use crate::store::{CLUSTER, Change, Resource};
 use crate::{Effect, State};
@@ -34,7 +33,7 @@ impl Resource for ConnectorCheckpoint {
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         match change.new {
             Some(new) if new.outbox_bytes > MAX_OUTBOX_BYTES => {
-                refuse(ErrorCode::InvalidArgument, "outbox_bytes", new.outbox_bytes, "the limit is 1 GiB")
+                invalid("outbox_bytes", new.outbox_bytes, "the limit is 1 GiB")
             }
             _ => Ok(()),
         }

@@ -3,10 +3,10 @@
 //! CUPED (Deng, Xu, Kohavi & Walker 2013) reduces an outcome's variance by subtracting what pre-exposure data
 //! predicts. Covariate slots follow all metric slots in the ledger, so no outcome maps to one.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::{Covariate, CovariateInput, CovariateStatus, Experiment, PairInput};
 
+use crate::apply::invalid;
 use crate::ledger::{Ledger, MAX_COVARIATES, MAX_DIMENSION_BYTES};
 use crate::metrics::DEFAULT_SCALE;
 
@@ -14,30 +14,27 @@ const MAX_SCALE: u32 = 9;
 
 /// Checks the number of covariates, and that their names are unique.
 pub fn check(given: &Experiment) -> Result<(), Refusal> {
-    let bad = |field: &str, value: String, message: String| {
-        Err(Refusal::new(ErrorCode::InvalidArgument, field, value, message))
-    };
     let all = &given.covariates;
     if all.len() > MAX_COVARIATES {
         let message = format!("at most {MAX_COVARIATES}; leave some out");
-        return bad("experiment.covariates", all.len().to_string(), message);
+        return invalid("experiment.covariates", all.len(), message);
     }
     for (at, covariate) in all.iter().enumerate() {
         let (field, name) = (format!("experiment.covariates[{at}].attribute"), &covariate.attribute);
         if name.is_empty() || name.len() > MAX_DIMENSION_BYTES {
             let message = format!("the name of a context attribute, 1 to {MAX_DIMENSION_BYTES} bytes");
-            return bad(&field, name.clone(), message);
+            return invalid(&field, name, message);
         }
         // Its value is the unit's key, which never enters the log.
         if name == "targetingKey" {
-            return bad(&field, name.clone(), "the unit's key is no number; name a measure".to_owned());
+            return invalid(&field, name, "the unit's key is no number; name a measure");
         }
         if all.iter().take(at).any(|earlier| earlier.attribute == *name) {
-            return bad(&field, name.clone(), "a covariate twice".to_owned());
+            return invalid(&field, name, "a covariate twice");
         }
         if scale(covariate) > MAX_SCALE {
             let field = format!("experiment.covariates[{at}].decimal_scale");
-            return bad(&field, scale(covariate).to_string(), "0 to 9".to_owned());
+            return invalid(&field, scale(covariate), "0 to 9");
         }
     }
     Ok(())

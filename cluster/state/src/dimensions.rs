@@ -5,6 +5,7 @@ use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::Experiment;
 
 use crate::State;
+use crate::apply::invalid;
 use crate::ledger::{Ledger, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, Sample, Series};
 use crate::policies::is_contextual;
 
@@ -13,26 +14,23 @@ pub const MAX_SAMPLES: usize = 64;
 
 /// Checks the number of dimensions, and that their names are unique.
 pub fn check(given: &Experiment) -> Result<(), Refusal> {
-    let bad = |field: &str, value: String, message: String| {
-        Err(Refusal::new(ErrorCode::InvalidArgument, field, value, message))
-    };
     let names = &given.dimensions;
     if names.len() > MAX_DIMENSIONS {
         let message = format!("at most {MAX_DIMENSIONS}; leave some out");
-        return bad("experiment.dimensions", names.len().to_string(), message);
+        return invalid("experiment.dimensions", names.len(), message);
     }
     for (at, name) in names.iter().enumerate() {
         let field = format!("experiment.dimensions[{at}]");
         if name.is_empty() || name.len() > MAX_DIMENSION_BYTES {
             let message = format!("the name of a context attribute, 1 to {MAX_DIMENSION_BYTES} bytes");
-            return bad(&field, name.clone(), message);
+            return invalid(&field, name, message);
         }
         // Its value is the unit's key, which never enters the log.
         if name == "targetingKey" {
-            return bad(&field, name.clone(), "the unit's key is no dimension; name a category".to_owned());
+            return invalid(&field, name, "the unit's key is no dimension; name a category");
         }
         if names.iter().take(at).any(|earlier| earlier == name) {
-            return bad(&field, name.clone(), "a dimension twice".to_owned());
+            return invalid(&field, name, "a dimension twice");
         }
     }
     Ok(())

@@ -74,6 +74,6 @@ impl State {
             return;
         };
         self.optimizer_mut(number).into_iter().for_each(|own| own.last_look = Some(look.clone()));
-        self.ledgers.get_mut(&number).into_iter().for_each(|ledger| ledger.dirty = true);
+        self.mark_dirty(number);
     }
 }

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExportErasure, HistoryPart, Refusal};
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::limit_reached;
 use crate::connectors::WAREHOUSE;
 
 /// From which on an erasure reaches the export.
@@ -28,7 +27,7 @@ impl State {
         }
         let message =
             "too many erasures have not reached the warehouse export; see 'featureops connector list'";
-        refuse(ErrorCode::LimitReached, "unit", "", message)
+        limit_reached("unit", "", message)
     }
 
     /// Asks the exporter to remove the rows of a user's ids.

@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use crate::State;
 use crate::allocation::weights_of;
-use crate::apply::Context;
+use crate::apply::{Context, wrong_state};
 use crate::experiments::DEFAULT_COOL_DOWN_SECONDS;
 use crate::oversight::default_levels;
 use crate::state::{Key, key};
@@ -56,12 +56,7 @@ impl State {
         let key = parse(name, Collection::Flags)?;
         match self.flags.get(&key) {
             Some(record) if !record.archived => Ok(key),
-            Some(_) => Err(Refusal::new(
-                ErrorCode::WrongState,
-                "name",
-                name,
-                "the flag is archived; set it again to bring it back",
-            )),
+            Some(_) => wrong_state("name", name, "the flag is archived; set it again to bring it back"),
             None => Err(Refusal::new(ErrorCode::NotFound, "name", name, "no such flag")),
         }
     }

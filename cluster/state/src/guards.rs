@@ -13,7 +13,6 @@ mod shape;
 pub mod shares;
 pub mod watches;
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
@@ -26,7 +25,7 @@ pub use shape::GuardShape;
 pub(crate) use shape::named;
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::{invalid, limit_reached, not_found, not_permitted};
 use crate::learning::DAY_MS;
 use crate::store::{AggregateKind, Change, Merge, Resource, Stored, WhenFull};
 
@@ -93,15 +92,10 @@ pub(crate) fn check_statistic(
     let percent = statistic.strip_prefix('p').and_then(|text| text.parse::<f64>().ok());
     let is_quantile = statistic.len() <= 8 && percent.is_some_and(|percent| (1.0..=99.99).contains(&percent));
     if !is_quantile && !matches!(statistic, "" | "mean" | "rate") {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            field,
-            statistic,
-            "use mean, rate, or a quantile from p1 to p99.99",
-        );
+        return invalid(field, statistic, "use mean, rate, or a quantile from p1 to p99.99");
     }
     if !matches!(statistic, "" | "rate") && kind.is_some_and(|kind| kind != metric::Kind::Mean) {
-        return refuse(ErrorCode::InvalidArgument, field, statistic, "needs a metric of kind mean; use rate");
+        return invalid(field, statistic, "needs a metric of kind mean; use rate");
     }
     Ok(())
 }
@@ -114,12 +108,7 @@ pub(crate) fn check_rules(
     rules: &[GuardRule],
 ) -> Result<(), Refusal> {
     if rules.len() > MAX_RULES {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            list,
-            rules.len(),
-            format!("give at most {MAX_RULES} guardrails"),
-        );
+        return invalid(list, rules.len(), format!("give at most {MAX_RULES} guardrails"));
     }
     rules
         .iter()
@@ -129,46 +118,39 @@ pub(crate) fn check_rules(
 
 fn check_rule(state: &State, environment: &str, path: &str, rule: &GuardRule) -> Result<(), Refusal> {
     let field = |name: &str| format!("{path}.{name}");
-    let invalid = |name: &str, value: &str, message: &str| {
-        refuse(ErrorCode::InvalidArgument, &field(name), value, message)
-    };
+    let bad = |name: &str, value: &str, message: &str| invalid(&field(name), value, message);
     let stem = rule.metric.strip_suffix('*').unwrap_or(&rule.metric);
     if rule.metric.is_empty() || rule.metric.len().max(rule.per.len()) > 256 || stem.contains('*') {
-        return invalid("metric", &rule.metric, "give a name of 1 to 256 bytes, with * only at its end");
+        return bad("metric", &rule.metric, "give a name of 1 to 256 bytes, with * only at its end");
     }
     if Source::try_from(rule.source).is_err() {
-        return invalid("source", &rule.source.to_string(), "use OUTCOMES or TELEMETRY, or leave it out");
+        return bad("source", &rule.source.to_string(), "use OUTCOMES or TELEMETRY, or leave it out");
     }
     let resolved = state.resolve_rule(environment, rule);
     let is_outcome = resolved.source() == Source::Outcomes;
     for (name, metric) in [("metric", &rule.metric), ("per", &rule.per)] {
         if is_outcome && !metric.is_empty() && state.metric(environment, metric).is_none() {
-            return refuse(
-                ErrorCode::NotFound,
-                &field(name),
-                metric,
-                "no such metric; define it with 'featureops metric set'",
-            );
+            return not_found(&field(name), metric, "no such metric; define it with 'featureops metric set'");
         }
     }
     let kind = state.metric(environment, &rule.metric).filter(|_| is_outcome).map(|metric| metric.kind());
     check_statistic(&field("statistic"), &rule.statistic, kind)?;
     if !rule.per.is_empty() && (resolved.statistic != "rate" || rule.per == rule.metric) {
-        return invalid("per", &rule.per, "only a rate has a denominator, and it must be another metric");
+        return bad("per", &rule.per, "only a rate has a denominator, and it must be another metric");
     }
     if rule.limit_basis_points > if resolved.higher_is_better() { 9_999 } else { 1_000_000 } {
         let message = "a drop must be below 100%, and an increase at most 10,000%";
-        return invalid("limit_basis_points", &rule.limit_basis_points.to_string(), message);
+        return bad("limit_basis_points", &rule.limit_basis_points.to_string(), message);
     }
     if state.feature_level() >= EVIDENCE_LEVEL
         && let Some((name, value, message)) = rules::fault(&resolved)
     {
-        return invalid(name, &value, message);
+        return bad(name, &value, message);
     }
     if state.feature_level() >= crate::rollouts::LEVEL
         && let Some((name, message)) = settings::fault(state, environment, &resolved)
     {
-        return invalid(name, &rule.metric, message);
+        return bad(name, &rule.metric, message);
     }
     Ok(())
 }
@@ -196,40 +178,30 @@ impl Resource for Guard {
         });
         if !only_adds && change.principal.kind() != Kind::Human {
             let message = "an agent may add guardrails, but only a person may change or remove them";
-            return refuse(ErrorCode::NotPermitted, "principal", &change.principal.id, message);
+            return not_permitted("principal", &change.principal.id, message);
         }
         let Some(guard) = change.new else { return Ok(()) };
         let record =
             change.state.flag_record(change.environment, change.id).filter(|record| !record.archived);
         let Some(flag) = record.and_then(|record| record.definition.as_ref()) else {
-            return refuse(ErrorCode::NotFound, "flag", change.id, "no such flag; create it first");
+            return not_found("flag", change.id, "no such flag; create it first");
         };
         let control = flag.safe_variant.as_ref().unwrap_or(&guard.control);
         if !flag.variants.contains_key(control) || !(guard.control.is_empty() || guard.control == *control) {
             let message = "name the variant to roll back to with --control; it must be the safe variant if the flag has one";
-            return refuse(ErrorCode::InvalidArgument, "guard.control", &guard.control, message);
+            return invalid("guard.control", &guard.control, message);
         }
         if !(1..=MAX_RULES).contains(&guard.rules.len()) {
             let message = format!("give 1 to {MAX_RULES} guardrails");
-            return refuse(ErrorCode::InvalidArgument, "guard.rules", guard.rules.len(), message);
+            return invalid("guard.rules", guard.rules.len(), message);
         }
         if !matches!(guard.window_periods, 0 | 5..=360) {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "guard.window_periods",
-                guard.window_periods,
-                "must be 5 to 360",
-            );
+            return invalid("guard.window_periods", guard.window_periods, "must be 5 to 360");
         }
         check_rules(change.state, change.environment, "guard.rules", &guard.rules)?;
         if change.old.is_none() && change.state.counted_guards() >= MAX_GUARDS {
             let name = crate::store::record_name::<Self>(change.environment, change.id);
-            return refuse(
-                ErrorCode::LimitReached,
-                "name",
-                name,
-                format!("the limit of {MAX_GUARDS} guards is reached"),
-            );
+            return limit_reached("name", name, format!("the limit of {MAX_GUARDS} guards is reached"));
         }
         Ok(())
     }

@@ -2,7 +2,6 @@
 //!
 //! Every acknowledged event is in exactly one of three places: a part's files, the outbox, or a gap.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{
     Batch, GenerationRecord, HistoryCheck, HistoryEntry, HistoryErasure, HistoryHeader, HistoryIdentity,
@@ -12,7 +11,7 @@ use featureops_proto::v1::HistorySettings;
 use prost::Message as _;
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::{invalid, limit_reached};
 use crate::optimizer::has_phases;
 use crate::store::{CLUSTER, Change, Resource, WhenFull};
 
@@ -56,25 +55,23 @@ impl Resource for HistorySettings {
     }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
-        let bad =
-            |field: &str, value: String, fix: &str| refuse(ErrorCode::InvalidArgument, field, value, fix);
         let Some(new) = change.new else {
-            return bad("settings", String::new(), "cannot be deleted; turn the history off");
+            return invalid("settings", "", "cannot be deleted; turn the history off");
         };
         if new.retention_days > 400 {
-            return bad("retention_days", new.retention_days.to_string(), "must be 1 to 400");
+            return invalid("retention_days", new.retention_days, "must be 1 to 400");
         }
         if (1..1 << 20).contains(&new.max_bytes) {
-            return bad("max_bytes", new.max_bytes.to_string(), "must be at least 1 MiB");
+            return invalid("max_bytes", new.max_bytes, "must be at least 1 MiB");
         }
         for (field, names) in [("keep", &new.keep), ("no_keep", &new.no_keep)] {
             if names.len() > MAX_KEPT || names.iter().any(|name| name.is_empty() || name.len() > 64) {
-                return bad(field, names.len().to_string(), "at most 128 names of 1 to 64 bytes");
+                return invalid(field, names.len(), "at most 128 names of 1 to 64 bytes");
             }
         }
         match new.keep.iter().find(|name| ["targetingKey", "anonymousId"].contains(&name.as_str())) {
             Some(name) => {
-                bad("keep", name.clone(), "user ids are kept only as hashes; see 'featureops unit hash'")
+                invalid("keep", name, "user ids are kept only as hashes; see 'featureops unit hash'")
             }
             None => Ok(()),
         }
@@ -275,7 +272,7 @@ impl State {
         }
         let message =
             "too many erasures have not reached the history's files; see 'featureops history status'";
-        refuse(ErrorCode::LimitReached, "unit", "", message)
+        limit_reached("unit", "", message)
     }
 
     /// Asks the writer to remove a user's rows. Returns whether there is a history.

@@ -10,10 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 
-use crate::apply::refuse;
+use crate::apply::{invalid, limit_reached};
 
 /// Maximum links in a dependency chain.
 pub const MAX_LEVELS: usize = 16;
@@ -92,7 +91,7 @@ where
                 let mut round: Vec<&str> = self.path.iter().skip(at).copied().collect();
                 round.push(next);
                 let message = format!("{} in a circle: {}; leave one out", self.noun, round.join(" -> "));
-                return refuse(ErrorCode::InvalidArgument, self.field, next, message);
+                return invalid(self.field, next, message);
             }
             links = links.max(self.links(next)? + 1);
         }
@@ -104,7 +103,7 @@ where
     fn refuse_levels<T>(&self, first: &str, levels: usize) -> Result<T, Refusal> {
         let noun = self.noun;
         let message = format!("{levels} levels of {noun}, at most {MAX_LEVELS}: name the last ones directly");
-        refuse(ErrorCode::LimitReached, self.field, first, message)
+        limit_reached(self.field, first, message)
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! An experiment keeps the rules it started with, so raising the level never changes how a running one counts.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{
@@ -12,7 +11,7 @@ use prost::Message as _;
 
 use crate::State;
 use crate::allocation::BUCKETS;
-use crate::apply::refuse;
+use crate::apply::invalid;
 use crate::duration::{is_closed_early, planned_close_ms};
 use crate::oversight::ActionClass;
 use crate::state::{Frozen, key};
@@ -154,12 +153,7 @@ impl State {
         }
         let seconds = min_duration_seconds(&given);
         if !(0..=366 * DAY_SECONDS).contains(&seconds) {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "experiment.min_duration_seconds",
-                seconds,
-                "0 to 31622400 (366 days)",
-            );
+            return invalid("experiment.min_duration_seconds", seconds, "0 to 31622400 (366 days)");
         }
         Ok(Experiment { rules_version: self.rules_version(), ..given })
     }

@@ -11,13 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::Flag;
 
 use crate::State;
 use crate::apply::held::shown;
-use crate::apply::refuse;
+use crate::apply::{invalid, wrong_state};
 use crate::levels::check_levels;
 use crate::segments::links_of_flag;
 use crate::state::{Key, key};
@@ -100,7 +99,7 @@ impl<'a> Written<'a> {
                 if !definition.variants.contains_key(variant) {
                     let message =
                         format!("flag {dependent} names it as a prerequisite; change that flag first");
-                    return refuse(ErrorCode::WrongState, "flag.variants", variant, message);
+                    return wrong_state("flag.variants", variant, message);
                 }
             }
         }
@@ -111,7 +110,7 @@ impl<'a> Written<'a> {
         let count = definition.prerequisites.len();
         if count > MAX_PREREQUISITES {
             let message = format!("at most {MAX_PREREQUISITES} prerequisites");
-            return refuse(ErrorCode::InvalidArgument, "flag.prerequisites", count, message);
+            return invalid("flag.prerequisites", count, message);
         }
         // An imported flag is stored as is. A missing prerequisite is then never satisfied.
         if definition.imported {
@@ -121,14 +120,14 @@ impl<'a> Written<'a> {
             let Some(other) = self.live(&prerequisite.flag) else {
                 let message = "no such flag in this environment; create it first, or name another";
                 let field = format!("flag.prerequisites[{at}].flag");
-                return refuse(ErrorCode::InvalidArgument, &field, &prerequisite.flag, message);
+                return invalid(&field, &prerequisite.flag, message);
             };
             for (nth, variant) in prerequisite.variants.iter().enumerate() {
                 if !other.variants.contains_key(variant) {
                     let known: Vec<&str> = other.variants.keys().take(8).map(String::as_str).collect();
                     let message = format!("no such variant; {} has {}", prerequisite.flag, known.join(", "));
                     let field = format!("flag.prerequisites[{at}].variants[{nth}]");
-                    return refuse(ErrorCode::InvalidArgument, &field, variant, message);
+                    return invalid(&field, variant, message);
                 }
             }
         }
@@ -175,7 +174,7 @@ impl State {
             Some(dependent) => {
                 let message =
                     format!("flag {dependent} names it as a prerequisite; change or archive that flag first");
-                refuse(ErrorCode::WrongState, "name", name, message)
+                wrong_state("name", name, message)
             }
         }
     }

@@ -4,7 +4,6 @@
 //! The current step is the highest that the treatment's weight reaches, so setting weights by hand needs no
 //! other change. Its hold time restarts with every change of the weights.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::Policy;
@@ -12,7 +11,7 @@ use featureops_proto::v1::{Decision, Experiment, RampStep};
 
 use crate::State;
 use crate::allocation::{BUCKETS, runs_of, weights_of};
-use crate::apply::{Context, refuse};
+use crate::apply::{Context, invalid, wrong_state};
 use crate::experiments::DEFAULT_NEW_ARM_CAP;
 
 /// Steps of one ramp.
@@ -22,42 +21,39 @@ const MAX_HOLD_SECONDS: i64 = 366 * 24 * 60 * 60;
 
 /// Validates a ramp's steps, and checks that only ramps have steps.
 pub fn check(given: &Experiment) -> Result<(), Refusal> {
-    let bad = |field: &str, value: String, message: &str| {
-        refuse(ErrorCode::InvalidArgument, &format!("experiment.{field}"), value, message)
-    };
     let steps = &given.ramp_steps;
     if given.policy() != Policy::Ramp {
         if steps.is_empty() {
             return Ok(());
         }
-        return bad("ramp_steps", steps.len().to_string(), "only policy RAMP has steps");
+        return invalid("experiment.ramp_steps", steps.len(), "only policy RAMP has steps");
     }
     let [_, treatment] = given.arms.as_slice() else {
-        return bad("arms", given.arms.len().to_string(), "a ramp has two arms: control, and what climbs");
+        return invalid("experiment.arms", given.arms.len(), "a ramp has two arms: control, and what climbs");
     };
     if steps.is_empty() || steps.len() > MAX_STEPS {
-        return bad("ramp_steps", steps.len().to_string(), "a ramp has 1 to 32 steps");
+        return invalid("experiment.ramp_steps", steps.len(), "a ramp has 1 to 32 steps");
     }
     let mut below = 0;
     for (at, step) in steps.iter().enumerate() {
         if step.basis_points <= below || step.basis_points > BUCKETS {
             let message = "steps rise: each is above the one before it and at most 10000";
-            return bad(&format!("ramp_steps[{at}].basis_points"), step.basis_points.to_string(), message);
+            return invalid(&format!("experiment.ramp_steps[{at}].basis_points"), step.basis_points, message);
         }
         if !(0..=MAX_HOLD_SECONDS).contains(&step.hold_seconds) {
             let message = "0 to 31622400 (366 days)";
-            return bad(&format!("ramp_steps[{at}].hold_seconds"), step.hold_seconds.to_string(), message);
+            return invalid(&format!("experiment.ramp_steps[{at}].hold_seconds"), step.hold_seconds, message);
         }
         below = step.basis_points;
     }
     let last = steps.len() - 1;
     if below > BUCKETS.saturating_sub(given.control_floor_basis_points) {
         let message = "leaves control less than its floor; lower the floor, or end below it";
-        return bad(&format!("ramp_steps[{last}].basis_points"), below.to_string(), message);
+        return invalid(&format!("experiment.ramp_steps[{last}].basis_points"), below, message);
     }
     if given.new_arm_cap_basis_points.is_some_and(|cap| below > cap) && !treatment.established {
         let message = "is above new_arm_cap_basis_points; leave that out, or end below it";
-        return bad(&format!("ramp_steps[{last}].basis_points"), below.to_string(), message);
+        return invalid(&format!("experiment.ramp_steps[{last}].basis_points"), below, message);
     }
     Ok(())
 }
@@ -137,17 +133,17 @@ impl State {
                 if decision.weights_after != wanted {
                     let message = format!("the ramp's next step is {wanted:?}");
                     let value = format!("{:?}", decision.weights_after);
-                    return refuse(ErrorCode::WrongState, "decision.weights_after", value, message);
+                    return wrong_state("decision.weights_after", value, message);
                 }
                 next.approval
             }
             (Action::Reallocate, None) => {
                 let message = "the ramp's last step is in force; a person promotes, or sets the allocation";
-                return refuse(ErrorCode::WrongState, "decision.weights_after", weight, message);
+                return wrong_state("decision.weights_after", weight, message);
             }
             (_, Some(next)) => {
                 let message = format!("the ramp's step of {} basis points comes first", next.basis_points);
-                return refuse(ErrorCode::WrongState, "decision.action", weight, message);
+                return wrong_state("decision.action", weight, message);
             }
             (_, None) => true,
         };
@@ -156,7 +152,7 @@ impl State {
         if now_ms < until_ms {
             let message =
                 format!("the step in force is held until {until_ms} ms of log time, it is {now_ms}");
-            return refuse(ErrorCode::WrongState, "decision", weight, message);
+            return wrong_state("decision", weight, message);
         }
         Ok(approval)
     }

@@ -1,7 +1,7 @@
 //! What the cluster keeps about relays, and the other additions to flag delivery at feature level 7.
 
 use featureops_proto::log::entry::Command as C;
-use featureops_proto::v1::{Condition, Flag, RelayStatus, Segment, schedule, token::Role};
+use featureops_proto::v1::{Condition, Flag, RelayStatus, Segment, token::Role};
 use prost_types::value::Kind;
 
 use crate::learning::{DAY_MS, KEYLESS};
@@ -57,10 +57,7 @@ pub(crate) fn needs_level(command: &C) -> bool {
                 || segments.any(of_segment)
                 || import.imported_segments.iter().any(|own| !own.kept.is_empty())
         }
-        C::CreateSchedule(create) => create.schedule.iter().any(|schedule| match &schedule.action {
-            Some(schedule::Action::Change(change)) => change.flag.iter().any(of_flag),
-            _ => false,
-        }),
+        C::CreateSchedule(create) => crate::changes::scheduled_flag(create).is_some_and(of_flag),
         _ => false,
     }
 }

@@ -9,7 +9,6 @@
 //! The old cluster may keep running, and its later receipts may name numbers that the new one assigns
 //! differently. This is not a log command, so a running cluster cannot be marked as restored.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{MembersRecord, ReceiptKey, Refusal, RestoredRecord};
 use featureops_proto::v1::{Principal, principal};
 
@@ -17,7 +16,7 @@ use featureops_proto::log::{HistoryCheck, HistoryPart, HistoryProgress, StoredRe
 use featureops_proto::v1::{HistorySettings, Webhook};
 
 use crate::State;
-use crate::apply::{Context, checked_key};
+use crate::apply::{Context, checked_key, invalid};
 use crate::feature_levels::RESTORED_LEVEL;
 use crate::store::Resource;
 
@@ -113,25 +112,22 @@ impl State {
     /// The state has no identity, the new identity is the same, or the key or its id is invalid. Nothing was
     /// changed.
     pub fn restore_as(&mut self, new: &Restoration) -> Result<(), Refusal> {
-        let refuse = |field: &str, value: &str, message: &str| {
-            Err(Refusal::new(ErrorCode::InvalidArgument, field, value, message))
-        };
         if !self.initialized {
-            return refuse("cluster", "", "the state has no identity: there is nothing to restore");
+            return invalid("cluster", "", "the state has no identity: there is nothing to restore");
         }
         if new.cluster.is_empty() || new.cluster.len() > 128 || new.cluster == self.cluster {
-            return refuse(
+            return invalid(
                 "cluster",
                 &new.cluster,
                 "1 to 128 bytes, and another id than the cluster before had",
             );
         }
         if new.position <= self.position {
-            return refuse("position", &new.position.to_string(), "is not behind the state's");
+            return invalid("position", new.position, "is not behind the state's");
         }
         let key = checked_key(Some(&new.receipt_key))?;
         if self.receipt_keys.iter().any(|known| known.id == key.id) {
-            return refuse("receipt_key.id", &key.id.to_string(), "is that of a live key");
+            return invalid("receipt_key.id", key.id, "is that of a live key");
         }
         let digest = self.digest();
         let from = RestoredRecord {

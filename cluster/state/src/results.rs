@@ -1,7 +1,6 @@
 //! What an experiment's result needs from the replicated state: its source, its tuning, its runs of equal weights, and the sums
 //! that were last read from the history.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind, LateRule};
@@ -10,7 +9,7 @@ use featureops_proto::v1::{self, HistorySums, Metric, ResultInputs, ResultMetric
 
 use crate::State;
 use crate::allocation::weights_of;
-use crate::apply::refuse;
+use crate::apply::{not_permitted, wrong_state};
 use crate::ledger::MAX_MINUTE;
 use crate::metrics::{MAX_LATE_SECONDS, late_limit_ms, window_minutes};
 use crate::optimizer::{follow_up_end_ms, follow_up_limit_seconds, has_phases, schedule};
@@ -84,12 +83,7 @@ impl Resource for HistorySums {
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         let Some(new) = change.new.filter(|_| change.principal.kind() == principal::Kind::System) else {
-            return refuse(
-                ErrorCode::NotPermitted,
-                "name",
-                change.id,
-                "results are written only by the cluster",
-            );
+            return not_permitted("name", change.id, "results are written only by the cluster");
         };
         let problem = match change.old {
             _ if number_of(change.id).is_none_or(|own| !change.state.experiments.contains_key(&own)) => {
@@ -101,7 +95,7 @@ impl Resource for HistorySums {
             Some(old) if old.is_final && !(new.is_final && new.metrics == old.metrics) => "is final",
             _ => return Ok(()),
         };
-        refuse(ErrorCode::WrongState, "name", change.id, problem)
+        wrong_state("name", change.id, problem)
     }
 
     fn after_write(state: &mut State, _environment: &str, id: &str) {

@@ -4,11 +4,11 @@ use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::rollout::{Stage, State as Phase};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, GuardStage, OnHarm, Rollout, Rule, Split, WeightedVariant};
-use featureops_proto::{ErrorCode, check_id, unix_ms};
+use featureops_proto::{check_id, unix_ms};
 
 use crate::State;
 use crate::allocation::BUCKETS;
-use crate::apply::refuse;
+use crate::apply::invalid;
 use crate::guards::shares;
 use crate::state::key;
 
@@ -33,12 +33,7 @@ pub fn parse_name(name: &str) -> Result<(&str, &str), Refusal> {
         {
             Ok((environment, flag))
         }
-        _ => refuse(
-            ErrorCode::InvalidArgument,
-            "name",
-            name,
-            "must be environments/{environment}/rollouts/{flag}",
-        ),
+        _ => invalid("name", name, "must be environments/{environment}/rollouts/{flag}"),
     }
 }
 

@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Segment};
-use featureops_proto::{Collection, ErrorCode, Name, timestamp_if_set};
+use featureops_proto::{Collection, Name, timestamp_if_set};
 use prost_types::value::Kind;
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::{invalid, wrong_state};
 use crate::flags::above;
 use crate::levels::check_levels;
 use crate::state::{Key, key};
@@ -114,11 +114,11 @@ fn check_condition(
     for (nth, value) in condition.values.iter().enumerate() {
         let Some(Kind::StringValue(id)) = &value.kind else {
             let message = "name segments by their ids, as texts";
-            return refuse(ErrorCode::InvalidArgument, &path(nth), "", message);
+            return invalid(&path(nth), "", message);
         };
         if itself != Some(id.as_str()) && !state.segments.contains_key(&key(environment, id)) {
             let message = "no such segment in this environment; create it first, or name another";
-            return refuse(ErrorCode::InvalidArgument, &path(nth), id, message);
+            return invalid(&path(nth), id, message);
         }
     }
     Ok(())
@@ -159,7 +159,7 @@ impl State {
         }
         if named > MAX_NAMED {
             let message = format!("a segment asks about at most {MAX_NAMED} others; put some of them in one");
-            return refuse(ErrorCode::InvalidArgument, "segment.clauses", named, message);
+            return invalid("segment.clauses", named, message);
         }
         let below = |id: &str| {
             let held = || self.segments.get(&key(environment, id))?.definition.as_ref();
@@ -185,7 +185,7 @@ impl State {
                 format!("segment {segment} asks about it; change or delete that segment first")
             }
         };
-        refuse(ErrorCode::WrongState, "name", name, message)
+        wrong_state("name", name, message)
     }
 
     /// The ids of the live flags that reference a segment, directly or indirectly.

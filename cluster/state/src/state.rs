@@ -236,6 +236,13 @@ impl State {
         Some(Arc::make_mut(record))
     }
 
+    /// Marks an experiment's ledger as changed, if it has one.
+    pub(crate) fn mark_dirty(&mut self, number: u32) {
+        if let Some(ledger) = self.ledgers.get_mut(&number) {
+            ledger.dirty = true;
+        }
+    }
+
     /// An experiment to be changed; how it was is kept until the command is through.
     pub(crate) fn experiment_mut(&mut self, number: u32) -> Option<&mut ExperimentRecord> {
         let record = self.experiments.get_mut(&number)?;

@@ -5,12 +5,11 @@
 //! shrinking variants to growing ones. The map is stored in the definition, so history and reverts include
 //! it.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::{Flag, Rule, Run, Split, rule};
 
 use crate::allocation::{BUCKETS, MAX_RUNS, move_exactly, runs_of, weights_of};
-use crate::apply::refuse;
+use crate::apply::invalid;
 
 /// Computes the map of every sticky split from its rule's current map, if any. A map supplied with the
 /// definition, as from another environment, is used only if there is none yet and it matches the weights.
@@ -65,18 +64,18 @@ fn check(split: &Split, rule: usize) -> Result<(), Refusal> {
     let count = split.variants.len();
     if count > MAX_RUNS {
         let message = format!("at most {MAX_RUNS} variants");
-        return refuse(ErrorCode::InvalidArgument, &field, count, message);
+        return invalid(&field, count, message);
     }
     let sum: u64 = split.variants.iter().map(|entry| u64::from(entry.weight_basis_points)).sum();
     if sum != u64::from(BUCKETS) {
         let message = "weights are basis points and must sum to 10000";
-        return refuse(ErrorCode::InvalidArgument, &field, sum, message);
+        return invalid(&field, sum, message);
     }
     for (nth, entry) in split.variants.iter().enumerate() {
         if split.variants.iter().take(nth).any(|earlier| earlier.variant == entry.variant) {
             let message = "a sticky split names each variant once: add the weights up";
             let field = format!("{field}[{nth}].variant");
-            return refuse(ErrorCode::InvalidArgument, &field, &entry.variant, message);
+            return invalid(&field, &entry.variant, message);
         }
     }
     Ok(())

@@ -3,14 +3,13 @@
 //! An experiment is archived by its final summary. It keeps its definition and moments, so every read still answers, but
 //! ticks and checks no longer visit it and it does not count against the limit on experiments.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::ExperimentSummary;
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal::Kind;
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::{not_permitted, wrong_state};
 use crate::ledger_view::dimensions;
 use crate::state::{MAX_EXPERIMENTS, key};
 use crate::store::{Change, Resource};
@@ -24,7 +23,7 @@ impl Resource for ExperimentSummary {
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         let Some(new) = change.new.filter(|_| change.principal.kind() == Kind::System) else {
             let message = "summaries are permanent and written only by the cluster";
-            return refuse(ErrorCode::NotPermitted, "name", change.id, message);
+            return not_permitted("name", change.id, message);
         };
         let experiment = change.state.experiment_record(change.environment, change.id);
         let problem = match experiment.filter(|record| record.state() == Phase::Stopped) {
@@ -35,7 +34,7 @@ impl Resource for ExperimentSummary {
             }
             Some(_) => return Ok(()),
         };
-        refuse(ErrorCode::WrongState, "name", change.id, problem)
+        wrong_state("name", change.id, problem)
     }
 
     fn after_write(state: &mut State, environment: &str, id: &str) {

@@ -1,13 +1,13 @@
 //! Teams: who belongs to them, which flags they own, and what a member who is limited to them may change.
 
+use featureops_proto::check_id;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Principal, Team, Token, Webhook, principal};
-use featureops_proto::{ErrorCode, check_id};
 
 use crate::State;
-use crate::apply::{Context, refuse};
+use crate::apply::{Context, invalid, not_permitted, wrong_state};
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, Change, Resource};
 
@@ -34,19 +34,16 @@ impl Resource for Team {
     }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
-        let bad = |field: &str, value: &str, message: &str| {
-            refuse(ErrorCode::InvalidArgument, field, value, message)
-        };
         let Some(team) = change.new else {
             if let Some(hook) = change.state.all_stored::<Webhook>().find(|own| own.value.team == change.id) {
                 let message =
                     format!("it has the webhook {} in {}; delete that first", hook.id, hook.environment);
-                return refuse(ErrorCode::WrongState, "name", change.id, message);
+                return wrong_state("name", change.id, message);
             }
             let owned = change.state.flags.values().find(|own| own.team == change.id && !own.archived);
             return owned.map_or(Ok(()), |own| {
                 let message = format!("it owns flags, such as {}; give them to another team first", own.flag);
-                refuse(ErrorCode::WrongState, "name", change.id, message)
+                wrong_state("name", change.id, message)
             });
         };
         let everyone = || team.members.iter().chain(&team.reviewers);
@@ -57,15 +54,15 @@ impl Resource for Team {
                     .map_or_else(|| check_id(&name.replace('@', ":")).is_ok(), |group| !group.is_empty())
         };
         match everyone().find(|name| !is_name(name)) {
-            _ if change.environment != CLUSTER => bad("team.name", change.id, "must be teams/{team}"),
+            _ if change.environment != CLUSTER => invalid("team.name", change.id, "must be teams/{team}"),
             Some(name) => {
-                bad("team.members", name, "must be a token's name, an email address, or group:NAME")
+                invalid("team.members", name, "must be a token's name, an email address, or group:NAME")
             }
             None if everyone().count() > MAX_MEMBERS => {
-                bad("team.members", "", "must be at most 500; name a group instead")
+                invalid("team.members", "", "must be at most 500; name a group instead")
             }
             None if team.require_reviewer && team.reviewers.is_empty() => {
-                bad("team.reviewers", "", "is empty, so nobody could approve; name a reviewer")
+                invalid("team.reviewers", "", "is empty, so nobody could approve; name a reviewer")
             }
             None => Ok(()),
         }
@@ -129,7 +126,7 @@ impl State {
             && !self.reviews_for(who, team)
         {
             let message = format!("only a reviewer of the team {team} can approve a change to {flag}");
-            return refuse(ErrorCode::NotPermitted, "", "", message);
+            return not_permitted("", "", message);
         }
         Ok(())
     }
@@ -201,7 +198,7 @@ impl State {
             }
             None => return Ok(()),
         };
-        refuse(ErrorCode::NotPermitted, "", "", message)
+        not_permitted("", "", message)
     }
 
     /// The record of a flag that is new in its environment. A new key goes to its creator's team.

@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 
 use crate::guards::series;
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::TelemetrySettings;
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::invalid;
 use crate::store::{AggregateKind, CLUSTER, Change, Merge, Point, Resource};
 
 /// The flag and variant of the totals over all traffic.
@@ -107,18 +106,13 @@ impl Resource for TelemetrySettings {
         let Some(Self { period_seconds, segment_attributes }) = change.new else { return Ok(()) };
         if 300u32.checked_rem(*period_seconds) != Some(0) {
             let message = "must divide 300, for example 1, 10 or 60";
-            return refuse(ErrorCode::InvalidArgument, "period_seconds", period_seconds, message);
+            return invalid("period_seconds", period_seconds, message);
         }
         let is_invalid = |name: &String| name.is_empty() || name.len() > 64 || name.contains(['=', ',']);
         if segment_attributes.len() > MAX_SEGMENT_ATTRIBUTES || segment_attributes.iter().any(is_invalid) {
             let message =
                 format!("give at most {MAX_SEGMENT_ATTRIBUTES} names of 1 to 64 bytes without '=' or ','");
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "segment_attributes",
-                segment_attributes.join(","),
-                message,
-            );
+            return invalid("segment_attributes", segment_attributes.join(","), message);
         }
         Ok(())
     }

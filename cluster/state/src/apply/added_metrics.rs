@@ -4,7 +4,7 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::{ChangeAddedMetrics, ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, invalid, limit_reached, not_found, refuse, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::state::key;
@@ -23,7 +23,7 @@ impl State {
         crate::flags::check_etag(&c.etag, &format!("e{}", record.version))?;
         self.check_takes_metrics(&record, !c.add.is_empty())?;
         if c.add.is_empty() && c.remove.is_empty() {
-            return refuse(ErrorCode::InvalidArgument, "add", "", "name a metric to add or to remove");
+            return invalid("add", "", "name a metric to add or to remove");
         }
         if !c.remove.is_empty() {
             // The metric may be all that holds back an automatic promotion.
@@ -35,9 +35,7 @@ impl State {
             record.version += 1;
             record.definition.get_or_insert_default().added_metrics = added;
         }
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
         Ok(Outcome { detail: format!("added metrics: {detail}"), ..self.experiment_done(number, effects) })
     }
 
@@ -60,7 +58,7 @@ impl State {
                   and start a new experiment"
                 .to_owned(),
         };
-        refuse(ErrorCode::WrongState, "name", id, message)
+        wrong_state("name", id, message)
     }
 
     /// The added metrics as the command leaves them.
@@ -79,21 +77,21 @@ impl State {
                 } else {
                     "is not one of the experiment's added metrics; see 'featureops experiment get'"
                 };
-                return refuse(ErrorCode::InvalidArgument, "remove", metric, message);
+                return invalid("remove", metric, message);
             }
             added.retain(|own| own != metric);
         }
         for metric in &c.add {
             if !self.metrics.contains_key(&key(&record.environment, metric)) {
                 let message = "no such metric in this environment; define it with 'featureops metric set'";
-                return refuse(ErrorCode::NotFound, "add", metric, message);
+                return not_found("add", metric, message);
             }
             if is_declared(metric) || added.contains(metric) {
                 return refuse(ErrorCode::AlreadyExists, "add", metric, "is in the experiment already");
             }
             if added.len() >= MAX_ADDED_METRICS {
                 let message = format!("at most {MAX_ADDED_METRICS} metrics can be added; remove one first");
-                return refuse(ErrorCode::LimitReached, "add", metric, message);
+                return limit_reached("add", metric, message);
             }
             added.push(metric.clone());
         }

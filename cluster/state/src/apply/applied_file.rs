@@ -1,12 +1,11 @@
 //! Records what a flags file said, together with the change that applies it.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{DeleteRecord, PutRecord, Refusal};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{AppliedFile, ChangeRequest};
 use prost::Message as _;
 
-use super::{Context, refuse};
+use super::{Context, not_permitted};
 use crate::State;
 use crate::changes::part;
 use crate::state::key;
@@ -34,7 +33,7 @@ impl State {
             {
                 let message =
                     format!("the file has changed for {path}, which {} may not edit", author.principal.id);
-                return refuse(ErrorCode::NotPermitted, "", "", message);
+                return not_permitted("", "", message);
             }
             match entry.parts.is_empty() {
                 true => all.entries.remove(path),

@@ -7,7 +7,7 @@ use featureops_proto::v1::{AuditRecord, principal};
 use featureops_proto::{ErrorCode, timestamp};
 use prost::Message as _;
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, not_permitted};
 use crate::State;
 use crate::effect::Effect;
 use crate::teams::LEVEL;
@@ -85,7 +85,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         if ctx.principal.kind() != principal::Kind::System {
-            return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), "only a node notes a refusal");
+            return not_permitted("principal", ctx.caller(), "only a node notes a refusal");
         }
         let earlier = match c.unrecorded {
             0 => String::new(),

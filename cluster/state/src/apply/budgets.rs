@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use featureops_proto::log::{Done, ExperimentThinned, Refusal, SetBudgets};
 use featureops_proto::v1::{Budgets, Principal, principal};
-use featureops_proto::{Collection, ErrorCode, Name};
+use featureops_proto::{Collection, Name};
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, invalid, wrong_state};
 use crate::State;
 use crate::budgets::{MOST, etag};
 use crate::effect::Effect;
@@ -45,17 +45,16 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         ctx.require_human("setting budgets")?;
         let Some(budgets) = c.budgets else {
-            return refuse(ErrorCode::InvalidArgument, "budgets", "", "missing");
+            return invalid("budgets", "", "missing");
         };
         for (field, value, most) in fields(&budgets) {
             if value > most {
                 let message = format!("at most {most}; 0 is the starting value");
-                return refuse(ErrorCode::InvalidArgument, &format!("budgets.{field}"), value, message);
+                return invalid(&format!("budgets.{field}"), value, message);
             }
         }
         if (1..MIN_STORE_BYTES).contains(&budgets.store_bytes) {
-            return refuse(
-                ErrorCode::InvalidArgument,
+            return invalid(
                 "budgets.store_bytes",
                 budgets.store_bytes,
                 "at least 1 MiB; 0 is the starting value",
@@ -71,7 +70,7 @@ impl State {
             let message = format!(
                 "{held} are held: half of the counted hash space of {whom}, or more, would leave for good; say thin to have it so"
             );
-            return refuse(ErrorCode::WrongState, &format!("budgets.{field}"), value, message);
+            return wrong_state(&format!("budgets.{field}"), value, message);
         }
         let before: BTreeMap<u32, u64> =
             self.ledgers.iter().map(|(number, ledger)| (*number, ledger.thinned)).collect();

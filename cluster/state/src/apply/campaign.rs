@@ -13,7 +13,10 @@ use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Campaign};
 use prost::Message as _;
 
 use super::campaign_round::experiment_of;
-use super::{Context, Outcome, done, flag_changed, refuse};
+use super::{
+    Context, Outcome, done, fenced, flag_changed, invalid, limit_reached, not_found, not_permitted, refuse,
+    tripped, wrong_state,
+};
 use crate::State;
 use crate::campaigns::check_variant;
 use crate::effect::Effect;
@@ -79,16 +82,11 @@ fn check_settings(id: &str, given: &Campaign, campaign: &Campaign) -> Result<(),
     ] {
         if !range.contains(&value) {
             let message = format!("must be from {} to {}", range.start(), range.end());
-            return refuse(ErrorCode::InvalidArgument, field, value, message);
+            return invalid(field, value, message);
         }
     }
     if campaign.autonomy() < AutonomyLevel::A4Bounded {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            "autonomy",
-            campaign.autonomy().as_str_name(),
-            "must be A4 or A5",
-        );
+        return invalid("autonomy", campaign.autonomy().as_str_name(), "must be A4 or A5");
     }
     Ok(())
 }
@@ -98,17 +96,17 @@ pub(super) fn require_state(campaign: &Campaign, wanted: Status) -> Result<(), R
         return Ok(());
     }
     let message = format!("the campaign must be {}", wanted.as_str_name());
-    refuse(ErrorCode::WrongState, "state", campaign.state().as_str_name(), message)
+    wrong_state("state", campaign.state().as_str_name(), message)
 }
 
 fn review(ctx: &Context, campaign: &mut Campaign, rejected: &[String]) -> Result<String, Refusal> {
     ctx.require_human("reviewing variants")?;
     let Some(mut round) = campaign.proposal.take() else {
-        return refuse(ErrorCode::WrongState, "name", &campaign.name, "has no proposed variants");
+        return wrong_state("name", &campaign.name, "has no proposed variants");
     };
     if let Some(unknown) = rejected.iter().find(|name| round.variants.iter().all(|own| own.variant != **name))
     {
-        return refuse(ErrorCode::InvalidArgument, "rejected_variants", unknown, "is not a proposed variant");
+        return invalid("rejected_variants", unknown, "is not a proposed variant");
     }
     let proposed = round.variants.len();
     campaign.blocked.extend(round.variants.extract_if(.., |own| rejected.contains(&own.variant)));
@@ -129,22 +127,17 @@ impl State {
         let (environment, id) = parse_record_name::<Campaign>(&command.name)?;
         let (stored, id) = (self.stored::<Campaign>(environment, id), key(environment, id));
         let (campaign, detail) = match (&command.change, stored) {
-            (None, _) => return refuse(ErrorCode::InvalidArgument, "change", "", "is missing"),
+            (None, _) => return invalid("change", "", "is missing"),
             (Some(Step::Create(given)), None) => {
                 let created = self.create_campaign(ctx, &id, given, effects)?;
                 let detail =
                     format!("optimizes {} at {}", created.primary_metric, created.autonomy().as_str_name());
                 (Campaign { name: command.name.clone(), ..created }, detail)
             }
-            (Some(_), None) => return refuse(ErrorCode::NotFound, "name", &command.name, "no such campaign"),
+            (Some(_), None) => return not_found("name", &command.name, "no such campaign"),
             (Some(step), Some(stored)) => {
                 if ctx.principal.kind() == Kind::System && command.etag != stored.etag {
-                    return refuse(
-                        ErrorCode::Fenced,
-                        "etag",
-                        &command.etag,
-                        "the campaign has changed since",
-                    );
+                    return fenced("etag", &command.etag, "the campaign has changed since");
                 }
                 check_etag(&command.etag, &stored.etag)?;
                 let mut campaign = stored.value;
@@ -171,7 +164,7 @@ impl State {
         match step {
             Step::Create(_) => refuse(ErrorCode::AlreadyExists, "name", &campaign.name, "choose another id"),
             _ if campaign.state() == Status::Stopped => {
-                refuse(ErrorCode::WrongState, "name", &campaign.name, "is stopped; create a new campaign")
+                wrong_state("name", &campaign.name, "is stopped; create a new campaign")
             }
             Step::Pause(reason) => {
                 require_state(campaign, Status::Active)?;
@@ -196,12 +189,9 @@ impl State {
                 Ok(format!("stopped with champion {}", campaign.champion))
             }
             Step::Review(given) => review(ctx, campaign, &given.rejected_variants),
-            _ if ctx.principal.kind() != Kind::System => refuse(
-                ErrorCode::NotPermitted,
-                "principal",
-                ctx.caller(),
-                "only the campaign's actor runs rounds",
-            ),
+            _ if ctx.principal.kind() != Kind::System => {
+                not_permitted("principal", ctx.caller(), "only the campaign's actor runs rounds")
+            }
             Step::Propose(round) => self.propose_round(id, campaign, round),
             Step::StartRound(_) => self.start_round(ctx, environment, campaign, effects),
             Step::EndRound(results) => self.end_round(ctx, environment, campaign, results, effects),
@@ -225,12 +215,7 @@ impl State {
             idea.value = idea.value.or_else(|| flag.variants.get(&idea.variant).cloned());
             check_variant(&campaign, flag, &idea)?;
             if campaign.ideas.iter().any(|other| other.variant == idea.variant || other.value == idea.value) {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    "ideas",
-                    &idea.variant,
-                    "repeats a name or a value",
-                );
+                return invalid("ideas", &idea.variant, "repeats a name or a value");
             }
             campaign.ideas.push(idea);
         }
@@ -241,13 +226,13 @@ impl State {
         drop(others);
         if let Some(rival) = rival {
             let message = format!("campaign {} uses the flag; stop it first", rival.id);
-            return refuse(ErrorCode::WrongState, "flag", &campaign.flag, message);
+            return wrong_state("flag", &campaign.flag, message);
         }
         if self.stored_count::<Campaign>() >= Campaign::MAX_RECORDS {
             let oldest = self.all_stored::<Campaign>().find(|other| other.value.state() == Status::Stopped);
             let Some(oldest) = oldest else {
                 let message = format!("{} campaigns are running; stop one first", Campaign::MAX_RECORDS);
-                return refuse(ErrorCode::LimitReached, "name", &id.1, message);
+                return limit_reached("name", &id.1, message);
             };
             self.delete_record(ctx, &DeleteRecord { name: oldest.value.name, etag: String::new() })?;
         }
@@ -266,17 +251,17 @@ impl State {
     ) -> Result<&featureops_proto::v1::Flag, Refusal> {
         let record = self.flag_record(environment, &campaign.flag);
         let Some((record, flag)) = record.zip(self.campaign_flag(environment, campaign)) else {
-            return refuse(ErrorCode::NotFound, "flag", &campaign.flag, "no such flag in this environment");
+            return not_found("flag", &campaign.flag, "no such flag in this environment");
         };
         let own = campaign.rounds.last().map(|round| &round.experiment);
         let other = self.experiments.get(&record.experiment).filter(|held| Some(&held.experiment) != own);
         if record.trip.is_some() {
-            refuse(ErrorCode::Tripped, "flag", &campaign.flag, "is tripped; resume the flag first")
+            tripped("flag", &campaign.flag, "is tripped; resume the flag first")
         } else if flag.default_variant.is_none() || flag.safe_variant.is_none() {
-            refuse(ErrorCode::InvalidArgument, "flag", &campaign.flag, "needs a default and a safe variant")
+            invalid("flag", &campaign.flag, "needs a default and a safe variant")
         } else if let Some(other) = other {
             let message = format!("experiment {} uses the flag; stop it first", other.experiment);
-            refuse(ErrorCode::WrongState, "flag", &campaign.flag, message)
+            wrong_state("flag", &campaign.flag, message)
         } else {
             Ok(flag)
         }

@@ -14,7 +14,7 @@ use featureops_proto::{Collection, ErrorCode, Name, id_of, timestamp};
 use prost::Message as _;
 
 use super::campaign::require_state;
-use super::{Context, flag_changed, refuse};
+use super::{Context, flag_changed, invalid, limit_reached, not_permitted, refuse, wrong_state};
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::campaigns::{check_variant, open_round};
@@ -102,7 +102,7 @@ impl State {
         let flag = self.campaign_flag(environment, campaign).cloned().unwrap_or_default();
         if !(1..=campaign.variants_per_round as usize).contains(&round.variants.len()) {
             let message = format!("a round has 1 to {} variants", campaign.variants_per_round);
-            return refuse(ErrorCode::InvalidArgument, "variants", round.variants.len(), message);
+            return invalid("variants", round.variants.len(), message);
         }
         round.variants.iter().try_for_each(|variant| check_variant(campaign, &flag, variant))
     }
@@ -115,13 +115,13 @@ impl State {
     ) -> Result<String, Refusal> {
         self.check_may_act(&id.0, campaign)?;
         if campaign.proposal.is_some() || open_round(campaign).is_some() {
-            return refuse(ErrorCode::WrongState, "name", &campaign.name, "already has a round");
+            return wrong_state("name", &campaign.name, "already has a round");
         }
         let number = campaign.rounds.last().map_or(1, |last| last.number.saturating_add(1));
         if campaign.blocked.len() >= MAX_BLOCKED || (1..number).contains(&campaign.max_rounds) {
             let message =
                 format!("has used its rounds or blocked {MAX_BLOCKED} variants; create a new campaign");
-            return refuse(ErrorCode::LimitReached, "name", &campaign.name, message);
+            return limit_reached("name", &campaign.name, message);
         }
         let mut round = CampaignRound {
             number,
@@ -140,12 +140,7 @@ impl State {
                 campaign.ideas.iter().chain(campaign.rounds.iter().flat_map(|past| &past.variants));
             variant.generated = !known.any(|own| own.value == variant.value);
             if variant.generated && campaign.no_generation {
-                return refuse(
-                    ErrorCode::NotPermitted,
-                    "variant",
-                    &variant.variant,
-                    "is not one of the ideas",
-                );
+                return not_permitted("variant", &variant.variant, "is not one of the ideas");
             }
         }
         self.check_variants(&id.0, campaign, &round)?;
@@ -167,10 +162,10 @@ impl State {
     ) -> Result<String, Refusal> {
         self.check_may_act(environment, campaign)?;
         if self.campaign_needs_approval(environment, campaign) {
-            return refuse(ErrorCode::NotPermitted, "name", &campaign.name, "the round needs approval");
+            return not_permitted("name", &campaign.name, "the round needs approval");
         }
         let Some(round) = campaign.proposal.take() else {
-            return refuse(ErrorCode::WrongState, "name", &campaign.name, "has no proposed round");
+            return wrong_state("name", &campaign.name, "has no proposed round");
         };
         self.check_variants(environment, campaign, &round)?;
         let flag = key(environment, &campaign.flag);
@@ -268,12 +263,7 @@ impl State {
             }
         }
         if flag.variants.len() > MAX_FLAG_VARIANTS || flag.encoded_len() > MAX_FLAG_BYTES {
-            return refuse(
-                ErrorCode::LimitReached,
-                "flag",
-                &id.1,
-                "has no room for more variants; remove some",
-            );
+            return limit_reached("flag", &id.1, "has no room for more variants; remove some");
         }
         self.check_named(id, &flag)?;
         Ok(flag)
@@ -313,7 +303,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<String, Refusal> {
         let Some(number) = open_round(campaign).map(|round| round.number) else {
-            return refuse(ErrorCode::WrongState, "name", &campaign.name, "has no running round");
+            return wrong_state("name", &campaign.name, "has no running round");
         };
         let mut results = results.clone();
         // Older builds drop these fields, so below their level this one does too.
@@ -321,12 +311,7 @@ impl State {
             (results.early, results.undecided) = (false, Vec::new());
         }
         if results.encoded_len() > 4 << 10 {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "results",
-                results.encoded_len(),
-                "at most 4096 bytes",
-            );
+            return invalid("results", results.encoded_len(), "at most 4096 bytes");
         }
         let outcome = match self.campaign_round_outcome(environment, campaign) {
             Some(outcome) => outcome,

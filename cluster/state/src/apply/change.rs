@@ -24,7 +24,9 @@ use featureops_proto::v1::{ChangeComments, ChangeRequest, Principal, Schedule, T
 use featureops_proto::{Collection, ErrorCode, Name, timestamp, unix_ms};
 use prost::Message as _;
 
-use super::{Context, Outcome, described, refuse};
+use super::{
+    Context, Outcome, described, invalid, limit_reached, not_found, not_permitted, refuse, wrong_state,
+};
 use crate::State;
 use crate::changes::{KEPT, STRICT_LEVEL, part};
 use crate::concerns::changed_flags;
@@ -51,17 +53,12 @@ fn decode(step: &change_record::Step, environment: &str) -> Result<Entry, Refusa
         Some(command) if part(&described(command).1, 1) == environment => return Ok(entry),
         Some(_) => {}
     }
-    refuse(ErrorCode::InvalidArgument, "change.operations", "", "must all be changes within this environment")
+    invalid("change.operations", "", "must all be changes within this environment")
 }
 
 fn check_text(text: &str, field: &str) -> Result<(), Refusal> {
     if text.len() > MAX_TEXT_BYTES {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            field,
-            "",
-            format!("must have at most {MAX_TEXT_BYTES} bytes"),
-        );
+        return invalid(field, "", format!("must have at most {MAX_TEXT_BYTES} bytes"));
     }
     Ok(())
 }
@@ -78,7 +75,7 @@ impl State {
             "{} requires approval for this change; request it with 'featureops change submit'",
             part(&described(command).1, 1)
         );
-        refuse(ErrorCode::NotPermitted, "", "", message)
+        not_permitted("", "", message)
     }
 
     /// Applies a command as a step of an approved change would. For a copy of the state, to see what a change does.
@@ -126,12 +123,7 @@ impl State {
             crate::changes::MAX_OPERATIONS
         };
         if !(usize::from(given.file.is_none())..=most).contains(&record.steps.len()) {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "change.operations",
-                "",
-                format!("must be 1 to {most}"),
-            );
+            return invalid("change.operations", "", format!("must be 1 to {most}"));
         }
         let entries =
             record.steps.iter().map(|step| decode(step, environment)).collect::<Result<Vec<_>, _>>()?;
@@ -145,7 +137,7 @@ impl State {
             let message = format!(
                 "is missing; this change needs an approval in {environment}, so tell the reviewer why"
             );
-            return refuse(ErrorCode::InvalidArgument, "change.reason", "", message);
+            return invalid("change.reason", "", message);
         }
         if needs_approval && earlier.is_none() {
             self.check_room_to_wait(ctx, environment)?;
@@ -186,7 +178,7 @@ impl State {
         } else {
             return Ok(());
         };
-        refuse(ErrorCode::LimitReached, "", "", message)
+        limit_reached("", "", message)
     }
 
     /// Makes a step apply to a flag whose labels may have changed since the review. Its pin has shown that nothing else has.
@@ -222,12 +214,7 @@ impl State {
         check_etag(etag, &stored.etag)?;
         let earlier = self.open_change(&stored)?;
         if !earlier.author.is_some_and(|author| is_same(&author, &ctx.principal)) {
-            return refuse(
-                ErrorCode::NotPermitted,
-                "",
-                "",
-                "only its author can edit a change; submit one of your own",
-            );
+            return not_permitted("", "", "only its author can edit a change; submit one of your own");
         }
         Ok(Some(stored.value))
     }
@@ -238,7 +225,7 @@ impl State {
             return Ok(change);
         }
         let message = format!("this change is already {}", change.state().as_str_name().to_lowercase());
-        refuse(ErrorCode::WrongState, "", "", message)
+        wrong_state("", "", message)
     }
 
     pub(super) fn review_change(
@@ -249,7 +236,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let (environment, id) = parse_record_name::<ChangeRecord>(&c.name)?;
         let Some(stored) = self.stored::<ChangeRecord>(environment, id) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such change");
+            return not_found("name", &c.name, "no such change");
         };
         check_text(&c.comment, "comment")?;
         if c.verdict() == Verdict::Comment {
@@ -284,7 +271,7 @@ impl State {
             _ => None,
         };
         if let Some(problem) = problem {
-            return refuse(ErrorCode::NotPermitted, "", "", problem);
+            return not_permitted("", "", problem);
         }
         if !is_own {
             self.check_reviewer(ctx, environment, &stored.value, c.verdict())?;
@@ -356,7 +343,7 @@ impl State {
         let outdated = |what: &str| {
             let message =
                 format!("{what} has changed since this change was reviewed; its author must refresh it");
-            refuse(ErrorCode::WrongState, "", "", message)
+            wrong_state("", "", message)
         };
         for (flag, etag) in &record.flag_etags {
             if self.flag(environment, flag).unwrap_or_default().etag != *etag {
@@ -375,7 +362,7 @@ impl State {
             };
             if !step.roles().any(|role| self.may(&author.principal, role, &flag) || may_request(role)) {
                 let message = format!("{} no longer has the right to make this change", author.principal.id);
-                return refuse(ErrorCode::NotPermitted, "", "", message);
+                return not_permitted("", "", message);
             }
             let mut entry = decode(step, environment)?;
             if entry.compiled_against.as_ref().is_some_and(|against| self.check_compiled(against).is_err()) {
@@ -479,12 +466,7 @@ impl State {
             .filter_map(|own| self.stored::<ChangeRecord>(&own.environment, &own.id))
             .find(|stored| self.open_change(stored).is_err());
         let Some(Stored { environment, id, .. }) = oldest else {
-            return refuse(
-                ErrorCode::LimitReached,
-                "",
-                "",
-                format!("the limit of {KEPT} changes is reached"),
-            );
+            return limit_reached("", "", format!("the limit of {KEPT} changes is reached"));
         };
         if self.stored::<ChangeComments>(&environment, &id).is_some() {
             let name = record_name::<ChangeComments>(&environment, &id);

@@ -1,11 +1,11 @@
 //! Comments on change requests. They have a record of their own, so that a comment voids no review.
 
 use featureops_proto::log::{PutRecord, Refusal, ReviewChange};
+use featureops_proto::timestamp;
 use featureops_proto::v1::{ChangeComment, ChangeComments};
-use featureops_proto::{ErrorCode, timestamp};
 use prost::Message as _;
 
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, invalid, limit_reached};
 use crate::State;
 use crate::store::{Resource, record_name};
 
@@ -27,15 +27,10 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let mut all = self.stored::<ChangeComments>(environment, id).map(|own| own.value).unwrap_or_default();
         if c.comment.trim().is_empty() {
-            return refuse(ErrorCode::InvalidArgument, "comment", "", "is empty");
+            return invalid("comment", "", "is empty");
         }
         if all.comments.len() >= MAX_COMMENTS {
-            return refuse(
-                ErrorCode::LimitReached,
-                "comment",
-                "",
-                "this change has 100 comments, which is the limit",
-            );
+            return limit_reached("comment", "", "this change has 100 comments, which is the limit");
         }
         let (author, time) = (Some(ctx.principal.clone()), Some(timestamp(ctx.now_ms)));
         all.comments.push(ChangeComment { author, time, text: c.comment.clone() });

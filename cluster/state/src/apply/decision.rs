@@ -12,7 +12,10 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Run};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp};
 
-use super::{Context, Outcome, flag_changed, flag_name, refuse};
+use super::{
+    Context, Outcome, fenced, flag_changed, flag_name, invalid, not_found, not_permitted, refuse, tripped,
+    wrong_state,
+};
 use crate::State;
 use crate::allocation::weights_of;
 use crate::effect::Effect;
@@ -37,7 +40,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(decision) = &c.decision else {
-            return refuse(ErrorCode::InvalidArgument, "decision", "", "missing");
+            return invalid("decision", "", "missing");
         };
         if let Some(guard) = decision.guard.as_ref().filter(|_| self.feature_level() >= crate::guards::LEVEL)
         {
@@ -45,38 +48,26 @@ impl State {
         }
         let number = self.named_experiment(&decision.experiment)?;
         let Some(record) = self.experiments.get(&number).cloned() else {
-            return refuse(
-                ErrorCode::NotFound,
-                "decision.experiment",
-                &decision.experiment,
-                "no such experiment",
-            );
+            return not_found("decision.experiment", &decision.experiment, "no such experiment");
         };
         let owner = record.owner.clone().unwrap_or_default();
         let Some(stamp) = ctx.owner else {
-            return refuse(ErrorCode::Fenced, "owner", "", "a decision needs its owner's stamp");
+            return fenced("owner", "", "a decision needs its owner's stamp");
         };
         if stamp.epoch != owner.epoch || owner.epoch == 0 {
-            return refuse(
-                ErrorCode::Fenced,
-                "owner.epoch",
-                stamp.epoch,
-                format!("the owner's epoch is {}", owner.epoch),
-            );
+            return fenced("owner.epoch", stamp.epoch, format!("the owner's epoch is {}", owner.epoch));
         }
         if stamp.sequence == owner.last_sequence && stamp.sequence != 0 {
             return previous(&owner);
         }
         if stamp.sequence != owner.last_sequence + 1 {
             let message = format!("the last sequence is {}", owner.last_sequence);
-            return refuse(ErrorCode::Fenced, "owner.sequence", stamp.sequence, message);
+            return fenced("owner.sequence", stamp.sequence, message);
         }
         let result = self.decide(ctx, &record, decision, stamp.expected_flag_version, effects);
         // Whatever the outcome, wake the owner again even without new events, so that a pending promotion
         // does not freeze the allocation.
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
         // Remember the reply either way, so that a retry of this sequence gets the same one.
         let answer = match &result {
             Ok(outcome) => reply::Result::Done(outcome.done.clone()),
@@ -106,27 +97,16 @@ impl State {
             Action::Trip => ActionClass::Trip,
             Action::Promote | Action::Stop => ActionClass::Promote,
             Action::Unspecified => {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    "decision.action",
-                    decision.action,
-                    "REALLOCATE, TRIP, PROMOTE or STOP",
-                );
+                return invalid("decision.action", decision.action, "REALLOCATE, TRIP, PROMOTE or STOP");
             }
         };
         match record.state() {
             Phase::Running => {}
             Phase::Tripped => {
-                return refuse(
-                    ErrorCode::Tripped,
-                    "decision.experiment",
-                    &decision.experiment,
-                    "the flag is tripped",
-                );
+                return tripped("decision.experiment", &decision.experiment, "the flag is tripped");
             }
             other => {
-                return refuse(
-                    ErrorCode::WrongState,
+                return wrong_state(
                     "decision.experiment",
                     other.as_str_name(),
                     "the experiment does not run",
@@ -150,12 +130,7 @@ impl State {
             use prost::Message as _;
             let bytes = decision.encoded_len();
             if bytes > MAX_DECISION_BYTES {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    "decision",
-                    bytes,
-                    format!("at most {MAX_DECISION_BYTES} bytes"),
-                );
+                return invalid("decision", bytes, format!("at most {MAX_DECISION_BYTES} bytes"));
             }
         }
         self.check_inputs(record, decision)?;
@@ -163,12 +138,7 @@ impl State {
         if matches!(decision.action(), Action::Trip | Action::Promote)
             && !definition.arms.iter().any(|arm| arm.variant == decision.variant)
         {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "decision.variant",
-                &decision.variant,
-                "not an arm of the experiment",
-            );
+            return invalid("decision.variant", &decision.variant, "not an arm of the experiment");
         }
 
         let runs = match class {
@@ -193,12 +163,7 @@ impl State {
             && holdout_weight(&runs) != holdout_weight(&record.runs)
         {
             let weights = format!("{:?}", decision.weights_after);
-            return refuse(
-                ErrorCode::NotPermitted,
-                "decision.weights_after",
-                weights,
-                "a policy must not move the holdout",
-            );
+            return not_permitted("decision.weights_after", weights, "a policy must not move the holdout");
         }
         let level = self.effective_level(&flag, class);
         let approval = self.check_ramp(record, decision)? || decision.needs_approval;
@@ -264,7 +229,7 @@ impl State {
     /// bounds.
     fn check_inputs(&self, record: &ExperimentRecord, decision: &Decision) -> Result<(), Refusal> {
         let Some(given) = &decision.inputs else {
-            return refuse(ErrorCode::InvalidArgument, "decision.inputs", "", "missing");
+            return invalid("decision.inputs", "", "missing");
         };
         let position = given.frozen_position;
         let frozen = self.frozen.get(&record.number).into_iter().flatten().find(|f| f.position == position);
@@ -449,7 +414,7 @@ fn previous(owner: &OwnerRecord) -> Result<Outcome, Refusal> {
             Ok(Outcome { done, detail: "repeated".to_owned(), ..Outcome::default() })
         }
         Some(reply::Result::Refusal(refusal)) => Err(refusal),
-        _ => refuse(ErrorCode::Fenced, "owner.sequence", owner.last_sequence, "its reply is not kept"),
+        _ => fenced("owner.sequence", owner.last_sequence, "its reply is not kept"),
     }
 }
 

@@ -6,7 +6,10 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Principal, principal};
 use featureops_proto::{Collection, ErrorCode};
 
-use super::{Context, Outcome, flag_changed, flag_name, refuse};
+use super::{
+    Context, Outcome, flag_changed, flag_name, invalid, not_found, not_permitted, refuse, tripped,
+    wrong_state,
+};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{Change, parse};
@@ -26,15 +29,10 @@ impl State {
         let (environment, id) = parse(&c.name, Collection::Decisions)?;
         let found = id.parse::<u64>().ok().and_then(|number| Some((number, self.decisions.get(number)?)));
         let Some((number, (flag, decision))) = found.filter(|(_, (flag, _))| flag.0 == environment) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such decision, or no longer kept");
+            return not_found("name", &c.name, "no such decision, or no longer kept");
         };
         if c.note.len() > MAX_NOTE_BYTES {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "note",
-                c.note.len(),
-                format!("at most {MAX_NOTE_BYTES} bytes"),
-            );
+            return invalid("note", c.note.len(), format!("at most {MAX_NOTE_BYTES} bytes"));
         }
         let (flag, decision) = (flag.clone(), decision.clone());
         let experiment = self.named_experiment(&decision.experiment).unwrap_or(0);
@@ -43,12 +41,7 @@ impl State {
             Resolution::Approve => {
                 self.require_status(&c.name, &decision, Status::Proposed)?;
                 if decision.principal.as_ref().is_some_and(|author| same_person(author, &ctx.principal)) {
-                    return refuse(
-                        ErrorCode::NotPermitted,
-                        "principal",
-                        ctx.caller(),
-                        "its author cannot approve it",
-                    );
+                    return not_permitted("principal", ctx.caller(), "its author cannot approve it");
                 }
                 self.check_team_reviewer(&ctx.principal, &flag.1)?;
                 self.approve(ctx, &flag, experiment, number, &decision, effects)?;
@@ -68,12 +61,7 @@ impl State {
                 self.overrule(ctx, &flag, effects);
             }
             Resolution::Unspecified => {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    "resolution",
-                    c.resolution,
-                    "APPROVE, REJECT or REVERT",
-                );
+                return invalid("resolution", c.resolution, "APPROVE, REJECT or REVERT");
             }
         }
         Ok(self.decision_done(number, true, vec![experiment]))
@@ -84,7 +72,7 @@ impl State {
             return Ok(());
         }
         let message = format!("{name} must be {}", wanted.as_str_name());
-        refuse(ErrorCode::WrongState, "status", decision.status().as_str_name(), message)
+        wrong_state("status", decision.status().as_str_name(), message)
     }
 
     fn approve(
@@ -107,7 +95,7 @@ impl State {
         }
         let Some(record) = self.experiments.get(&experiment).cloned() else {
             let message = "no such experiment";
-            return refuse(ErrorCode::NotFound, "decision.experiment", &decision.experiment, message);
+            return not_found("decision.experiment", &decision.experiment, message);
         };
         let allocation_version = decision.inputs.as_ref().map_or(0, |inputs| inputs.allocation_version);
         let moved =
@@ -117,12 +105,7 @@ impl State {
             return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
         }
         if record.state() == Phase::Tripped {
-            return refuse(
-                ErrorCode::Tripped,
-                "decision",
-                &decision.name,
-                "the flag is tripped; resume it first",
-            );
+            return tripped("decision", &decision.name, "the flag is tripped; resume it first");
         }
         let runs = match decision.action() {
             Action::Reallocate => self.bounded_move(&record, &decision.weights_after)?,
@@ -180,7 +163,7 @@ impl State {
             }
             Action::Stop => {
                 let message = "a stopped experiment cannot run again; start a new one, or set the flag's default by hand";
-                refuse(ErrorCode::WrongState, "decision", &decision.name, message)
+                wrong_state("decision", &decision.name, message)
             }
             Action::Unspecified => Ok(()),
         }

@@ -4,12 +4,11 @@
 
 use std::sync::Arc;
 
-use featureops_proto::ErrorCode;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::log::{CancelSchedule, DeleteEnvironment, EnvironmentRecord, Refusal};
 
 use super::environment::environment_id;
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, not_found, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{Change, above};
@@ -18,7 +17,7 @@ use crate::state::{Before, Key, key};
 impl State {
     fn check_deletable(&self, id: &str) -> Result<(), Refusal> {
         if !self.environments().iter().any(|own| own == id) || self.is_deleted(id) {
-            return refuse(ErrorCode::NotFound, "name", id, "no such environment");
+            return not_found("name", id, "no such environment");
         }
         let busy = above(&self.flags, id, "")
             .find(|own| own.trip.is_some() || crate::rollouts::active(own).is_some());
@@ -36,7 +35,7 @@ impl State {
             }
             (None, None) => return Ok(()),
         };
-        refuse(ErrorCode::WrongState, "name", id, message)
+        wrong_state("name", id, message)
     }
 
     pub(super) fn delete_environment(

@@ -10,7 +10,7 @@ use featureops_proto::v1::{Experiment, LearnerRecord};
 use featureops_proto::{Collection, ErrorCode};
 
 use super::experiment_definition::loosened;
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, invalid, limit_reached, refuse, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{check_etag, parse};
@@ -24,14 +24,14 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(given) = &c.experiment else {
-            return refuse(ErrorCode::InvalidArgument, "experiment", "", "missing");
+            return invalid("experiment", "", "missing");
         };
         let id = parse(&given.name, Collection::Experiments)?;
         if self.experiment_numbers.contains_key(&id) {
             return refuse(ErrorCode::AlreadyExists, "experiment.name", &given.name, "choose another id");
         }
         if let Some(limit) = self.experiment_limit_reached() {
-            return refuse(ErrorCode::LimitReached, "experiment", &given.name, format!("{limit} are kept"));
+            return limit_reached("experiment", &given.name, format!("{limit} are kept"));
         }
         let number = self.experiments.len() as u32 + 1;
         let record = self.draft(ctx, &id, number, given)?;
@@ -49,13 +49,13 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(given) = &c.experiment else {
-            return refuse(ErrorCode::InvalidArgument, "experiment", "", "missing");
+            return invalid("experiment", "", "missing");
         };
         let old = self.named_draft(&given.name, &c.etag, "edited")?;
         let (flag, seed) = old.definition.as_ref().map_or(("", 0), |old| (old.flag.as_str(), old.seed));
         if given.flag != flag {
             let message = format!("this draft is on flag {flag}; discard it and create another one");
-            return refuse(ErrorCode::InvalidArgument, "experiment.flag", &given.flag, message);
+            return invalid("experiment.flag", &given.flag, message);
         }
         let given = Experiment { seed: if given.seed == 0 { seed } else { given.seed }, ..given.clone() };
         let new = self.draft(ctx, &key(&old.environment, &old.experiment), old.number, &given)?;
@@ -82,7 +82,7 @@ impl State {
         check_etag(etag, &format!("e{}", record.version))?;
         if record.state() != Phase::Draft {
             let message = format!("only a draft can be {verb}; create a new experiment instead");
-            return refuse(ErrorCode::WrongState, "name", record.state().as_str_name(), message);
+            return wrong_state("name", record.state().as_str_name(), message);
         }
         Ok(record)
     }

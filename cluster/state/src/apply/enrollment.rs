@@ -1,10 +1,10 @@
 //! Closing an experiment's enrollment while its users' windows finish.
 
 use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
+use featureops_proto::timestamp;
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::{ErrorCode, timestamp};
 
-use super::{Context, Outcome, flag_changed, refuse};
+use super::{Context, Outcome, flag_changed, wrong_state};
 use crate::State;
 use crate::duration::{is_under_way, planned_close_ms};
 use crate::effect::Effect;
@@ -20,7 +20,7 @@ pub(super) fn check_enrolling(record: &ExperimentRecord) -> Result<(), Refusal> 
     }
     let message =
         "its enrollment is closed, so its traffic cannot change; stop it and start a new experiment";
-    refuse(ErrorCode::WrongState, "name", &record.experiment, message)
+    wrong_state("name", &record.experiment, message)
 }
 
 /// Whether an exposure happened after the close. One without its own time did.
@@ -41,11 +41,11 @@ impl State {
         let flag = self.in_phase(number, &c.name, &c.etag, &[Phase::Running, Phase::Paused])?;
         let record = self.experiments.get(&number).cloned().unwrap_or_default();
         if enrollment_close_ms(&record).is_some() {
-            return refuse(ErrorCode::WrongState, "name", &c.name, "its enrollment is closed already");
+            return wrong_state("name", &c.name, "its enrollment is closed already");
         }
         if !has_phases(&record) {
             let message = "it started below feature level 5, where events count for a window after the stop; stop it instead";
-            return refuse(ErrorCode::WrongState, "name", &c.name, message);
+            return wrong_state("name", &c.name, message);
         }
         self.stop_enrolling(ctx, number, &flag, effects);
         Ok(self.experiment_done(number, effects))

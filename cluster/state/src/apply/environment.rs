@@ -12,7 +12,7 @@ use featureops_proto::{Collection, ErrorCode, environment_of};
 use prost::Message as _;
 
 use super::flag::checked as checked_flag;
-use super::{Context, Outcome, check_description, done, refuse};
+use super::{Context, Outcome, check_description, done, invalid, limit_reached, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::environments::{
@@ -25,6 +25,7 @@ use crate::state::{Before, Key, MAX_FLAGS, key};
 use crate::sticky;
 
 /// A validated import.
+#[derive(Default)]
 struct Plan {
     environment: Option<Environment>,
     changed: Vec<(Key, Flag)>,
@@ -41,7 +42,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(environment) = &c.environment else {
-            return refuse(ErrorCode::InvalidArgument, "environment", "", "missing");
+            return invalid("environment", "", "missing");
         };
         let id = environment_id(&environment.name, "environment.name")?;
         check_etag(&c.etag, &etag(self.environments.get(id).map(AsRef::as_ref)))?;
@@ -135,23 +136,17 @@ impl State {
                 "an import has at most {MAX_IMPORT_BYTES} bytes: split the flags over several documents and import \
                  them one after the other, without prune"
             );
-            return refuse(ErrorCode::InvalidArgument, "document", format!("{bytes} bytes"), message);
+            return invalid("document", format!("{bytes} bytes"), message);
         }
         if !c.promoted_from.is_empty() {
             environment_id(&c.promoted_from, "promoted_from")?;
         }
         check_etag(&c.etag, &etag(self.environments.get(environment).map(AsRef::as_ref)))?;
-        let mut plan = Plan {
-            environment: None,
-            changed: Vec::new(),
-            archived: Vec::new(),
-            kept: Vec::new(),
-            unchanged: 0,
-        };
+        let mut plan = Plan::default();
         if let Some(given) = &c.environment {
             if environment_id(&given.name, "environment.name")? != environment {
                 let message = format!("an import into {} cannot set another environment", c.parent);
-                return refuse(ErrorCode::InvalidArgument, "environment.name", &given.name, message);
+                return invalid("environment.name", &given.name, message);
             }
             let definition = self.checked_environment(ctx, environment, given)?;
             let present = self.environments.get(environment).and_then(|record| record.definition.as_ref());
@@ -166,10 +161,10 @@ impl State {
             let key = parse(&flag.name, Collection::Flags)?;
             if key.0 != environment {
                 let message = format!("is not a flag of {}", c.parent);
-                return refuse(ErrorCode::InvalidArgument, "flags.name", &flag.name, message);
+                return invalid("flags.name", &flag.name, message);
             }
             if !seen.insert(key.clone()) {
-                return refuse(ErrorCode::InvalidArgument, "flags.name", &flag.name, "is given twice");
+                return invalid("flags.name", &flag.name, "is given twice");
             }
             let record = self.flags.get(&key);
             let held = record.and_then(|r| r.definition.as_ref());
@@ -204,7 +199,7 @@ impl State {
         }
         if self.flags.len() + added > MAX_FLAGS {
             let message = format!("{MAX_FLAGS} flags are kept; {} are there", self.flags.len());
-            return refuse(ErrorCode::LimitReached, "flags", format!("{added} new"), message);
+            return limit_reached("flags", format!("{added} new"), message);
         }
         plan.changed.sort_by(|a, b| a.0.cmp(&b.0));
         if c.prune || !c.archive.is_empty() {
@@ -278,14 +273,14 @@ impl State {
         given: &Environment,
     ) -> Result<Environment, Refusal> {
         let bad = |field: &str, value: String, message: String| {
-            refuse(ErrorCode::InvalidArgument, &format!("environment.{field}"), value, message)
+            invalid(&format!("environment.{field}"), value, message)
         };
         let present = self.environments.get(id).and_then(|record| record.definition.as_ref());
         if self.environments.get(id).is_none_or(|own| own.deleted)
             && self.set_environments() >= MAX_ENVIRONMENTS
         {
             let message = format!("{MAX_ENVIRONMENTS} environments are kept");
-            return refuse(ErrorCode::LimitReached, "environment", id, message);
+            return limit_reached("environment", id, message);
         }
         let count = given.evaluators.len();
         if count > MAX_EVALUATORS {
@@ -316,7 +311,7 @@ impl State {
                 before.as_str_name()
             );
             let value = generation(given).as_str_name();
-            return refuse(ErrorCode::WrongState, "environment.fractional", value, message);
+            return wrong_state("environment.fractional", value, message);
         }
         self.check_shared_by_held(ctx, id, given)?;
         Ok(Environment {

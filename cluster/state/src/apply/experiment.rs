@@ -9,7 +9,10 @@ use featureops_proto::v1::metric::LateRule;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Experiment};
 use featureops_proto::{Collection, ErrorCode};
 
-use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
+use super::{
+    Context, Outcome, done, flag_changed, flag_name, invalid, limit_reached, not_found, refuse, tripped,
+    wrong_state,
+};
 use crate::State;
 use crate::allocation::{initial_weights, runs_of};
 use crate::effect::Effect;
@@ -32,7 +35,7 @@ impl State {
         let id = parse(name, Collection::Experiments)?;
         match self.experiment_numbers.get(&id) {
             Some(number) => Ok(*number),
-            None => refuse(ErrorCode::NotFound, "name", name, "no such experiment"),
+            None => not_found("name", name, "no such experiment"),
         }
     }
 
@@ -44,14 +47,14 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let number = self.named_experiment(&c.name)?;
         let Some(record) = self.experiments.get(&number).cloned() else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
+            return not_found("name", &c.name, "no such experiment");
         };
         check_etag(&c.etag, &format!("e{}", record.version))?;
         let definition = record.definition.clone().unwrap_or_default();
         let flag = key(&record.environment, &definition.flag);
         let Ok(level) = AutonomyLevel::try_from(c.autonomy) else {
             let message = "A0 to A5; leave it out to start at the flag's own level";
-            return refuse(ErrorCode::InvalidArgument, "autonomy", c.autonomy, message);
+            return invalid("autonomy", c.autonomy, message);
         };
         let present = self.flags.get(&flag).and_then(|f| f.autonomy).unwrap_or_else(default_levels).growth();
         let after = if level == AutonomyLevel::Unspecified { present } else { level };
@@ -70,11 +73,11 @@ impl State {
             }
             Phase::Tripped => {
                 let message = "the flag is tripped; a person must resume it";
-                return refuse(ErrorCode::Tripped, "name", &c.name, message);
+                return tripped("name", &c.name, message);
             }
             Phase::Running | Phase::Stopped | Phase::Unspecified => {
                 let message = "only a draft or paused experiment can be started";
-                return refuse(ErrorCode::WrongState, "name", record.state().as_str_name(), message);
+                return wrong_state("name", record.state().as_str_name(), message);
             }
         }
         let mut detail = String::new();
@@ -93,9 +96,7 @@ impl State {
                 record.growth_before = present as i32;
             }
         }
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
         self.change_flag(ctx, &flag, Change::Other("start"), "");
         effects.push(flag_changed(&flag));
         let mut outcome = self.experiment_done(number, effects);
@@ -111,7 +112,7 @@ impl State {
         flag: &Key,
     ) -> Result<(), Refusal> {
         let Some(held) = self.flags.get(flag).filter(|f| !f.archived) else {
-            return refuse(ErrorCode::NotFound, "experiment.flag", &definition.flag, "the flag is gone");
+            return not_found("experiment.flag", &definition.flag, "the flag is gone");
         };
         if record.needs_person {
             ctx.require_human("starting an even split that an agent drafted")?;
@@ -119,13 +120,12 @@ impl State {
         self.check_control(ctx, flag, definition)?;
         self.check_rested_on(ctx, flag, "starting an experiment on a flag")?;
         if held.trip.is_some() {
-            return refuse(ErrorCode::Tripped, "experiment.flag", &definition.flag, "resume the flag first");
+            return tripped("experiment.flag", &definition.flag, "resume the flag first");
         }
         self.check_no_rollout(&flag.0, &flag.1)?;
         if held.experiment != 0 {
             let by = self.experiments.get(&held.experiment).map(|e| e.experiment.clone()).unwrap_or_default();
-            return refuse(
-                ErrorCode::WrongState,
+            return wrong_state(
                 "experiment.flag",
                 &definition.flag,
                 format!("experiment {by} holds the flag; stop it first"),
@@ -136,14 +136,14 @@ impl State {
             if routes.len() >= MAX_ENDED_ROUTES {
                 let message =
                     "too many ended experiments still count this metric; wait for their windows to close";
-                return refuse(ErrorCode::LimitReached, "experiment.metrics", slot.metric, message);
+                return limit_reached("experiment.metrics", slot.metric, message);
             }
             let running =
                 routes.iter().filter(|r| self.experiments.get(&r.experiment).is_some_and(|e| e.end_ms == 0));
             if running.count() >= MAX_ROUTES {
                 let name = self.metric_keys.get(&slot.metric).map(|k| k.1.clone()).unwrap_or_default();
                 let message = format!("{MAX_ROUTES} running experiments use this metric; stop one first");
-                return refuse(ErrorCode::LimitReached, "experiment.metrics", name, message);
+                return limit_reached("experiment.metrics", name, message);
             }
         }
         if ctx.now_ms == 0 {
@@ -216,7 +216,7 @@ impl State {
         }
         let message = "its cap at a percentile is computed from the event history, which is off; run 'featureops history \
                        set --on', or use a metric with a fixed cap";
-        refuse(ErrorCode::WrongState, "experiment.primary_metric", &definition.primary_metric, message)
+        wrong_state("experiment.primary_metric", &definition.primary_metric, message)
     }
 
     /// A draft with the rules that the feature level gives it. It keeps them until its end.
@@ -285,20 +285,20 @@ impl State {
         if self.experiments.get(&number).is_some_and(|record| crate::experiments::is_external(record)) {
             let message =
                 "another system assigned its users, so change its traffic there; here it can only be stopped";
-            return refuse(ErrorCode::WrongState, "name", name, message);
+            return wrong_state("name", name, message);
         }
         self.flag_in_phase(number, name, etag, phases)
     }
 
     fn flag_in_phase(&self, number: u32, name: &str, etag: &str, phases: &[Phase]) -> Result<Key, Refusal> {
         let Some(record) = self.experiments.get(&number) else {
-            return refuse(ErrorCode::NotFound, "name", name, "no such experiment");
+            return not_found("name", name, "no such experiment");
         };
         check_etag(etag, &format!("e{}", record.version))?;
         if !phases.contains(&record.state()) {
             let wanted: Vec<&str> = phases.iter().map(|p| p.as_str_name()).collect();
             let message = format!("the experiment must be {}", wanted.join(" or "));
-            return refuse(ErrorCode::WrongState, "name", record.state().as_str_name(), message);
+            return wrong_state("name", record.state().as_str_name(), message);
         }
         let flag = record.definition.as_ref().map(|d| d.flag.clone()).unwrap_or_default();
         Ok(key(&record.environment, &flag))
@@ -319,14 +319,14 @@ impl State {
             if self.experiments.get(&number).is_some_and(|record| record.state() == Phase::Draft) {
                 let message =
                     "a draft holds no flag: stop it without serve, and set the flag's default by itself";
-                return refuse(ErrorCode::WrongState, "serve", serve, message);
+                return wrong_state("serve", serve, message);
             }
             if self.names_model(number, &flag, serve) {
                 return self.ship_model(ctx, number, &flag, effects);
             }
             let known = self.flags.get(&flag).and_then(|f| f.definition.as_ref());
             if !known.is_some_and(|d| d.variants.contains_key(serve)) {
-                return refuse(ErrorCode::InvalidArgument, "serve", serve, "not among the flag's variants");
+                return invalid("serve", serve, "not among the flag's variants");
             }
         }
         self.end_experiment(ctx, number, &flag, c.serve.as_deref(), effects);

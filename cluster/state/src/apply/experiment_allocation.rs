@@ -4,7 +4,7 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal, SetAllocation};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 
-use super::{Context, Outcome, flag_changed, refuse};
+use super::{Context, Outcome, flag_changed, invalid, not_found, refuse, wrong_state};
 use crate::State;
 use crate::allocation::{BUCKETS, move_buckets};
 use crate::effect::Effect;
@@ -27,7 +27,7 @@ impl State {
             [Phase::Running, Phase::Paused].into_iter().chain(may_be_tripped.then_some(Phase::Tripped));
         let flag = self.in_phase(number, &c.name, &c.etag, &phases.collect::<Vec<_>>())?;
         let Some(record) = self.experiments.get(&number) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
+            return not_found("name", &c.name, "no such experiment");
         };
         let runs = self.bounded_move(record, &c.weights_basis_points)?;
         if c.new_users_only {
@@ -62,16 +62,11 @@ impl State {
         let field = "weights_basis_points";
         let shown = format!("{weights:?}");
         if weights.len() != definition.arms.len() {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                field,
-                shown,
-                format!("one weight an arm: {}", definition.arms.len()),
-            );
+            return invalid(field, shown, format!("one weight an arm: {}", definition.arms.len()));
         }
         let sum: u64 = weights.iter().map(|w| u64::from(*w)).sum();
         if sum != u64::from(BUCKETS) {
-            return refuse(ErrorCode::InvalidArgument, field, shown, format!("they sum to {sum}, not 10000"));
+            return invalid(field, shown, format!("they sum to {sum}, not 10000"));
         }
         let runs = move_buckets(&record.runs, weights);
         self.check_bounds(record, &runs)?;
@@ -110,9 +105,7 @@ impl State {
         }
         self.ramp_allocated(number);
         self.allocation_changed(number, cause);
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
     }
 }
 
@@ -126,5 +119,5 @@ fn check_can_be_sticky(record: &ExperimentRecord) -> Result<(), Refusal> {
         _ => return Ok(()),
     };
     let message = format!("{problem}, so its weights apply to everyone; leave this option out");
-    refuse(ErrorCode::WrongState, "new_users_only", true, message)
+    wrong_state("new_users_only", true, message)
 }

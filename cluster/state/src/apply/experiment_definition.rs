@@ -1,11 +1,10 @@
 //! Validates an experiment's definition.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::Experiment;
 use featureops_proto::v1::experiment::Policy;
 
-use super::{Context, refuse};
+use super::{Context, invalid, not_found};
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::experiments::{DEFAULT_COOL_DOWN_SECONDS, DEFAULT_NEW_ARM_CAP, MAX_ARMS};
@@ -20,87 +19,71 @@ const MAX_TEXT_BYTES: usize = 4_096;
 
 impl State {
     pub(super) fn check_definition(&self, id: &Key, given: &Experiment) -> Result<(), Refusal> {
-        let bad = |field: &str, value: String, message: &str| {
-            refuse(ErrorCode::InvalidArgument, field, value, message)
-        };
         let flag = self.flags.get(&key(&id.0, &given.flag)).filter(|record| !record.archived);
         let flag = flag.and_then(|record| record.definition.as_ref());
         if flag.is_none() && given.external.is_none() {
-            return refuse(
-                ErrorCode::NotFound,
-                "experiment.flag",
-                &given.flag,
-                "no such flag in this environment",
-            );
+            return not_found("experiment.flag", &given.flag, "no such flag in this environment");
         }
         if flag.is_some_and(|flag| flag.safe_variant.is_none()) {
-            return bad(
+            return invalid(
                 "experiment.flag",
-                given.flag.clone(),
+                &given.flag,
                 "the flag needs a safe_variant before it can be experimented on",
             );
         }
         if given.arms.len() < 2 || given.arms.len() > MAX_ARMS {
-            return bad(
-                "experiment.arms",
-                given.arms.len().to_string(),
-                "2 to 32 arms; the first is control",
-            );
+            return invalid("experiment.arms", given.arms.len(), "2 to 32 arms; the first is control");
         }
         for (at, arm) in given.arms.iter().enumerate() {
             let field = format!("experiment.arms[{at}].variant");
             if flag.is_none() && !(1..=MAX_VARIANT_BYTES).contains(&arm.variant.len()) {
-                return bad(&field, arm.variant.clone(), "must have 1 to 128 bytes");
+                return invalid(&field, &arm.variant, "must have 1 to 128 bytes");
             }
             if flag.is_some_and(|flag| !flag.variants.contains_key(&arm.variant))
                 && !crate::policies::is_generated_arm(given, arm)
             {
-                return bad(&field, arm.variant.clone(), "not among the flag's variants");
+                return invalid(&field, &arm.variant, "not among the flag's variants");
             }
             if given.arms.iter().take(at).any(|earlier| earlier.variant == arm.variant) {
-                return bad(&field, arm.variant.clone(), "an arm twice");
+                return invalid(&field, &arm.variant, "an arm twice");
             }
         }
         if given.control_floor_basis_points > BUCKETS {
-            return bad(
+            return invalid(
                 "experiment.control_floor_basis_points",
-                given.control_floor_basis_points.to_string(),
+                given.control_floor_basis_points,
                 "0 to 10000",
             );
         }
         if given.new_arm_cap_basis_points.is_some_and(|cap| cap > BUCKETS) {
-            return bad("experiment.new_arm_cap_basis_points", String::new(), "0 to 10000");
+            return invalid("experiment.new_arm_cap_basis_points", "", "0 to 10000");
         }
         if given.cool_down_seconds.is_some_and(|s| !(0..=86_400 * 30).contains(&s)) {
-            return bad("experiment.cool_down_seconds", String::new(), "0 to 2592000 (30 days)");
+            return invalid("experiment.cool_down_seconds", "", "0 to 2592000 (30 days)");
         }
         if given.duration_seconds != 0 && !(60..=366 * 86_400).contains(&given.duration_seconds) {
-            return bad(
+            return invalid(
                 "experiment.duration_seconds",
-                given.duration_seconds.to_string(),
+                given.duration_seconds,
                 "60 to 31622400 (366 days)",
             );
         }
         if given.duration_seconds != 0 && !crate::policies::may_have_duration(given) {
             let message = "a ramp, a search or a contextual bandit has no last look; leave out the duration";
-            return bad("experiment.duration_seconds", given.duration_seconds.to_string(), message);
+            return invalid("experiment.duration_seconds", given.duration_seconds, message);
         }
         if given.guardrails.len() + given.secondary_metrics.len() > MAX_METRICS {
-            return bad(
-                "experiment.guardrails",
-                String::new(),
-                "at most 32 guardrails and secondary metrics",
-            );
+            return invalid("experiment.guardrails", "", "at most 32 guardrails and secondary metrics");
         }
         if given.hypothesis.len() > MAX_TEXT_BYTES {
-            return bad("experiment.hypothesis", String::new(), "at most 4096 bytes");
+            return invalid("experiment.hypothesis", "", "at most 4096 bytes");
         }
         if Policy::try_from(given.policy).is_err() {
-            return bad("experiment.policy", given.policy.to_string(), "THOMPSON, FIXED or RAMP");
+            return invalid("experiment.policy", given.policy, "THOMPSON, FIXED or RAMP");
         }
         let environment = crate::changes::part(&given.name, 1);
         if !given.audience.is_empty() && self.segment(environment, &given.audience).is_none() {
-            return bad("experiment.audience", given.audience.clone(), "no such segment; create it first");
+            return invalid("experiment.audience", &given.audience, "no such segment; create it first");
         }
         let attribute = given.unit_attribute.as_str();
         if attribute.len() > 64
@@ -108,24 +91,24 @@ impl State {
             || ["targetingKey", "anonymousId"].contains(&attribute)
         {
             let message = "must be a top-level context attribute of at most 64 bytes, such as accountId";
-            return bad("experiment.unit_attribute", attribute.to_owned(), message);
+            return invalid("experiment.unit_attribute", attribute.to_owned(), message);
         }
         if !attribute.is_empty() && crate::policies::is_contextual(given) {
             let message = "a contextual bandit chooses for each user, so it cannot keep an account together";
-            return bad("experiment.unit_attribute", attribute.to_owned(), message);
+            return invalid("experiment.unit_attribute", attribute.to_owned(), message);
         }
         if !attribute.is_empty() && !given.layer.is_empty() {
             let message = "a layer divides users, which would split an account; leave out the layer";
-            return bad("experiment.unit_attribute", attribute.to_owned(), message);
+            return invalid("experiment.unit_attribute", attribute.to_owned(), message);
         }
         ramps::check(given)?;
         crate::dimensions::check(given)?;
         crate::covariates::check(given)?;
         for (at, guardrail) in given.guardrails.iter().enumerate() {
             if guardrail.limit_basis_points > BUCKETS {
-                return bad(
+                return invalid(
                     &format!("experiment.guardrails[{at}].limit_basis_points"),
-                    guardrail.limit_basis_points.to_string(),
+                    guardrail.limit_basis_points,
                     "0 to 10000",
                 );
             }

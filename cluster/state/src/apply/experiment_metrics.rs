@@ -5,7 +5,7 @@ use featureops_proto::log::{Refusal, SlotRecord};
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{Experiment, MetricInput, Role};
 
-use super::refuse;
+use super::{invalid, limit_reached, not_found};
 use crate::State;
 use crate::ledger::{COUNTER_BIT, MAX_PRODUCTS, NO_CAP, Shape};
 use crate::metrics::{cap, scale};
@@ -65,7 +65,7 @@ impl State {
         for (metric, role, limit_basis_points, minimum_units) in primary.chain(guardrails).chain(secondary) {
             let field = format!("experiment.{}", role_field(role));
             let Some(record) = self.metrics.get(&key(&id.0, metric)) else {
-                return refuse(ErrorCode::NotFound, &field, metric, "no such metric in this environment");
+                return not_found(&field, metric, "no such metric in this environment");
             };
             let Some(definition) = &record.definition else { continue };
             let full = || {
@@ -81,7 +81,7 @@ impl State {
                     "is in the experiment as {} already: name a metric once",
                     role_field(other.role())
                 );
-                return refuse(ErrorCode::InvalidArgument, &field, metric, message);
+                return invalid(&field, metric, message);
             }
             if definition.needs_history() {
                 let is_judged = role != Role::Secondary || !given.secondary_metrics.contains(metric);
@@ -91,7 +91,7 @@ impl State {
                     } else {
                         "funnels and quantiles are computed from the history, which moves no traffic; make it a secondary metric and read it with 'featureops experiment query'"
                     };
-                    return refuse(ErrorCode::InvalidArgument, &field, metric, message);
+                    return invalid(&field, metric, message);
                 }
                 continue;
             }
@@ -145,7 +145,7 @@ impl State {
             let message = format!(
                 "{products} products of metrics and covariates, at most {MAX_PRODUCTS}: name fewer covariates or metrics"
             );
-            return refuse(ErrorCode::LimitReached, "experiment.covariates", given.covariates.len(), message);
+            return limit_reached("experiment.covariates", given.covariates.len(), message);
         }
         Ok((shape, inputs))
     }

@@ -3,14 +3,14 @@
 //! The tree is already an ordered list of leaves in which the first match wins, and a missing attribute fails both a
 //! leaf's test and the rule's condition. So each leaf becomes one rule, and every user falls into the same one as before.
 
+use featureops_proto::PERSONALIZED_ARM;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Arm, Condition, ContextModel, ContextRule, ContextTest, Flag, Rule};
-use featureops_proto::{ErrorCode, PERSONALIZED_ARM};
 use prost_types::{Value, value::Kind};
 
-use super::{Context, Outcome, flag_changed, refuse};
+use super::{Context, Outcome, flag_changed, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::Change;
@@ -73,7 +73,7 @@ impl State {
 }
 
 fn cannot_ship<T>(message: impl Into<String>) -> Result<T, Refusal> {
-    refuse(ErrorCode::WrongState, "serve", PERSONALIZED_ARM, message.into())
+    wrong_state("serve", PERSONALIZED_ARM, message.into())
 }
 
 /// The flag with one more rule per leaf, after its own.

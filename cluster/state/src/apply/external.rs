@@ -1,11 +1,11 @@
 //! Experiments that another system assigned. They have no flag and no owner, and their users are only in the history.
 
 use featureops_proto::log::Refusal;
+use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{Arm, Experiment};
-use featureops_proto::{ErrorCode, unix_ms};
 
-use super::{Context, refuse};
+use super::{Context, invalid, wrong_state};
 use crate::{BUCKETS, State};
 
 /// The stated split, or an even one.
@@ -24,11 +24,11 @@ impl State {
         given: &Experiment,
     ) -> Result<Experiment, Refusal> {
         let Some(external) = &given.external else { return Ok(given.clone()) };
-        let bad = |field: &str, message: &str| refuse(ErrorCode::InvalidArgument, field, "", message);
+        let bad = |field: &str, message: &str| invalid(field, "", message);
         if !self.records_history() {
             let message =
                 "loaded exposures need the event history; turn it on with 'featureops history set --on'";
-            return refuse(ErrorCode::WrongState, "experiment.external", "", message);
+            return wrong_state("experiment.external", "", message);
         }
         let assigns = [&given.flag, &given.layer, &given.audience, &given.unit_attribute]
             .iter()

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
+use featureops_proto::Collection;
 use featureops_proto::log::{ArchiveFlag, FlagRecord, Refusal, RevertFlag, SetFlag};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, Purpose, ValueType};
-use featureops_proto::{Collection, ErrorCode};
 
-use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
+use super::{
+    Context, Outcome, done, flag_changed, flag_name, invalid, limit_reached, not_found, not_permitted,
+    tripped, wrong_state,
+};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{Change, check_etag, etag, parse};
@@ -26,7 +29,7 @@ impl State {
         c: &SetFlag,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
-        let Some(flag) = &c.flag else { return refuse(ErrorCode::InvalidArgument, "flag", "", "missing") };
+        let Some(flag) = &c.flag else { return invalid("flag", "", "missing") };
         let key = parse(&flag.name, Collection::Flags)?;
         // Whoever writes a flag by hand means what he writes: from here on it must compile.
         let mut definition = Flag { imported: false, ..checked(flag)? };
@@ -38,20 +41,10 @@ impl State {
                 self.check_named(&key, &definition)?;
             }
             None if !c.etag.is_empty() => {
-                return refuse(
-                    ErrorCode::NotFound,
-                    "name",
-                    &flag.name,
-                    "no such flag; leave etag empty to create it",
-                );
+                return not_found("name", &flag.name, "no such flag; leave etag empty to create it");
             }
             None if self.flags.len() >= MAX_FLAGS => {
-                return refuse(
-                    ErrorCode::LimitReached,
-                    "flag",
-                    &flag.name,
-                    format!("{MAX_FLAGS} flags are kept"),
-                );
+                return limit_reached("flag", &flag.name, format!("{MAX_FLAGS} flags are kept"));
             }
             None => {
                 self.check_serves_held(ctx, &key, &definition)?;
@@ -79,11 +72,11 @@ impl State {
         if let Some(record) = self.flags.get(&key) {
             check_etag(&c.etag, &etag(record))?;
             if record.trip.is_some() {
-                return refuse(ErrorCode::Tripped, "name", &c.name, "the flag is tripped; resume it first");
+                return tripped("name", &c.name, "the flag is tripped; resume it first");
             }
             if record.experiment != 0 {
                 let message = "an experiment holds the flag; stop it first";
-                return refuse(ErrorCode::WrongState, "name", &c.name, message);
+                return wrong_state("name", &c.name, message);
             }
         }
         self.check_unnamed(&key, &c.name)?;
@@ -99,7 +92,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let key = parse(&c.name, Collection::Flags)?;
         let Some(record) = self.flags.get(&key) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such flag");
+            return not_found("name", &c.name, "no such flag");
         };
         check_etag(&c.etag, &etag(record))?;
         // A version that left the definition as it was stands for the newest one that wrote it.
@@ -112,7 +105,7 @@ impl State {
         };
         let Some(definition) = definition else {
             let message = "not among the versions kept; list them with flag history";
-            return refuse(ErrorCode::NotFound, "to_version", c.to_version, message);
+            return not_found("to_version", c.to_version, message);
         };
         self.check_holds_experiment(ctx, &key, record, &definition)?;
         self.check_named(&key, &definition)?;
@@ -136,7 +129,7 @@ impl State {
                 "experiment {by} holds the flag, and callers ask for its type: stop that first, or use another flag"
             );
             let value = ValueType::try_from(definition.r#type).map_or("?", |given| given.as_str_name());
-            return refuse(ErrorCode::WrongState, "flag.type", value, message);
+            return wrong_state("flag.type", value, message);
         }
         self.check_serves_held(ctx, key, definition)?;
         self.check_guarded_control(ctx, key, record, definition)?;
@@ -149,11 +142,11 @@ impl State {
             ctx.require_human("changing what a tripped flag serves")?;
             if self.rechecks() && !self.may(&ctx.principal, Role::Operate, key) {
                 let message = "the flag is tripped and serves this to everybody: to change it takes the role operate, as resuming does";
-                return refuse(ErrorCode::NotPermitted, "flag.safe_variant", ctx.caller(), message);
+                return not_permitted("flag.safe_variant", ctx.caller(), message);
             }
             if definition.safe_variant.is_none() {
                 let message = "the flag is tripped and serves its safe variant; resume it first";
-                return refuse(ErrorCode::Tripped, "flag.safe_variant", "", message);
+                return tripped("flag.safe_variant", "", message);
             }
         }
         let live = self.unarchived_experiments().filter(|e| {
@@ -165,7 +158,7 @@ impl State {
             if definition.safe_variant.is_none() {
                 let message =
                     format!("experiment {} needs a safe variant; stop it first", experiment.experiment);
-                return refuse(ErrorCode::WrongState, "flag.safe_variant", "", message);
+                return wrong_state("flag.safe_variant", "", message);
             }
             for arm in experiment.definition.iter().flat_map(|d| &d.arms) {
                 let personalized = experiment
@@ -175,7 +168,7 @@ impl State {
                 if !personalized && !definition.variants.contains_key(&arm.variant) {
                     let message =
                         format!("it is an arm of experiment {}; stop that first", experiment.experiment);
-                    return refuse(ErrorCode::WrongState, "flag.variants", &arm.variant, message);
+                    return wrong_state("flag.variants", &arm.variant, message);
                 }
             }
         }
@@ -226,20 +219,15 @@ pub(super) fn checked(flag: &Flag) -> Result<Flag, Refusal> {
     use prost::Message as _;
     let bytes = flag.encoded_len();
     if bytes > MAX_FLAG_BYTES {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            "flag",
-            format!("{bytes} bytes"),
-            format!("at most {MAX_FLAG_BYTES} bytes"),
-        );
+        return invalid("flag", format!("{bytes} bytes"), format!("at most {MAX_FLAG_BYTES} bytes"));
     }
     known_enums(flag)?;
     // An imported flag may be whatever flagd would load: variants of several types, or none.
     if flag.r#type() == ValueType::Unspecified && !flag.imported {
-        return refuse(ErrorCode::InvalidArgument, "flag.type", "", "boolean, string, number or object");
+        return invalid("flag.type", "", "boolean, string, number or object");
     }
     if flag.variants.is_empty() && !flag.imported {
-        return refuse(ErrorCode::InvalidArgument, "flag.variants", "", "at least one variant");
+        return invalid("flag.variants", "", "at least one variant");
     }
     for (field, variant) in
         [("flag.default_variant", &flag.default_variant), ("flag.safe_variant", &flag.safe_variant)]
@@ -247,7 +235,7 @@ pub(super) fn checked(flag: &Flag) -> Result<Flag, Refusal> {
         if let Some(variant) = variant
             && !flag.variants.contains_key(variant)
         {
-            return refuse(ErrorCode::InvalidArgument, field, variant, "not among the flag's variants");
+            return invalid(field, variant, "not among the flag's variants");
         }
     }
     Ok(featureops_proto::internal::flag::definition(flag))
@@ -256,16 +244,11 @@ pub(super) fn checked(flag: &Flag) -> Result<Flag, Refusal> {
 /// Refuses a number that stands for nothing: it would be kept, and read as whatever a later version gives it.
 pub(super) fn known_enums(flag: &Flag) -> Result<(), Refusal> {
     if ValueType::try_from(flag.r#type).is_err() {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            "flag.type",
-            flag.r#type,
-            "boolean, string, number or object",
-        );
+        return invalid("flag.type", flag.r#type, "boolean, string, number or object");
     }
     if Purpose::try_from(flag.purpose).is_err() {
         let known = "no purpose; RELEASE, EXPERIMENT, OPERATIONAL, PERMANENT, or leave it out";
-        return refuse(ErrorCode::InvalidArgument, "flag.purpose", flag.purpose, known);
+        return invalid("flag.purpose", flag.purpose, known);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name};
 use prost::Message as _;
 
-use super::{Context, Outcome, flag_changed, refuse};
+use super::{Context, Outcome, fenced, flag_changed, invalid, refuse, tripped};
 use crate::State;
 use crate::allocation::{BUCKETS, move_exactly};
 use crate::effect::Effect;
@@ -58,7 +58,7 @@ impl State {
         let flag = self.live_flag(&decision.flag)?;
         let epoch = self.guard_owner(&flag.0, &flag.1).map(|(_, epoch)| epoch);
         let Some(stamp) = ctx.owner.filter(|stamp| Some(stamp.epoch) == epoch) else {
-            return refuse(ErrorCode::Fenced, "owner.epoch", &decision.flag, "the flag has another owner");
+            return fenced("owner.epoch", &decision.flag, "the flag has another owner");
         };
         if guard.advance && self.feature_level() >= crate::rollouts::LEVEL {
             return self.submit_advance(ctx, &flag, stamp, decision, effects);
@@ -74,7 +74,7 @@ impl State {
         }
         if decision.encoded_len() > MAX_BYTES {
             let message = format!("at most {MAX_BYTES} bytes");
-            return refuse(ErrorCode::InvalidArgument, "decision", decision.encoded_len(), message);
+            return invalid("decision", decision.encoded_len(), message);
         }
         let status = match plan.autonomy {
             // The owner only undoes its own hold.
@@ -202,7 +202,7 @@ impl State {
             return stale(decision, "the flag is archived");
         };
         if plan.tripped {
-            return refuse(ErrorCode::Tripped, "decision", &decision.flag, "the flag is tripped already");
+            return tripped("decision", &decision.flag, "the flag is tripped already");
         }
         let action = decision.guard.as_ref().map(GuardDecision::action).unwrap_or_default();
         let mut weights: Vec<u32> = plan.arms.iter().map(|arm| arm.basis_points).collect();

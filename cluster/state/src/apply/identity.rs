@@ -3,7 +3,7 @@
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{Done, Initialize, ReceiptKey, Refusal, RotateReceiptKey};
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, invalid, refuse};
 use crate::State;
 use crate::effect::Effect;
 
@@ -27,7 +27,7 @@ impl State {
         }
         let key = checked_key(c.receipt_key.as_ref())?;
         if c.cluster.is_empty() || c.cluster.len() > 128 {
-            return refuse(ErrorCode::InvalidArgument, "cluster", &c.cluster, "1 to 128 bytes");
+            return invalid("cluster", &c.cluster, "1 to 128 bytes");
         }
         self.initialized = true;
         self.cluster.clone_from(&c.cluster);
@@ -74,12 +74,11 @@ impl State {
 pub fn checked_key(key: Option<&ReceiptKey>) -> Result<ReceiptKey, Refusal> {
     match key {
         Some(key) if key.key.len() == KEY_BYTES && key.id <= MAX_KEY_ID => Ok(key.clone()),
-        Some(key) => refuse(
-            ErrorCode::InvalidArgument,
+        Some(key) => invalid(
             "receipt_key",
             format!("id {} with {} bytes", key.id, key.key.len()),
             format!("id 0 to {MAX_KEY_ID}, {KEY_BYTES} bytes"),
         ),
-        None => refuse(ErrorCode::InvalidArgument, "receipt_key", "", "missing"),
+        None => invalid("receipt_key", "", "missing"),
     }
 }

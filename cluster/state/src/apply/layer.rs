@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use featureops_proto::Collection;
 use featureops_proto::log::{
     DeleteHoldout, DeleteLayer, ExperimentRecord, HoldoutRecord, LayerRecord, Refusal, SetHoldout, SetLayer,
     SetLayerShare,
 };
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{Experiment, Holdout, Layer, SlotRange};
-use featureops_proto::{Collection, ErrorCode};
 
-use super::{Context, Outcome, check_description, done, flag_changed, refuse};
+use super::{
+    Context, Outcome, check_description, done, flag_changed, invalid, limit_reached, not_found, wrong_state,
+};
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::effect::Effect;
@@ -27,14 +29,14 @@ const NAMED: usize = 8;
 impl State {
     pub(super) fn set_layer(&mut self, ctx: &Context, c: &SetLayer) -> Result<Outcome, Refusal> {
         let Some(given) = &c.layer else {
-            return refuse(ErrorCode::InvalidArgument, "layer", "", "missing");
+            return invalid("layer", "", "missing");
         };
         let id = parse(&given.name, Collection::Layers)?;
         let held = self.layers.get(&id).map(AsRef::as_ref);
         check_present(&c.etag, held.map(layer_etag), "layer", &given.name)?;
         if held.is_none() && self.layers.len() >= MAX_LAYERS {
             let message = format!("{MAX_LAYERS} layers are kept; delete one that no experiment names");
-            return refuse(ErrorCode::LimitReached, "layer", &given.name, message);
+            return limit_reached("layer", &given.name, message);
         }
         check_description(&given.description, "layer.description")?;
         let record = LayerRecord {
@@ -52,7 +54,7 @@ impl State {
     pub(super) fn delete_layer(&mut self, c: &DeleteLayer) -> Result<Outcome, Refusal> {
         let id = parse(&c.name, Collection::Layers)?;
         let Some(held) = self.layers.get(&id) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such layer");
+            return not_found("name", &c.name, "no such layer");
         };
         check_etag(&c.etag, &layer_etag(held))?;
         self.check_unused(&id.0, &c.name, |experiment| {
@@ -69,7 +71,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(given) = &c.holdout else {
-            return refuse(ErrorCode::InvalidArgument, "holdout", "", "missing");
+            return invalid("holdout", "", "missing");
         };
         let id = parse(&given.name, Collection::Holdouts)?;
         let held = self.holdouts.get(&id).cloned();
@@ -88,7 +90,7 @@ impl State {
                      first, or make another holdout",
                     experiment.experiment
                 );
-                return refuse(ErrorCode::WrongState, "holdout.basis_points", to, message);
+                return wrong_state("holdout.basis_points", to, message);
             }
             if to > from {
                 changed.push(experiment.number);
@@ -137,18 +139,18 @@ impl State {
         check_description(&given.description, "holdout.description")?;
         if given.basis_points > BUCKETS {
             let message = "0 to 10000 basis points";
-            return refuse(ErrorCode::InvalidArgument, "holdout.basis_points", given.basis_points, message);
+            return invalid("holdout.basis_points", given.basis_points, message);
         }
         let of_environment = above(&self.holdouts, &id.0, "").count();
         if new && (of_environment >= MAX_HOLDOUTS || self.holdouts.len() >= MAX_ALL_HOLDOUTS) {
             let message =
                 format!("{MAX_HOLDOUTS} holdouts an environment and {MAX_ALL_HOLDOUTS} over all are kept");
-            return refuse(ErrorCode::LimitReached, "holdout", &given.name, message);
+            return limit_reached("holdout", &given.name, message);
         }
         let others = self.everywhere(&id.0).filter(|record| record.holdout != id.1).count();
         if given.everywhere && others >= MAX_HOLDOUTS_OF_ONE {
             let message = format!("{MAX_HOLDOUTS_OF_ONE} holdouts of an environment may be everywhere");
-            return refuse(ErrorCode::LimitReached, "holdout.everywhere", true, message);
+            return limit_reached("holdout.everywhere", true, message);
         }
         Ok(())
     }
@@ -169,7 +171,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let id = parse(&c.name, Collection::Holdouts)?;
         let Some(held) = self.holdouts.get(&id).cloned() else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such holdout");
+            return not_found("name", &c.name, "no such holdout");
         };
         check_etag(&c.etag, &holdout_etag(&held))?;
         let everywhere = held.definition.as_ref().is_some_and(|d| d.everywhere);
@@ -185,7 +187,7 @@ impl State {
                      change submit --reason REASON -- holdout set {} --share 0%'",
                     id.1
                 );
-                return refuse(ErrorCode::WrongState, "name", &c.name, message);
+                return wrong_state("name", &c.name, message);
             }
         }
         self.holdouts.remove(&id);
@@ -207,7 +209,7 @@ impl State {
             None => Ok(()),
             Some(experiment) => {
                 let message = format!("experiment {} uses it; stop it first", experiment.experiment);
-                refuse(ErrorCode::WrongState, "name", name, message)
+                wrong_state("name", name, message)
             }
         }
     }
@@ -217,39 +219,29 @@ impl State {
         let (layer, share) = (&given.layer, given.layer_share_basis_points);
         let field = "experiment.layer_share_basis_points";
         if layer.is_empty() && share != 0 {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                field,
-                share,
-                "a share of no layer: name the layer too",
-            );
+            return invalid(field, share, "a share of no layer: name the layer too");
         }
         if !layer.is_empty() {
             if !self.layers.contains_key(&key(environment, layer)) {
                 let message = "no such layer in this environment; set it first";
-                return refuse(ErrorCode::NotFound, "experiment.layer", layer, message);
+                return not_found("experiment.layer", layer, message);
             }
             if !(1..=BUCKETS).contains(&share) {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    field,
-                    share,
-                    "1 to 10000 basis points of the layer",
-                );
+                return invalid(field, share, "1 to 10000 basis points of the layer");
             }
         }
         if given.holdouts.len() > MAX_HOLDOUTS_OF_ONE {
             let message = format!("at most {MAX_HOLDOUTS_OF_ONE} holdouts");
-            return refuse(ErrorCode::InvalidArgument, "experiment.holdouts", given.holdouts.len(), message);
+            return invalid("experiment.holdouts", given.holdouts.len(), message);
         }
         for (at, holdout) in given.holdouts.iter().enumerate() {
             let field = format!("experiment.holdouts[{at}]");
             if !self.holdouts.contains_key(&key(environment, holdout)) {
                 let message = "no such holdout in this environment; set it first";
-                return refuse(ErrorCode::NotFound, &field, holdout, message);
+                return not_found(&field, holdout, message);
             }
             if given.holdouts.iter().take(at).any(|earlier| earlier == holdout) {
-                return refuse(ErrorCode::InvalidArgument, &field, holdout, "a holdout twice");
+                return invalid(&field, holdout, "a holdout twice");
             }
         }
         Ok(())
@@ -288,7 +280,7 @@ impl State {
                 "the {total} free slots of layer {} lie in too many pieces; ask for less, or stop an experiment in it",
                 layer.1
             );
-            return refuse(ErrorCode::LimitReached, field, asked, message);
+            return limit_reached(field, asked, message);
         }
         let mut holders: Vec<String> = self
             .occupants(layer)
@@ -304,7 +296,7 @@ impl State {
             layer.1,
             holders.join(", ")
         );
-        refuse(ErrorCode::LimitReached, field, asked, message)
+        limit_reached(field, asked, message)
     }
 
     pub(super) fn set_layer_share(
@@ -317,18 +309,18 @@ impl State {
         let number = self.named_experiment(&c.name)?;
         let flag = self.in_phase(number, &c.name, &c.etag, &[Phase::Running, Phase::Paused, Phase::Draft])?;
         let Some(record) = self.experiments.get(&number).cloned() else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
+            return not_found("name", &c.name, "no such experiment");
         };
         let definition = record.definition.clone().unwrap_or_default();
         if definition.layer.is_empty() {
             let message = "the experiment is in no layer; a layer is named when an experiment is created";
-            return refuse(ErrorCode::WrongState, "name", &c.name, message);
+            return wrong_state("name", &c.name, message);
         }
         super::enrollment::check_enrolling(&record)?;
         let (have, want) = (share_of(&record.layer_slots), c.basis_points);
         if !(1..=BUCKETS).contains(&want) {
             let message = "1 to 10000 basis points of the layer; stop the experiment to give all back";
-            return refuse(ErrorCode::InvalidArgument, "basis_points", want, message);
+            return invalid("basis_points", want, message);
         }
         let layer = key(&flag.0, &definition.layer);
         if record.state() == Phase::Draft {
@@ -387,7 +379,7 @@ fn check_present(given: &str, present: Option<String>, what: &str, name: &str) -
         None if given.is_empty() => Ok(()),
         None => {
             let message = format!("no such {what}; leave etag empty to create it");
-            refuse(ErrorCode::NotFound, &format!("{what}.name"), name, message)
+            not_found(&format!("{what}.name"), name, message)
         }
     }
 }

@@ -1,11 +1,10 @@
 //! Members' liveness records. The system marks nodes up or down; operators drain them and set their weights.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ClusterMember, Done, LivenessMark, LivenessRecord, NoteLiveness, Refusal};
 use featureops_proto::v1::member::Mark;
 use featureops_proto::v1::principal;
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, invalid, not_found, not_permitted, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::liveness::OWNER_WEIGHT_MAX;
@@ -49,30 +48,27 @@ impl State {
     }
 
     fn check_liveness(&self, ctx: &Context, c: &NoteLiveness) -> Result<(), Refusal> {
-        let invalid = |field: &str, value: String, message: String| {
-            refuse(ErrorCode::InvalidArgument, field, value, message)
-        };
         if c.marks.is_empty() || c.marks.len() > MAX_MEMBERS {
-            return invalid("marks", c.marks.len().to_string(), format!("1 to {MAX_MEMBERS}"));
+            return invalid("marks", c.marks.len(), format!("1 to {MAX_MEMBERS}"));
         }
         let mut last = 0;
         for mark in &c.marks {
             if mark.node <= last {
-                return invalid("marks.node", mark.node.to_string(), "numbers rise from 1".to_owned());
+                return invalid("marks.node", mark.node, "numbers rise from 1");
             }
             last = mark.node;
             if self.noted(mark.node).is_none_or(|member| member.incarnation != mark.incarnation) {
                 let message =
                     "no member of that number and incarnation is noted; see featureops cluster members";
-                return refuse(ErrorCode::NotFound, "node", mark.node, message);
+                return not_found("node", mark.node, message);
             }
             let says = mark.mark() != Mark::Unspecified;
             if says && ctx.principal.kind() != principal::Kind::System {
                 let message = "who is up is what the leader hears, nobody's to say";
-                return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message);
+                return not_permitted("principal", ctx.caller(), message);
             }
             if says && mark.boot == 0 && mark.mark() != Mark::Down {
-                return invalid("marks.boot", "0".to_owned(), "missing".to_owned());
+                return invalid("marks.boot", "0", "missing");
             }
             if mark.draining.is_some() || mark.owner_weight.is_some() {
                 ctx.require_human("to drain a member or to give it a weight")?;
@@ -82,14 +78,14 @@ impl State {
             {
                 return invalid(
                     "owner_weight",
-                    weight.to_string(),
+                    weight,
                     format!("1 to {OWNER_WEIGHT_MAX}; a member that shall own nothing is drained"),
                 );
             }
             if mark.draining == Some(true) && !self.another_may_own(c) {
                 let message = "no other voter is up that could take its owners and the lead: let one join and promote it, or take back \
                                the drain of one (featureops cluster drain NODE --undo)";
-                return refuse(ErrorCode::WrongState, "node", mark.node, message);
+                return wrong_state("node", mark.node, message);
             }
         }
         Ok(())

@@ -1,10 +1,9 @@
 //! Records the cluster's members for users and the audit log.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ClusterMember, Done, MemberRecord, NoteMembers, Refusal};
 use featureops_proto::v1::{Principal, principal};
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, invalid, not_permitted};
 use crate::State;
 use crate::members::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 
@@ -15,7 +14,7 @@ impl State {
     pub(super) fn note_members(&mut self, ctx: &Context, c: &NoteMembers) -> Result<Outcome, Refusal> {
         if ctx.principal.kind() == principal::Kind::Agent {
             let message = "an agent does not change the cluster; act as human:<id>";
-            return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message);
+            return not_permitted("principal", ctx.caller(), message);
         }
         check(c)?;
         if c.index <= self.members.index {
@@ -64,11 +63,8 @@ fn member(record: &MemberRecord) -> ClusterMember {
 }
 
 fn check(c: &NoteMembers) -> Result<(), Refusal> {
-    let invalid = |field: &str, value: String, message: String| {
-        refuse(ErrorCode::InvalidArgument, field, value, message)
-    };
     if c.members.is_empty() || c.members.len() > MAX_MEMBERS {
-        return invalid("members", c.members.len().to_string(), format!("1 to {MAX_MEMBERS}"));
+        return invalid("members", c.members.len(), format!("1 to {MAX_MEMBERS}"));
     }
     if c.asked.len() > MAX_ASKED_BYTES {
         return invalid("asked", format!("{} bytes", c.asked.len()), format!("at most {MAX_ASKED_BYTES}"));
@@ -76,7 +72,7 @@ fn check(c: &NoteMembers) -> Result<(), Refusal> {
     let mut last = 0;
     for noted in &c.members {
         if noted.node <= last {
-            return invalid("members.node", noted.node.to_string(), "numbers rise from 1".to_owned());
+            return invalid("members.node", noted.node, "numbers rise from 1");
         }
         last = noted.node;
         if noted.address.len() > MAX_ADDRESS_BYTES {

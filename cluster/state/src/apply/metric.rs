@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use featureops_proto::Collection;
 use featureops_proto::log::{MetricRecord, Refusal, SetMetric};
 use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::{Direction, Kind, LateRule};
-use featureops_proto::{Collection, ErrorCode};
 
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, invalid, limit_reached, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{check_etag, parse};
@@ -27,7 +27,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(metric) = &c.metric else {
-            return refuse(ErrorCode::InvalidArgument, "metric", "", "missing");
+            return invalid("metric", "", "missing");
         };
         let id = parse(&metric.name, Collection::Metrics)?;
         self.check_metric(&id, metric)?;
@@ -41,12 +41,7 @@ impl State {
                 (record.number, record.version + 1)
             }
             None if self.metrics.len() >= MAX_METRICS => {
-                return refuse(
-                    ErrorCode::LimitReached,
-                    "metric",
-                    &metric.name,
-                    format!("{MAX_METRICS} metrics are kept"),
-                );
+                return limit_reached("metric", &metric.name, format!("{MAX_METRICS} metrics are kept"));
             }
             None => (self.metric_keys.len() as u32 + 1, 1),
         };
@@ -60,71 +55,60 @@ impl State {
     }
 
     fn check_metric(&self, id: &Key, metric: &Metric) -> Result<(), Refusal> {
-        let bad = |field: &str, value: String, message: &str| {
-            refuse(ErrorCode::InvalidArgument, field, value, message)
-        };
         if metric.kind() == Kind::Unspecified {
-            return bad("metric.kind", metric.kind.to_string(), "PROPORTION, MEAN, RATIO or COUNT");
+            return invalid("metric.kind", metric.kind, "PROPORTION, MEAN, RATIO or COUNT");
         }
         if metric.direction() == Direction::Unspecified {
-            return bad(
-                "metric.direction",
-                metric.direction.to_string(),
-                "HIGHER_IS_BETTER or LOWER_IS_BETTER",
-            );
+            return invalid("metric.direction", metric.direction, "HIGHER_IS_BETTER or LOWER_IS_BETTER");
         }
         if LateRule::try_from(metric.late_rule).is_err() {
-            return bad(
+            return invalid(
                 "metric.late_rule",
-                metric.late_rule.to_string(),
+                metric.late_rule,
                 "COUNT_UNTIL_LIMIT or COUNT_UNTIL_END; leave it out for the first",
             );
         }
         if let Some(scale) = metric.decimal_scale.filter(|scale| *scale > MAX_SCALE) {
-            return bad("metric.decimal_scale", scale.to_string(), "0 to 9");
+            return invalid("metric.decimal_scale", scale, "0 to 9");
         }
         let window = metric.attribution_window_seconds;
         if window != 0 && !(MIN_SECONDS..=MAX_WINDOW_SECONDS).contains(&window) {
-            return bad(
+            return invalid(
                 "metric.attribution_window_seconds",
-                window.to_string(),
+                window,
                 "60 to 2592000 (30 days), 0 for 7 days",
             );
         }
         if window != 0 && metric.whole_experiment_window {
             let message = "leave it out for a window as long as the experiment";
-            return bad("metric.attribution_window_seconds", window.to_string(), message);
+            return invalid("metric.attribution_window_seconds", window, message);
         }
         let late = metric.late_limit_seconds;
         if late != 0 && !(MIN_SECONDS..=MAX_LATE_SECONDS).contains(&late) {
-            return bad(
-                "metric.late_limit_seconds",
-                late.to_string(),
-                "60 to 259200 (72 hours), 0 for 72 hours",
-            );
+            return invalid("metric.late_limit_seconds", late, "60 to 259200 (72 hours), 0 for 72 hours");
         }
         if let Some(given) = metric.cap {
             if !matches!(metric.kind(), Kind::Mean | Kind::Count) {
-                return bad("metric.cap", given.to_string(), "only a MEAN or a COUNT has a cap");
+                return invalid("metric.cap", given, "only a MEAN or a COUNT has a cap");
             }
             if cap(metric).is_none() {
                 let message =
                     "above 0 at the metric's decimal places, and |cap x 10^decimal_scale| at most 2^53";
-                return bad("metric.cap", given.to_string(), message);
+                return invalid("metric.cap", given, message);
             }
             if let Some(ratio) = self.ratio_with_part(id) {
                 let message =
                     format!("it is a part of the RATIO {ratio}: cap another metric of the same events");
-                return bad("metric.cap", given.to_string(), &message);
+                return invalid("metric.cap", given, &message);
             }
         }
         self.check_cap_quantile(id, metric)?;
         if metric.description.len() + metric.unit.len() > MAX_TEXT_BYTES {
-            return bad("metric.description", String::new(), "at most 4096 bytes with unit");
+            return invalid("metric.description", "", "at most 4096 bytes with unit");
         }
         if metric.kind() != Kind::Ratio {
             if !metric.numerator.is_empty() || !metric.denominator.is_empty() {
-                return bad("metric.numerator", metric.numerator.clone(), "only a RATIO has parts");
+                return invalid("metric.numerator", &metric.numerator, "only a RATIO has parts");
             }
             return Ok(());
         }
@@ -139,18 +123,22 @@ impl State {
             };
             if !known.is_some_and(is_total) {
                 let kinds = if takes_shares { "MEAN, COUNT or PROPORTION" } else { "MEAN or COUNT" };
-                return bad(
+                return invalid(
                     field,
                     part.clone(),
-                    &format!("must be the key of a {kinds} metric of this environment"),
+                    format!("must be the key of a {kinds} metric of this environment"),
                 );
             }
             if known.is_some_and(|m| m.cap.is_some() || m.cap_quantile != 0.0) {
-                return bad(field, part.clone(), "has a cap: a part of a RATIO has none; define one without");
+                return invalid(
+                    field,
+                    part.clone(),
+                    "has a cap: a part of a RATIO has none; define one without",
+                );
             }
         }
         if metric.numerator == metric.denominator {
-            return bad("metric.denominator", metric.denominator.clone(), "must differ from the numerator");
+            return invalid("metric.denominator", &metric.denominator, "must differ from the numerator");
         }
         Ok(())
     }
@@ -175,7 +163,7 @@ impl State {
         } else {
             return Ok(());
         };
-        refuse(ErrorCode::InvalidArgument, "metric.cap_quantile", metric.cap_quantile, message)
+        invalid("metric.cap_quantile", metric.cap_quantile, message)
     }
 
     fn check_meaning(&self, record: &MetricRecord, next: &Metric) -> Result<(), Refusal> {
@@ -212,11 +200,11 @@ impl State {
             && now.event_definition() == next.event_definition();
         if used && now.event_definition() != next.event_definition() {
             let message = "an experiment counts it, so what it reads is fixed; define another metric and use 'featureops experiment query'";
-            return refuse(ErrorCode::WrongState, "metric", &next.name, message);
+            return wrong_state("metric", &next.name, message);
         }
         if used && !same {
             let message = "an experiment counts it: kind, direction, scale, cap, window, late rule and parts are fixed; define another metric";
-            return refuse(ErrorCode::WrongState, "metric", &next.name, message);
+            return wrong_state("metric", &next.name, message);
         }
         Ok(())
     }

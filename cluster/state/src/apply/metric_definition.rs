@@ -1,12 +1,11 @@
 //! Validates what a metric reads from events and how it aggregates them.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use prost::Message as _;
 
-use super::refuse;
+use super::{invalid, limit_reached};
 use crate::State;
 use crate::metrics::window_minutes;
 use crate::state::Key;
@@ -19,7 +18,7 @@ const MAX_METRICS_PER_EVENT: usize = 32;
 impl State {
     pub(super) fn check_event_definition(&self, id: &Key, metric: &Metric) -> Result<(), Refusal> {
         let bad = |field: &str, value: &dyn ToString, fix: &str| {
-            refuse(ErrorCode::InvalidArgument, &format!("metric.{field}"), value.to_string(), fix)
+            invalid(&format!("metric.{field}"), value.to_string(), fix)
         };
         let Ok(aggregation) = Aggregation::try_from(metric.aggregation) else {
             return bad(
@@ -94,12 +93,7 @@ impl State {
         let same =
             others.filter(|other| other.definition.as_ref().is_some_and(|own| own.event == metric.event));
         if same.count() >= MAX_METRICS_PER_EVENT {
-            return refuse(
-                ErrorCode::LimitReached,
-                "metric.event",
-                &metric.event,
-                "at most 32 metrics may read one event",
-            );
+            return limit_reached("metric.event", &metric.event, "at most 32 metrics may read one event");
         }
         Ok(())
     }

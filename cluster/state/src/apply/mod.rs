@@ -94,7 +94,7 @@ impl Context {
             return Ok(());
         }
         let message = format!("{what} takes a person; act as human:<id>");
-        Err(Refusal::new(ErrorCode::NotPermitted, "principal", self.caller(), message))
+        not_permitted("principal", self.caller(), message)
     }
 
     /// Who proposed it, as callers name themselves.
@@ -477,12 +477,47 @@ pub fn refuse<T>(
     Err(Refusal::new(code, field, value, message))
 }
 
+/// Refuses a value that is not acceptable.
+pub fn invalid<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::InvalidArgument, field, value, message)
+}
+
+/// Refuses what does not exist.
+pub fn not_found<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::NotFound, field, value, message)
+}
+
+/// Refuses what the caller may not do.
+pub fn not_permitted<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::NotPermitted, field, value, message)
+}
+
+/// Refuses what there is no room for.
+pub fn limit_reached<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::LimitReached, field, value, message)
+}
+
+/// Refuses what the present state does not allow.
+pub fn wrong_state<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::WrongState, field, value, message)
+}
+
+/// Refuses what a trip stands in the way of.
+pub fn tripped<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::Tripped, field, value, message)
+}
+
+/// Refuses a command whose owner or inputs have changed since.
+pub fn fenced<T>(field: &str, value: impl ToString, message: impl ToString) -> Result<T, Refusal> {
+    refuse(ErrorCode::Fenced, field, value, message)
+}
+
 /// Refuses a description that is too long.
 fn check_description(description: &str, field: &str) -> Result<(), Refusal> {
     let bytes = description.len();
     if bytes > MAX_DESCRIPTION_BYTES {
         let message = format!("at most {MAX_DESCRIPTION_BYTES} bytes");
-        return refuse(ErrorCode::InvalidArgument, field, format!("{bytes} bytes"), message);
+        return invalid(field, format!("{bytes} bytes"), message);
     }
     Ok(())
 }

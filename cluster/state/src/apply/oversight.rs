@@ -7,7 +7,7 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Oversight};
 use featureops_proto::{ErrorCode, unix_ms};
 
-use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
+use super::{Context, Outcome, done, flag_changed, flag_name, invalid, limit_reached, refuse};
 use crate::State;
 use crate::allocation::{BUCKETS, weights_of};
 use crate::effect::Effect;
@@ -27,17 +27,17 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         ctx.require_human("changing oversight")?;
         let Some(oversight) = &c.oversight else {
-            return refuse(ErrorCode::InvalidArgument, "oversight", "", "missing");
+            return invalid("oversight", "", "missing");
         };
         let environment = oversight.name.strip_suffix("/oversight").map(featureops_proto::environment_of);
         let Some(Ok(environment)) = environment else {
             let message = "must be environments/{environment}/oversight";
-            return refuse(ErrorCode::InvalidArgument, "oversight.name", &oversight.name, message);
+            return invalid("oversight.name", &oversight.name, message);
         };
         if !self.oversight.contains_key(environment) && self.oversight.len() >= MAX_OVERSIGHTS {
             let message =
                 format!("{MAX_OVERSIGHTS} environments have limits of their own, the most there can be");
-            return refuse(ErrorCode::LimitReached, "oversight.name", &oversight.name, message);
+            return limit_reached("oversight.name", &oversight.name, message);
         }
         let version = self.oversight.get(environment).map_or(0, |o| o.version);
         let before = self.oversight.get(environment).and_then(|o| o.definition.clone());
@@ -69,12 +69,7 @@ impl State {
     fn check_budget(&self, environment: &str, oversight: &Oversight) -> Result<(), Refusal> {
         let Some(budget) = oversight.new_arm_budget_basis_points else { return Ok(()) };
         if budget > BUCKETS {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "oversight.new_arm_budget_basis_points",
-                budget,
-                "0 to 10000",
-            );
+            return invalid("oversight.new_arm_budget_basis_points", budget, "0 to 10000");
         }
         for record in self.unarchived_experiments().filter(|e| e.environment == environment) {
             let Some(definition) = &record.definition else { continue };
@@ -96,7 +91,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let key = self.live_flag(&c.name)?;
         let Some(given) = &c.autonomy else {
-            return refuse(ErrorCode::InvalidArgument, "autonomy", "", "missing");
+            return invalid("autonomy", "", "missing");
         };
         check_levels("autonomy", given)?;
         let before = self.flags.get(&key).and_then(|f| f.autonomy).unwrap_or_else(default_levels);
@@ -120,9 +115,7 @@ impl State {
         {
             record.growth_before = 0;
         }
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
         let detail = format!(
             "growth {} -> {}, protection {} -> {}",
             before.growth().as_str_name(),
@@ -165,23 +158,18 @@ fn check_oversight(oversight: &Oversight) -> Result<(), Refusal> {
     for (class, level) in &oversight.action_limits {
         let field = format!("oversight.action_limits[{class}]");
         if !CLASSES.iter().any(|known| known.name() == class) {
-            return refuse(ErrorCode::InvalidArgument, &field, class, "reallocate, trip or promote");
+            return invalid(&field, class, "reallocate, trip or promote");
         }
         check_level(&field, *level)?;
     }
     if oversight.freezes.len() > MAX_FREEZES {
         let count = oversight.freezes.len();
-        return refuse(
-            ErrorCode::LimitReached,
-            "oversight.freezes",
-            count,
-            format!("at most {MAX_FREEZES} windows"),
-        );
+        return limit_reached("oversight.freezes", count, format!("at most {MAX_FREEZES} windows"));
     }
     for (at, window) in oversight.freezes.iter().enumerate() {
         if window_ms(window.start.as_ref(), window.end.as_ref()).is_none() {
             let field = format!("oversight.freezes[{at}]");
-            return refuse(ErrorCode::InvalidArgument, &field, "", "needs a start before its end");
+            return invalid(&field, "", "needs a start before its end");
         }
     }
     Ok(())
@@ -195,7 +183,7 @@ fn check_levels(field: &str, levels: &AutonomyLevels) -> Result<(), Refusal> {
 fn check_level(field: &str, level: i32) -> Result<(), Refusal> {
     match AutonomyLevel::try_from(level) {
         Ok(_) => Ok(()),
-        Err(_) => refuse(ErrorCode::InvalidArgument, field, level, "A0 to A5"),
+        Err(_) => invalid(field, level, "A0 to A5"),
     }
 }
 

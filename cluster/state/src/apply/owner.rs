@@ -1,11 +1,10 @@
 //! Assigns experiments to owner nodes. Every assignment raises the epoch, which fences off the previous
 //! owner's commands.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{AssignOwners, OwnerRecord, Refusal};
 use featureops_proto::v1::principal;
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, limit_reached, not_permitted};
 use crate::State;
 use crate::effect::Effect;
 use crate::placement::MAX_ASSIGNMENTS;
@@ -19,16 +18,11 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         if ctx.principal.kind() == principal::Kind::Agent {
             let message = "an agent does not place owners; act as human:<id>";
-            return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message);
+            return not_permitted("principal", ctx.caller(), message);
         }
         if c.assignments.len() > MAX_ASSIGNMENTS {
             let count = c.assignments.len();
-            return refuse(
-                ErrorCode::LimitReached,
-                "assignments",
-                count,
-                format!("at most {MAX_ASSIGNMENTS} a command"),
-            );
+            return limit_reached("assignments", count, format!("at most {MAX_ASSIGNMENTS} a command"));
         }
         let mut assigned = 0u32;
         for assignment in &c.assignments {
@@ -59,9 +53,7 @@ impl State {
         let epoch = held + 1;
         record.owner = Some(OwnerRecord { node, epoch, last_sequence: 0, last_reply: None });
         effects.push(Effect::OwnerAssigned { number, node, epoch });
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
         true
     }
 }

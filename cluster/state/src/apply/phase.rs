@@ -3,12 +3,11 @@
 //! A generation begins when receipts given so far must stop selecting variants. From `rules_version` 3 it is also a phase:
 //! the results so far are frozen, and every user enrolls again in an empty ledger.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{GenerationRecord, PhaseRecord, Refusal};
 use featureops_proto::v1::Run;
 
 use super::experiment::BASE_MARGIN_MINUTES;
-use super::{Context, refuse};
+use super::{Context, limit_reached};
 use crate::State;
 use crate::experiments::{MAX_GENERATIONS, shape_of};
 use crate::ledger::Ledger;
@@ -72,7 +71,7 @@ impl State {
         if record.generations.len() >= MAX_GENERATIONS {
             let message =
                 format!("{MAX_GENERATIONS} generations are kept: stop this experiment and start a new one");
-            return refuse(ErrorCode::LimitReached, "experiment", &record.experiment, message);
+            return limit_reached("experiment", &record.experiment, message);
         }
         let is_phase = has_phases(record);
         if is_phase {
@@ -107,9 +106,7 @@ impl State {
             self.ramp_begins_again(number);
         }
         self.allocation_changed(number, Cause::Generation);
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
+        self.mark_dirty(number);
         self.frozen.remove(&number);
         Ok(())
     }

@@ -15,7 +15,7 @@ use featureops_proto::{ErrorCode, timestamp};
 use prost::Message as _;
 
 use super::course::new_course;
-use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
+use super::{Context, Outcome, done, flag_changed, flag_name, invalid, refuse, tripped, wrong_state};
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::effect::Effect;
@@ -48,17 +48,12 @@ fn check_plan(rollout: &Rollout) -> Result<(), Refusal> {
     } else if rollout.stages.iter().any(|stage| !(1..=MAX_STAGE_SECONDS).contains(&stage.seconds)) {
         "must each last between a second and a year"
     } else if rollout.encoded_len() > MAX_BYTES {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            "rollout",
-            rollout.encoded_len(),
-            "exceeds 64 KiB; name its users in a segment",
-        );
+        return invalid("rollout", rollout.encoded_len(), "exceeds 64 KiB; name its users in a segment");
     } else {
         return Ok(());
     };
     let given: Vec<String> = shares.into_iter().take(MAX_STAGES + 1).map(percent).collect();
-    refuse(ErrorCode::InvalidArgument, "rollout.stages", given.join(", "), problem)
+    invalid("rollout.stages", given.join(", "), problem)
 }
 
 impl State {
@@ -87,7 +82,7 @@ impl State {
             "has a rollout, at {}; see 'featureops rollout status {flag}', or end it with 'featureops rollout cancel {flag}'",
             percent(rollout.basis_points)
         );
-        refuse(ErrorCode::WrongState, "flag", flag, message)
+        wrong_state("flag", flag, message)
     }
 
     pub(super) fn start_rollout(
@@ -102,10 +97,10 @@ impl State {
         let mut definition = self.flag(&flag.0, &flag.1).unwrap_or_default();
         if definition.trip.is_some() {
             let message = format!("is rolled back; first run 'featureops resume {} --reason TEXT'", flag.1);
-            return refuse(ErrorCode::Tripped, "flag", &flag.1, message);
+            return tripped("flag", &flag.1, message);
         }
         if self.flags.get(&flag).is_some_and(|record| record.experiment != 0) {
-            return refuse(ErrorCode::WrongState, "flag", &flag.1, "is in an experiment; stop that first");
+            return wrong_state("flag", &flag.1, "is in an experiment; stop that first");
         }
         if self.guard_hold_ms(&flag) != 0 {
             ctx.require_human("starting a rollout of a flag that a guardrail holds")?;
@@ -115,26 +110,16 @@ impl State {
                 "is the safe variant, which a rollback serves to everyone; first run 'featureops flag set {} --update --safe {}'",
                 flag.1, given.control
             );
-            return refuse(ErrorCode::InvalidArgument, "rollout.variant", &given.variant, message);
+            return invalid("rollout.variant", &given.variant, message);
         }
         check_plan(&given)?;
         if OnHarm::try_from(given.on_harm).is_err() {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "rollout.on_harm",
-                given.on_harm,
-                "use TRIP or UNDO, or leave it out",
-            );
+            return invalid("rollout.on_harm", given.on_harm, "use TRIP or UNDO, or leave it out");
         }
         check_rules(self, &flag.0, "rollout.guardrails", &given.guardrails)?;
         let basis_points = given.stages.first().map_or(0, |stage| stage.basis_points);
         if served_share(&first, &given) != Some(basis_points) {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "rollout.rule",
-                &given.rule,
-                "does not serve the first stage",
-            );
+            return invalid("rollout.rule", &given.rule, "does not serve the first stage");
         }
         let Flag { rules, default_variant, disabled, disabled_serves_safe, .. } = definition.clone();
         let before = Flag { rules, default_variant, disabled, disabled_serves_safe, ..Flag::default() };
@@ -257,7 +242,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let flag = self.rollout_key(&c.name)?;
-        let wrong = |message: String| refuse(ErrorCode::WrongState, "flag", &flag.1, message);
+        let wrong = |message: String| wrong_state("flag", &flag.1, message);
         let Some((rollout, definition)) = self.active_rollout(&flag) else {
             return wrong(format!(
                 "has no rollout in progress; start one with 'featureops rollout start {}'",
@@ -266,12 +251,7 @@ impl State {
         };
         let (action, before) = (c.action(), rollout.basis_points);
         if c.reason.len() > MAX_REASON_BYTES {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "reason",
-                c.reason.len(),
-                "must have at most 2,000 bytes",
-            );
+            return invalid("reason", c.reason.len(), "must have at most 2,000 bytes");
         }
         if c.basis_points.is_some_and(|seen| seen != before) {
             return wrong(format!("is at {} by now; look at its rollout again", percent(before)));
@@ -294,7 +274,7 @@ impl State {
         };
         let mut detail = note(match action {
             Action::Unspecified => {
-                return refuse(ErrorCode::InvalidArgument, "action", c.action, "is missing");
+                return invalid("action", c.action, "is missing");
             }
             Action::Pause => "paused it",
             Action::Resume => "resumed it",

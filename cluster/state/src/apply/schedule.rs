@@ -22,7 +22,10 @@ use prost::Message as _;
 
 use super::audited::About;
 use super::flag::known_enums;
-use super::{Context, Outcome, caller_of, check_description, flag_name, refuse};
+use super::{
+    Context, Outcome, caller_of, check_description, flag_name, invalid, limit_reached, not_found,
+    not_permitted, refuse, wrong_state,
+};
 use crate::State;
 use crate::changes::{STRICT_LEVEL, change_of, is_end, part};
 use crate::effect::Effect;
@@ -44,14 +47,12 @@ const LAST_SECOND: i64 = 253_402_300_799;
 impl State {
     pub(super) fn create_schedule(&mut self, ctx: &Context, c: &CreateSchedule) -> Result<Outcome, Refusal> {
         let Some(given) = &c.schedule else {
-            return refuse(ErrorCode::InvalidArgument, "schedule", "", "missing");
+            return invalid("schedule", "", "missing");
         };
         let id = parse(&given.name, Collection::Schedules)?;
         let definition = self.checked_schedule(ctx, &id, given)?;
         let flag = key(&id.0, &definition.flag);
-        let full = |field: &str, value: &str, message: String| {
-            refuse(ErrorCode::LimitReached, field, value, message)
-        };
+        let full = |field: &str, value: &str, message: String| limit_reached(field, value, message);
         if self.schedules.pending() >= MAX_PENDING {
             return full("schedule", &given.name, format!("{MAX_PENDING} are to come; cancel some"));
         }
@@ -99,9 +100,8 @@ impl State {
 
     /// Validates a definition and strips its output fields.
     fn checked_schedule(&self, ctx: &Context, id: &Key, given: &Schedule) -> Result<Schedule, Refusal> {
-        let bad = |field: &str, value: String, message: &str| {
-            refuse(ErrorCode::InvalidArgument, &format!("schedule.{field}"), value, message)
-        };
+        let bad =
+            |field: &str, value: String, message: &str| invalid(&format!("schedule.{field}"), value, message);
         if self.schedules.get(id).is_some() {
             return refuse(ErrorCode::AlreadyExists, "schedule.name", &given.name, "choose another id");
         }
@@ -208,7 +208,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         if ctx.principal.kind() != principal::Kind::System {
             let message = "schedules are executed by the leader's node; write the flag instead";
-            return refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message);
+            return not_permitted("principal", ctx.caller(), message);
         }
         let (_, record) = self.pending_schedule(&c.name)?;
         if self.rest_of_change(&record).is_empty() {
@@ -250,7 +250,7 @@ impl State {
         let due_ms = time_ms(&record);
         if ctx.now_ms < due_ms {
             let message = format!("its time comes at {due_ms} ms of log time, it is {}", ctx.now_ms);
-            return refuse(ErrorCode::WrongState, "name", &c.name, message);
+            return wrong_state("name", &c.name, message);
         }
         if let Some(until) = self.frozen_until(&id.0).filter(|_| !self.is_withdrawal(&record)) {
             let message = format!("a freeze window ends at {until} ms of log time");
@@ -259,9 +259,7 @@ impl State {
         let author = Context { principal: record.author.clone().unwrap_or_default(), ..ctx.clone() };
         let written = match c.failure.as_str() {
             "" => self.write_as(&author, &record, c, effects),
-            failure => self
-                .check_seen(&record, c)
-                .and_then(|()| refuse(ErrorCode::InvalidArgument, "schedule", &c.name, failure)),
+            failure => self.check_seen(&record, c).and_then(|()| invalid("schedule", &c.name, failure)),
         };
         let flag = flag_name(&flag_of(&record));
         let action = match record.definition.as_ref().and_then(|d| d.action.as_ref()) {
@@ -323,7 +321,7 @@ impl State {
                 true => "the author's token was revoked or has expired, or may not edit this flag any more",
                 false => "it was scheduled before this cluster had tokens: schedule it again with one",
             };
-            return refuse(ErrorCode::NotPermitted, "principal", author.caller(), message);
+            return not_permitted("principal", author.caller(), message);
         }
         // Setting an archived flag would unintentionally restore it.
         self.live_flag(&name)?;
@@ -332,11 +330,11 @@ impl State {
                 let present = self.environments.get(&record.environment).map(AsRef::as_ref);
                 check_etag(&c.environment_etag, &environments::etag(present))?;
                 let Some(flag) = c.flag.as_ref().filter(|flag| flag.name == name) else {
-                    return refuse(ErrorCode::InvalidArgument, "flag.name", "", "is not the schedule's flag");
+                    return invalid("flag.name", "", "is not the schedule's flag");
                 };
                 if flag.disabled && self.is_launch(&c.name) {
                     let message = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
-                    return refuse(ErrorCode::WrongState, "", "", message);
+                    return wrong_state("", "", message);
                 }
                 let flag = Flag { imported: false, ..flag.clone() };
                 self.set_flag(author, &SetFlag { flag: Some(flag), etag: c.etag.clone() }, effects)
@@ -344,7 +342,7 @@ impl State {
             Some(Action::Archive(_)) => {
                 self.archive_flag(author, &ArchiveFlag { name, etag: c.etag.clone() }, effects)
             }
-            None => refuse(ErrorCode::InvalidArgument, "action", "", "nothing to do"),
+            None => invalid("action", "", "nothing to do"),
         }
     }
 
@@ -354,9 +352,9 @@ impl State {
             Some(record) if record.state() == Phase::Pending => Ok((id, Arc::clone(record))),
             Some(record) => {
                 let state = record.state().as_str_name();
-                refuse(ErrorCode::WrongState, "name", name, format!("it is over: {state}"))
+                wrong_state("name", name, format!("it is over: {state}"))
             }
-            None => refuse(ErrorCode::NotFound, "name", name, "no such schedule, or no longer kept"),
+            None => not_found("name", name, "no such schedule, or no longer kept"),
         }
     }
 

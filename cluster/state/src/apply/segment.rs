@@ -11,7 +11,7 @@ use featureops_proto::v1::{Segment, SegmentClause};
 use featureops_proto::{Collection, ErrorCode};
 use prost::Message as _;
 
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, invalid, limit_reached, not_found, refuse, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{above, check_etag, parse};
@@ -29,7 +29,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let Some(segment) = &c.segment else {
-            return refuse(ErrorCode::InvalidArgument, "segment", "", "missing");
+            return invalid("segment", "", "missing");
         };
         let key = parse(&segment.name, Collection::Segments)?;
         let definition = checked(segment)?;
@@ -43,7 +43,7 @@ impl State {
             }
             None if !c.etag.is_empty() => {
                 let message = "no such segment; leave etag empty to create it";
-                return refuse(ErrorCode::NotFound, "name", &segment.name, message);
+                return not_found("name", &segment.name, message);
             }
             None => {
                 self.check_asked_by_held(ctx, &key)?;
@@ -106,7 +106,7 @@ impl State {
                     "the segment {} has changed in {} since it was read; promote again",
                     from.1, from.0
                 );
-                return refuse(ErrorCode::WrongState, "", "", message);
+                return wrong_state("", "", message);
             };
             self.check_asked_by_held(ctx, &to)?;
             let set = SetSegment { segment: Some(Segment { name, ..segment }), etag: String::new() };
@@ -116,7 +116,7 @@ impl State {
             if self.listed_units - replaced + copied > MAX_UNITS_OVER_ALL {
                 let message =
                     format!("all lists together have at most {MAX_UNITS_OVER_ALL} units; remove some first");
-                return refuse(ErrorCode::LimitReached, "segments", &own.segment, message);
+                return limit_reached("segments", &own.segment, message);
             }
             let record = self
                 .segments
@@ -139,12 +139,7 @@ impl State {
             let name = set.segment.as_ref().map_or(&own.kept, |segment| &segment.name).clone();
             let key = parse(&name, Collection::Segments)?;
             if !name.starts_with(&format!("{}/", c.parent)) {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    "segments.name",
-                    &name,
-                    format!("is not a segment of {}", c.parent),
-                );
+                return invalid("segments.name", &name, format!("is not a segment of {}", c.parent));
             }
             if !own.kept.is_empty() {
                 let noted = |record: &Arc<SegmentRecord>| SegmentRecord {
@@ -198,14 +193,14 @@ impl State {
         let count = c.add.len() + c.remove.len();
         if count > MAX_CHANGED {
             let message = format!("at most {MAX_CHANGED} units at once; send the others after them");
-            return refuse(ErrorCode::InvalidArgument, "add", count, message);
+            return invalid("add", count, message);
         }
         let Some(record) = self.segments.get(&key) else { return refuse_unknown(&c.name) };
         let (mut record, held) = (Arc::clone(record), self.segment_units.get(&key).cloned());
         let (add, remove) = (rising(&c.add), rising(&c.remove));
         if let Some(both) = add.iter().find(|hash| remove.binary_search(hash).is_ok()) {
             let message = "a unit is to be added and removed: name it once";
-            return refuse(ErrorCode::InvalidArgument, "remove", format!("{both:016x}"), message);
+            return invalid("remove", format!("{both:016x}"), message);
         }
         let held = held.unwrap_or_default();
         let change = held.changed(&add, &remove);
@@ -214,7 +209,7 @@ impl State {
         if units.len() > held.len() {
             let full = |what: &str, length: u64, bound: u64| {
                 let message = format!("{what} has at most {bound} units; remove some first, or use clauses");
-                refuse(ErrorCode::LimitReached, "add", length, message)
+                limit_reached("add", length, message)
             };
             if units.len() > MAX_UNITS {
                 return full("a segment's list", units.len(), MAX_UNITS);
@@ -246,7 +241,7 @@ impl State {
         let here = above(&self.segments, &key.0, "").count();
         let full = |what: &str, bound: usize| {
             let message = format!("{what} has at most {bound} segments; delete one that nobody asks about");
-            refuse(ErrorCode::LimitReached, "segment", name, message)
+            limit_reached("segment", name, message)
         };
         if here >= MAX_SEGMENTS {
             return full("an environment", MAX_SEGMENTS);
@@ -280,17 +275,17 @@ fn checked(segment: &Segment) -> Result<Segment, Refusal> {
     if bytes > MAX_SEGMENT_BYTES {
         let message =
             format!("at most {MAX_SEGMENT_BYTES} bytes; put units on the list, or split the segment");
-        return refuse(ErrorCode::InvalidArgument, "segment", format!("{bytes} bytes"), message);
+        return invalid("segment", format!("{bytes} bytes"), message);
     }
     let count = segment.clauses.len();
     if count > MAX_CLAUSES {
         let message = format!("at most {MAX_CLAUSES} clauses; put some of them in a segment of their own");
-        return refuse(ErrorCode::InvalidArgument, "segment.clauses", count, message);
+        return invalid("segment.clauses", count, message);
     }
     let is_empty = |clause: &SegmentClause| clause.conditions.is_empty();
     if let Some(at) = segment.clauses.iter().position(is_empty) {
         let message = "a clause needs a condition; who means everybody needs no segment";
-        return refuse(ErrorCode::InvalidArgument, &format!("segment.clauses[{at}].conditions"), 0, message);
+        return invalid(&format!("segment.clauses[{at}].conditions"), 0, message);
     }
     Ok(Segment {
         name: segment.name.clone(),
@@ -310,7 +305,7 @@ fn rising(hashes: &[u64]) -> Vec<u64> {
 }
 
 fn refuse_unknown<T>(name: &str) -> Result<T, Refusal> {
-    refuse(ErrorCode::NotFound, "name", name, "no such segment; set it first")
+    not_found("name", name, "no such segment; set it first")
 }
 
 fn changed(key: &Key) -> Effect {

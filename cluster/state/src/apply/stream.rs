@@ -5,7 +5,7 @@ use featureops_proto::log::{IngestStream, Ingested, Refusal};
 use featureops_proto::v1::Principal;
 
 use super::replies::completed;
-use super::{Context, refuse};
+use super::{Context, invalid, refuse};
 use crate::State;
 
 impl State {
@@ -15,11 +15,11 @@ impl State {
         stream: &mut IngestStream,
     ) -> Result<Ingested, Refusal> {
         let Some(checkpoint) = stream.checkpoint.as_ref().filter(|put| !put.etag.is_empty()) else {
-            return refuse(ErrorCode::InvalidArgument, "checkpoint", "", "is required, with an etag");
+            return invalid("checkpoint", "", "is required, with an etag");
         };
         for batch in &stream.batches {
             if let Some(events) = self.too_many_events(batch) {
-                return refuse(ErrorCode::InvalidArgument, "events", events, "at most 4,096 per batch");
+                return invalid("events", events, "at most 4,096 per batch");
             }
             if batch.unit_key_id != self.unit_key_id {
                 return refuse(ErrorCode::WrongUnitKey, "unit_key_id", "", "restore this node's unit key");

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{AssignTeam, Refusal};
 use featureops_proto::v1::Team;
 use featureops_proto::v1::token::Role;
 
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, invalid, not_found, not_permitted};
 use crate::State;
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, record_name};
@@ -31,24 +30,24 @@ impl State {
     pub(super) fn assign_team(&mut self, ctx: &Context, c: &AssignTeam) -> Result<Outcome, Refusal> {
         ctx.require_human("changing a flag's team")?;
         if !c.team.is_empty() && self.stored::<Team>(CLUSTER, &c.team).is_none() {
-            return refuse(ErrorCode::NotFound, "team", &c.team, "no such team; see 'featureops team list'");
+            return not_found("team", &c.team, "no such team; see 'featureops team list'");
         }
         let (keys, who) = (self.assigned_keys(c), &ctx.principal);
         if keys.is_empty() || c.flags.len() > MAX_KEYS {
             let message = "name 1 to 10,000 flags, or the owner of a flag that has no team";
-            return refuse(ErrorCode::InvalidArgument, "flags", c.flags.len(), message);
+            return invalid("flags", c.flags.len(), message);
         }
         let (is_admin, is_own_team) =
             (self.may(who, Role::Admin, &key("", "")), self.teams_of(who).contains(&c.team));
         let (mut records, mut changed) = (Vec::<Key>::new(), 0);
         for flag in &keys {
             let Some(first) = self.records_of_key(flag).next() else {
-                return refuse(ErrorCode::NotFound, "flags", flag, "no environment has this flag");
+                return not_found("flags", flag, "no environment has this flag");
             };
             let is_first_choice = is_own_team && first.creator == who.id;
             if !(is_admin || is_first_choice || first.team == c.team || self.reviews_for(who, &first.team)) {
                 let message = "only an admin or a reviewer of its present team can change this flag's team";
-                return refuse(ErrorCode::NotPermitted, "flags", flag, message);
+                return not_permitted("flags", flag, message);
             }
             changed += u64::from(first.team != c.team);
             if is_first_choice || first.team != c.team {

@@ -10,7 +10,7 @@ use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Token, principal};
 use featureops_proto::{ErrorCode, environment_of};
 
-use super::{Context, Outcome, done, refuse};
+use super::{Context, Outcome, done, invalid, limit_reached, not_found, not_permitted, refuse, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::tokens::{
@@ -34,7 +34,7 @@ impl State {
             return Ok(());
         }
         let message = "this cluster has tokens, and the caller showed none that stands: send one (--token, FEATUREOPS_TOKEN)";
-        refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message)
+        not_permitted("principal", ctx.caller(), message)
     }
 
     pub(super) fn create_token(
@@ -45,7 +45,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         self.check_may_manage(ctx)?;
         let Some(given) = &c.token else {
-            return refuse(ErrorCode::InvalidArgument, "token", "", "missing");
+            return invalid("token", "", "missing");
         };
         let id = id_of(&given.name, "token.name")?;
         let is_session = |held: &Arc<TokenRecord>| held.definition.iter().any(|token| token.single_sign_on);
@@ -63,14 +63,14 @@ impl State {
         if self.tokens.len() - leaving.len() >= MAX_TOKENS && !replaces {
             let message =
                 format!("{MAX_TOKENS} tokens are there, the most there can be; revoke expired ones");
-            return refuse(ErrorCode::LimitReached, "token", &given.name, message);
+            return limit_reached("token", &given.name, message);
         }
         let definition = checked(ctx, given)?;
         let is_key_id = c.key_id.len() == KEY_ID_DIGITS
             && c.key_id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         if c.secret_hash.len() != SECRET_HASH_BYTES || !is_key_id {
             let message = "a node makes secrets: 32 bytes of hash, 16 hexadecimal digits of key id";
-            return refuse(ErrorCode::InvalidArgument, "secret_hash", c.secret_hash.len(), message);
+            return invalid("secret_hash", c.secret_hash.len(), message);
         }
         if self.tokens.values().any(|held| held.key_id == c.key_id) {
             return refuse(ErrorCode::AlreadyExists, "key_id", &c.key_id, "is taken; try again");
@@ -86,7 +86,7 @@ impl State {
         if self.tokens.is_empty() && !is_whole_admin(&record) {
             let message = "the first token is an admin of everything that never expires (--role admin): without one nobody \
                            could make another";
-            return refuse(ErrorCode::WrongState, "token.roles", told(given), message);
+            return wrong_state("token.roles", told(given), message);
         }
         let detail = match leaving.len() {
             0 => told(given),
@@ -113,13 +113,13 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         self.check_may_manage(ctx)?;
         let Some(Token { name, roles, environments, environment_roles, .. }) = c.token.clone() else {
-            return refuse(ErrorCode::InvalidArgument, "token", "", "missing");
+            return invalid("token", "", "missing");
         };
         let id = id_of(&name, "token.name")?;
         let Some((held, before)) =
             self.tokens.get(id).and_then(|held| Some((held, held.definition.clone()?)))
         else {
-            return refuse(ErrorCode::NotFound, "token.name", &name, "no such token");
+            return not_found("token.name", &name, "no such token");
         };
         // Its kind decides what it may approve, and a public or a node's secret must not gain rights.
         let kind = |roles: &[i32]| {
@@ -127,7 +127,7 @@ impl State {
         };
         if kind(&roles) != kind(&before.roles) {
             let message = "agent, browser, join and relay cannot be added or removed; create another token";
-            return refuse(ErrorCode::InvalidArgument, "token.roles", "", message);
+            return invalid("token.roles", "", message);
         }
         let was = told(&before);
         let definition = checked(ctx, &Token { roles, environments, environment_roles, ..before })?;
@@ -137,7 +137,7 @@ impl State {
             && !self.tokens.iter().any(|(other, own)| other != id && is_whole_admin(own))
         {
             let message = "is the only admin of everything; make another such one first";
-            return refuse(ErrorCode::WrongState, "token.name", &name, message);
+            return wrong_state("token.name", &name, message);
         }
         self.tokens.insert(id.to_owned(), Arc::new(record));
         effects.push(Effect::TokensChanged);
@@ -154,7 +154,7 @@ impl State {
         self.check_may_manage(ctx)?;
         let id = id_of(&c.name, "name")?;
         let Some(held) = self.tokens.get(id) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such token");
+            return not_found("name", &c.name, "no such token");
         };
         if self.guards_operator_mistakes() {
             self.check_revocation(&c.name, disable_authentication)?;
@@ -163,7 +163,7 @@ impl State {
         if is_whole_admin(held) && whole == 1 && self.tokens.len() > 1 {
             let message = "is the only admin of everything, and other tokens are there; make another such one first, or \
                            revoke this one last";
-            return refuse(ErrorCode::WrongState, "name", &c.name, message);
+            return wrong_state("name", &c.name, message);
         }
         let detail = held.definition.as_ref().map(told).unwrap_or_default();
         self.tokens.remove(id);
@@ -184,7 +184,7 @@ impl State {
             (true, 2.., true) => "is not the last token; to turn authentication off, revoke the others first",
             _ => return Ok(()),
         };
-        refuse(ErrorCode::WrongState, "name", name, message)
+        wrong_state("name", name, message)
     }
 
     /// Allows the node itself (for recovery), a global admin, or any person while no token exists.
@@ -207,7 +207,7 @@ impl State {
             return Ok(());
         }
         let message = "managing tokens takes an admin token without a scope";
-        refuse(ErrorCode::NotPermitted, "principal", ctx.caller(), message)
+        not_permitted("principal", ctx.caller(), message)
     }
 }
 
@@ -219,85 +219,82 @@ fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
         Ok(_) => Ok(id),
         Err(_) => {
             let message = "must be tokens/{token}, of 1 to 128 letters, digits or . _ - :";
-            refuse(ErrorCode::InvalidArgument, field, name, message)
+            invalid(field, name, message)
         }
     }
 }
 
 /// Validates and normalizes a definition, and strips its output fields.
 fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
-    let bad = |field: &str, value: String, message: String| {
-        refuse(ErrorCode::InvalidArgument, &format!("token.{field}"), value, message)
-    };
     let roles: BTreeSet<i32> = given.roles.iter().copied().collect();
     if roles.is_empty() {
         let message = "evaluate, track, view, edit, approve, operate, admin, agent or join".to_owned();
-        return bad("roles", String::new(), message);
+        return invalid("token.roles", "", message);
     }
     if let Some(unknown) =
         roles.iter().find(|role| !matches!(Role::try_from(**role), Ok(known) if known != Role::Unspecified))
     {
-        return bad("roles", unknown.to_string(), "is no role".to_owned());
+        return invalid("token.roles", unknown, "is no role");
     }
     let has = |role: Role| roles.contains(&(role as i32));
     if has(Role::Agent) && (has(Role::Approve) || has(Role::Admin)) {
         let message =
             "an agent never approves and is no admin: give a person a token of their own".to_owned();
-        return bad("roles", told(given), message);
+        return invalid("token.roles", told(given), message);
     }
     if has(Role::Browser) && roles.len() > 1 {
         let message = "a browser token is public and cannot have other roles; create a separate token";
-        return bad("roles", told(given), message.to_owned());
+        return invalid("token.roles", told(given), message);
     }
     if given.client_flags_only && !has(Role::Browser) {
         let message = "only a token with the role browser can be limited to client flags";
-        return bad("roles", told(given), message.to_owned());
+        return invalid("token.roles", told(given), message);
     }
     if has(Role::Backup)
         && (has(Role::Agent) || !given.environments.is_empty() || !given.flag_prefix.is_empty())
     {
         let message =
             "a backup holds all of the cluster's data, so this role takes no scope and is not for an agent";
-        return bad("roles", told(given), message.to_owned());
+        return invalid("token.roles", told(given), message);
     }
     if given.groups.len() > MAX_GROUPS
         || given.groups.iter().any(|own| own.len() > MAX_TOKEN_DESCRIPTION_BYTES)
     {
-        return bad(
-            "groups",
-            given.groups.len().to_string(),
+        return invalid(
+            "token.groups",
+            given.groups.len(),
             format!("at most {MAX_GROUPS}, of 512 bytes each"),
         );
     }
     if has(Role::Relay) && (roles.len() > 1 || given.environments.len() != 1 || !given.flag_prefix.is_empty())
     {
         let message = "a relay serves all flags of one environment: name that with --in, and give no other role or prefix";
-        return bad("roles", told(given), message.to_owned());
+        return invalid("token.roles", told(given), message);
     }
     if has(Role::Join) {
         if roles.len() > 1 || !given.environments.is_empty() || !given.flag_prefix.is_empty() {
             let message = "join lets nodes into the cluster and does nothing else: no other role, no environment, no flags";
-            return bad("roles", told(given), message.to_owned());
+            return invalid("token.roles", told(given), message);
         }
         if given.expire_time.is_none() {
             let message = "a token that lets nodes in ends: give it a time, as --expires +1h".to_owned();
-            return bad("expire_time", String::new(), message);
+            return invalid("token.expire_time", "", message);
         }
     }
     let environments: BTreeSet<&String> = given.environments.iter().collect();
     if environments.len() > MAX_TOKEN_ENVIRONMENTS {
         let message = format!("names at most {MAX_TOKEN_ENVIRONMENTS}; without any it is of all");
-        return bad("environments", environments.len().to_string(), message);
+        return invalid("token.environments", environments.len(), message);
     }
     for environment in &environments {
         if let Err(error) = environment_of(&format!("environments/{environment}")) {
-            return bad("environments", (*environment).clone(), error.to_string());
+            return invalid("token.environments", environment, error);
         }
     }
     if given.environment_roles.len() > MAX_TOKEN_ENVIRONMENTS * LOCAL_ROLES.len() {
-        return bad(
-            "environment_roles",
-            String::new(),
+        return invalid(
+            "token.environment_roles",
+            "",
             format!("name at most {MAX_TOKEN_ENVIRONMENTS} environments"),
         );
     }
@@ -312,28 +309,28 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
             _ if !views => "the token's other roles must let it view that environment",
             _ => continue,
         };
-        return bad("environment_roles", role_text(own), message.to_owned());
+        return invalid("token.environment_roles", role_text(own), message);
     }
     let prefix = &given.flag_prefix;
     if !prefix.is_empty() && environment_of(&format!("environments/{prefix}.")).is_err() {
         let message = "no flag's key begins so: up to 127 letters, digits or . _ - :".to_owned();
-        return bad("flag_prefix", prefix.clone(), message);
+        return invalid("token.flag_prefix", prefix, message);
     }
     if given.single_sign_on && given.expire_time.is_none() {
-        return bad("expire_time", String::new(), "is missing; a sign-in session must end".to_owned());
+        return invalid("token.expire_time", "", "is missing; a sign-in session must end");
     }
     // Signing out replaces a session with one that has ended.
     if !given.single_sign_on && expire_ms(given).is_some_and(|end_ms| end_ms <= ctx.now_ms) {
         let message = "lies in the past; choose a later time, or none".to_owned();
-        return bad(
-            "expire_time",
+        return invalid(
+            "token.expire_time",
             given.expire_time.map(|time| time.to_string()).unwrap_or_default(),
             message,
         );
     }
     if given.description.len() > MAX_TOKEN_DESCRIPTION_BYTES {
         let message = format!("at most {MAX_TOKEN_DESCRIPTION_BYTES} bytes");
-        return bad("description", format!("{} bytes", given.description.len()), message);
+        return invalid("token.description", format!("{} bytes", given.description.len()), message);
     }
     Ok(Token {
         name: String::new(),

@@ -6,7 +6,9 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Number, Sentence, Trip};
 use featureops_proto::{ALARM_POLICY, Collection, ErrorCode, Name, timestamp, unix_ms};
 
-use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
+use super::{
+    Context, Outcome, done, flag_changed, flag_name, invalid, not_found, refuse, tripped, wrong_state,
+};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{Change, etag};
@@ -24,12 +26,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let key = self.live_flag(&c.name)?;
         if c.reason.len() > MAX_REASON_BYTES || c.source.len() > MAX_REASON_BYTES {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "reason",
-                c.reason.len(),
-                format!("at most {MAX_REASON_BYTES} bytes"),
-            );
+            return invalid("reason", c.reason.len(), format!("at most {MAX_REASON_BYTES} bytes"));
         }
         if !c.alarm
             && let Some(disabled) = self.provide_kill_switch(ctx, &key, &c.reason, effects)?
@@ -97,18 +94,13 @@ impl State {
 
     pub(super) fn can_trip(&self, key: &Key, name: &str) -> Result<(), Refusal> {
         let Some(record) = self.flags.get(key) else {
-            return refuse(ErrorCode::NotFound, "name", name, "no such flag");
+            return not_found("name", name, "no such flag");
         };
         if record.trip.is_some() {
-            return refuse(ErrorCode::Tripped, "name", name, "the flag is tripped already");
+            return tripped("name", name, "the flag is tripped already");
         }
         if record.definition.as_ref().is_none_or(|d| d.safe_variant.is_none()) {
-            return refuse(
-                ErrorCode::WrongState,
-                "name",
-                name,
-                "the flag has no safe variant to serve; set one",
-            );
+            return wrong_state("name", name, "the flag has no safe variant to serve; set one");
         }
         Ok(())
     }
@@ -219,7 +211,7 @@ impl State {
         // A trip on top of an undone rollout ends first, and leaves that undone.
         if record.trip.is_none() {
             if !crate::rollouts::is_undone(record) {
-                return refuse(ErrorCode::WrongState, "name", flag_name(key), "the flag is not tripped");
+                return wrong_state("name", flag_name(key), "the flag is not tripped");
             }
             self.rollout_mut(key).into_iter().for_each(|rollout| rollout.undone = None);
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use featureops_proto::log::{Done, EraseUnit, Refusal, UnitErased};
 use featureops_proto::{ErrorCode, environment_of};
 
-use super::{Context, Outcome, refuse};
+use super::{Context, Outcome, invalid, not_found, refuse};
 use crate::State;
 use crate::effect::Effect;
 use crate::state::Key;
@@ -29,14 +29,14 @@ impl State {
             EVERYWHERE => None,
             parent => match environment_of(parent) {
                 Ok(environment) => Some(environment.to_owned()),
-                Err(error) => return refuse(ErrorCode::InvalidArgument, "parent", parent, error),
+                Err(error) => return invalid("parent", parent, error),
             },
         };
         if let Some(only) = &only
             && self.environments_after("", usize::MAX).binary_search(only).is_err()
         {
             let message = "no such environment; `environments/-` stands for all of them";
-            return refuse(ErrorCode::NotFound, "parent", &c.parent, message);
+            return not_found("parent", &c.parent, message);
         }
         if c.unit_key_id != self.unit_key_id {
             let (given, wanted) = (format!("{:016x}", c.unit_key_id), self.unit_key_id);

@@ -1,7 +1,6 @@
 //! A guardrail's options: their limits, their text form, and the checks that prevent changing them
 //! indirectly.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
 use featureops_proto::v1::principal::Kind;
@@ -11,7 +10,7 @@ use featureops_proto::v1::{Flag, Guard, GuardRule, Metric, ScheduledChange};
 use super::EVIDENCE_LEVEL;
 use super::readers::Reader;
 use crate::State;
-use crate::apply::{Context, refuse};
+use crate::apply::{Context, not_permitted, wrong_state};
 use crate::state::{Key, key};
 
 const MAX_FILTERS: usize = 8;
@@ -185,7 +184,7 @@ impl State {
         let message = format!(
             "the guardrails of {owner} depend on {what}; changing it takes a person with the role operate"
         );
-        refuse(ErrorCode::NotPermitted, field, ctx.caller(), message)
+        not_permitted(field, ctx.caller(), message)
     }
 
     /// A caller who may not remove a guardrail may not change its metric either.
@@ -212,7 +211,7 @@ impl State {
                      'featureops guardrail set {0} --metric {name}:telemetry'",
                     flag
                 );
-                return refuse(ErrorCode::WrongState, "metric", &new.name, message);
+                return wrong_state("metric", &new.name, message);
             }
             self.require_operator(
                 ctx,
@@ -246,7 +245,7 @@ impl State {
                 "a guardrail holds this flag, so only a person may widen it; see 'featureops guardrail get {}'",
                 id.1
             );
-            return refuse(ErrorCode::NotPermitted, "flag.rules", ctx.caller(), message);
+            return not_permitted("flag.rules", ctx.caller(), message);
         }
         let control = |flag: &Flag| {
             let name = flag.safe_variant.as_ref().unwrap_or(&named);

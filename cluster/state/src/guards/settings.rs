@@ -1,6 +1,5 @@
 //! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also a rollout's stored sums.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
@@ -8,7 +7,7 @@ use featureops_proto::v1::{ExperimentGuard, GateSums, GuardRule, GuardSettings, 
 
 use super::{check_rules, rules};
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::{invalid, not_found, not_permitted, wrong_state};
 use crate::learning::DAY_MS;
 use crate::rollouts::LEVEL;
 use crate::store::{Change, Resource, WhenFull};
@@ -79,21 +78,13 @@ impl Resource for GuardSettings {
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         if change.principal.kind() != Kind::Human {
-            return refuse(
-                ErrorCode::NotPermitted,
-                "principal",
-                &change.principal.id,
-                "only a person may change them",
-            );
+            return not_permitted("principal", &change.principal.id, "only a person may change them");
         }
         let [old, new] = [change.old, change.new].map(|own| own?.defaults.as_ref());
         match new.filter(|_| new != old) {
-            Some(new) if new.rules.len() > MAX_DEFAULTS => refuse(
-                ErrorCode::InvalidArgument,
-                "settings.defaults.rules",
-                new.rules.len(),
-                "give at most 32 guardrails",
-            ),
+            Some(new) if new.rules.len() > MAX_DEFAULTS => {
+                invalid("settings.defaults.rules", new.rules.len(), "give at most 32 guardrails")
+            }
             Some(new) => check_rules(change.state, change.environment, "settings.defaults.rules", &new.rules),
             None => Ok(()),
         }
@@ -114,10 +105,10 @@ impl Resource for ExperimentGuard {
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         match change.state.experiment(change.environment, change.id) {
-            None => refuse(ErrorCode::NotFound, "guard.name", change.id, "no such experiment"),
+            None => not_found("guard.name", change.id, "no such experiment"),
             Some(own) if own.start_time.is_some() => {
                 let message = "has started; guard its flag with 'featureops guardrail set'";
-                refuse(ErrorCode::WrongState, "guard.name", change.id, message)
+                wrong_state("guard.name", change.id, message)
             }
             Some(_) => check_rules(
                 change.state,

@@ -7,7 +7,7 @@ use prost_types::{Value, value::Kind};
 
 use crate::State;
 use crate::allocation::{BUCKETS, runs_of};
-use crate::apply::refuse;
+use crate::apply::{invalid, refuse};
 use crate::state::key;
 
 fn configuration(record: &ExperimentRecord) -> Option<(&BanditSettings, &PolicyState)> {
@@ -69,7 +69,7 @@ pub fn check_decision(record: &ExperimentRecord, decision: &Decision) -> Result<
         return Ok(());
     }
     let message = "it changes an earlier trial, or goes beyond the experiment's bounds or attributes";
-    refuse(ErrorCode::InvalidArgument, "decision.policy_state", after.version, message)
+    invalid("decision.policy_state", after.version, message)
 }
 
 /// Control's value with a trial's numbers in place of its own.

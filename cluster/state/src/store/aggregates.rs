@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Store;
 use super::kinds::AGGREGATES;
 use crate::State;
-use crate::apply::{Context, Outcome, done, refuse};
+use crate::apply::{Context, Outcome, done, invalid, refuse};
 use crate::learning::FREQUENT_KEYS;
 use crate::producers::Admission;
 
@@ -333,7 +333,7 @@ impl State {
                  {MAX_LABEL_BYTES} bytes in total",
                 kind.columns.len()
             );
-            return refuse(ErrorCode::InvalidArgument, "points", batch.points.len(), message);
+            return invalid("points", batch.points.len(), message);
         }
         let hash = xxh3_64(&batch.encode_to_vec());
         match self.producers.admit(&batch.producer, batch.sequence, hash) {

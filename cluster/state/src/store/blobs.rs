@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Store;
 use crate::State;
-use crate::apply::{Context, Outcome, done, refuse};
+use crate::apply::{Context, Outcome, done, invalid, limit_reached, refuse};
 
 /// Maximum size of one blob.
 pub const MAX_BLOB_BYTES: u64 = 32 << 20;
@@ -66,28 +66,23 @@ impl State {
 impl Store {
     fn check_chunk(&self, chunk: &PutBlobChunk) -> Result<(), Refusal> {
         if chunk.digest.len() != DIGEST_DIGITS || !chunk.digest.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "digest",
-                &chunk.digest,
-                "must be a hexadecimal SHA-256",
-            );
+            return invalid("digest", &chunk.digest, "must be a hexadecimal SHA-256");
         }
         if chunk.size > MAX_BLOB_BYTES {
             let message = format!("a blob has at most {MAX_BLOB_BYTES} bytes");
-            return refuse(ErrorCode::InvalidArgument, "size", chunk.size, message);
+            return invalid("size", chunk.size, message);
         }
         let known = self.blobs.get(&chunk.digest);
         let (received, size) = known.map_or((0, chunk.size), |blob| (blob.data.len() as u64, blob.size));
         if chunk.size != size || chunk.offset > received || chunk.offset + chunk.data.len() as u64 > size {
             let message =
                 format!("the chunk does not continue the upload, which has {received} of {size} bytes");
-            return refuse(ErrorCode::InvalidArgument, "offset", chunk.offset, message);
+            return invalid("offset", chunk.offset, message);
         }
         let total = || self.blobs.values().map(|blob| blob.size).sum::<u64>();
         if known.is_none() && (self.blobs.len() >= MAX_BLOBS || total() + size > MAX_TOTAL_BYTES) {
             let message = format!("blob storage is limited to {MAX_BLOBS} blobs and {MAX_TOTAL_BYTES} bytes");
-            return refuse(ErrorCode::LimitReached, "size", size, message);
+            return limit_reached("size", size, message);
         }
         Ok(())
     }

@@ -3,13 +3,12 @@
 //! When it is full, what is oldest and can be spared goes: periods of aggregates, and the inputs of decisions. Records are
 //! never dropped. New ones are refused once records and blobs take half of the budget.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 
 use super::AggregateKind;
 use super::kinds::AGGREGATES;
 use crate::State;
-use crate::apply::{Context, refuse};
+use crate::apply::{Context, limit_reached};
 use crate::effect::Effect;
 
 /// The feature level from which the budget holds, and the audit log says what a record's write changed.
@@ -76,7 +75,7 @@ impl State {
             "records take their {} MiB of the stores' budget; raise it with 'featureops budget set --stores'",
             most >> 20
         );
-        refuse(ErrorCode::LimitReached, "name", name, message)
+        limit_reached("name", name, message)
     }
 
     /// Brings stores that are over their budget down to nine tenths of it, as far as anything can be spared.

@@ -12,7 +12,7 @@ use super::Store;
 use super::kinds::RECORDS;
 use super::resource::{ABSENT, Change, RecordKind, Resource, Stored, WhenFull, split_name};
 use crate::State;
-use crate::apply::{Context, Outcome, done, refuse};
+use crate::apply::{Context, Outcome, done, invalid, limit_reached, not_found, refuse};
 use crate::flags::{above, check_etag};
 use crate::state::{Key, key};
 
@@ -168,17 +168,17 @@ impl State {
         let (kind, id) = self.locate_record(&put.name)?;
         if put.value.len() > kind.max_bytes {
             let message = format!("has {} bytes; the limit is {}", put.value.len(), kind.max_bytes);
-            return refuse(ErrorCode::InvalidArgument, "name", &put.name, message);
+            return invalid("name", &put.name, message);
         }
         let blobs = self.check_record(ctx, kind, &id, &put.etag, Some(&put.value))?;
         if let Some(missing) = blobs.iter().find(|digest| self.blob(digest).is_none()) {
-            return refuse(ErrorCode::NotFound, "blob", missing, "upload the blob before the record");
+            return not_found("blob", missing, "upload the blob before the record");
         }
         let old = self.store.get(kind.collection, &id);
         let is_full = old.is_none() && self.store.count(kind.collection) >= kind.max_records;
         if is_full && kind.when_full == WhenFull::Reject {
             let message = format!("the limit of {} {} is reached", kind.max_records, kind.collection);
-            return refuse(ErrorCode::LimitReached, "name", &put.name, message);
+            return limit_reached("name", &put.name, message);
         }
         if old.is_none() && kind.when_full == WhenFull::Reject && !kind.essential {
             self.check_record_budget(&put.name, put.value.len())?;
@@ -211,7 +211,7 @@ impl State {
     pub(crate) fn delete_record(&mut self, ctx: &Context, delete: &DeleteRecord) -> Result<Outcome, Refusal> {
         let (kind, id) = self.locate_record(&delete.name)?;
         if self.store.get(kind.collection, &id).is_none() {
-            return refuse(ErrorCode::NotFound, "name", &delete.name, "does not exist");
+            return not_found("name", &delete.name, "does not exist");
         }
         self.check_record(ctx, kind, &id, &delete.etag, None)?;
         let detail = self.changes(kind, self.store.get(kind.collection, &id), None).join("; ");

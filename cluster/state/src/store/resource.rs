@@ -7,7 +7,7 @@ use featureops_proto::{ErrorCode, check_id};
 use prost::Message;
 
 use crate::State;
-use crate::apply::refuse;
+use crate::apply::invalid;
 
 /// The environment of cluster-wide records.
 pub const CLUSTER: &str = "";
@@ -145,12 +145,7 @@ fn decode_as_field<R: Resource>(bytes: &[u8]) -> Result<(), prost::DecodeError> 
 fn check<R: Resource>(change: &Change<'_, [u8]>) -> Result<Vec<String>, Refusal> {
     let Change { state, principal, environment, id, old, new } = *change;
     let (Ok(old), Ok(new)) = (old.map(R::decode).transpose(), new.map(R::decode).transpose()) else {
-        return refuse(
-            ErrorCode::InvalidArgument,
-            "value",
-            "",
-            format!("is not a record of {}", R::COLLECTION),
-        );
+        return invalid("value", "", format!("is not a record of {}", R::COLLECTION));
     };
     R::validate(&Change { state, principal, environment, id, old: old.as_ref(), new: new.as_ref() })?;
     Ok(new.as_ref().map(R::blobs).unwrap_or_default())
@@ -172,12 +167,7 @@ pub fn record_name<R: Resource>(environment: &str, id: &str) -> String {
 pub fn parse_record_name<R: Resource>(name: &str) -> Result<(&str, &str), Refusal> {
     match split_name(name)? {
         (environment, collection, id) if collection == R::COLLECTION => Ok((environment, id)),
-        _ => refuse(
-            ErrorCode::InvalidArgument,
-            "name",
-            name,
-            format!("the collection must be {}", R::COLLECTION),
-        ),
+        _ => invalid("name", name, format!("the collection must be {}", R::COLLECTION)),
     }
 }
 
@@ -192,7 +182,7 @@ pub(crate) fn split_name(name: &str) -> Result<(&str, &str, &str), Refusal> {
         [collection, id] => Ok((CLUSTER, collection, id)),
         _ => {
             let message = "must have the form environments/{environment}/{collection}/{id}";
-            refuse(ErrorCode::InvalidArgument, "name", name, message)
+            invalid("name", name, message)
         }
     }
 }
