@@ -2,12 +2,11 @@
 //!
 //! The `cluster/state` crate implements the product's state machine; tests use smaller ones.
 
-use std::fmt;
-
 use featureops_proto::log::{ClusterMember, Refusal, Reply};
 
 /// A broken invariant: the state machine reached an entry that it must not apply.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{invariant}: {detail}")]
 pub struct Violation {
     /// Number and name of the invariant.
     pub invariant: String,
@@ -15,26 +14,15 @@ pub struct Violation {
     pub detail: String,
 }
 
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.invariant, self.detail)
-    }
-}
-
 /// Where and why the state machine halted. It halts again after every restart until the log or the binary
 /// changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the state machine stopped at position {position}: {violation}")]
 pub struct Halted {
     /// The entry that was not applied.
     pub position: u64,
     /// What it broke.
     pub violation: Violation,
-}
-
-impl fmt::Display for Halted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the state machine stopped at position {}: {}", self.position, self.violation)
-    }
 }
 
 /// A deterministic state machine: the same entries in the same order give the same state, replies and effects

@@ -36,7 +36,7 @@ use crate::membership::members::{Change, ChangeError, MemberHealth};
 use crate::membership::survey::Surveyed;
 use crate::options::Options;
 use crate::peer::relay::{RelayHandler, RelayReply};
-use crate::proposer::ProposeError;
+use crate::proposer::{ProposeError, unless_closing};
 use crate::raft::types::{Membership, Proposal};
 use crate::raft::{record, snapshots};
 use crate::storage::OpenError;
@@ -559,19 +559,14 @@ async fn keep<F: Fold>(member: Member<F>) {
                 let _ = closing.wait_for(|closing| *closing).await;
                 return;
             }
-            tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => return,
-                () = retry => {}
-            }
+            let Some(()) = unless_closing(&mut closing, retry).await else { return };
             again(&member, health, room).await;
             continue;
         }
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            () = tokio::time::sleep(Duration::from_millis(LOOK_MS)) => {}
-        }
+        let pause = tokio::time::sleep(Duration::from_millis(LOOK_MS));
+        let Some(()) = unless_closing(&mut closing, pause).await else {
+            return;
+        };
     }
 }
 

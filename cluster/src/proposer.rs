@@ -519,3 +519,15 @@ fn replied(position: u64, answer: Answer) -> Outcome {
 pub(crate) fn unknown(why: &str) -> ProposeError {
     ProposeError::Unknown { why: why.to_owned() }
 }
+
+/// Runs `work` unless or until the node closes.
+pub(crate) async fn unless_closing<T>(
+    closing: &mut watch::Receiver<bool>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        _ = closing.wait_for(|closing| *closing) => None,
+        done = work => Some(done),
+    }
+}

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::fold::Fold;
-use crate::proposer::Proposer;
+use crate::proposer::{Proposer, unless_closing};
 
 /// Longest wait for Raft to learn of a stored snapshot, in milliseconds. After a timeout, purging waits for
 /// the next snapshot.
@@ -16,11 +16,9 @@ const KNOWN_MS_MAX: u64 = 5_000;
 pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
     let mut closing = proposer.closing();
     loop {
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            () = proposer.shared().growth().changed() => {}
-        }
+        let Some(()) = unless_closing(&mut closing, proposer.shared().growth().changed()).await else {
+            return;
+        };
         // A halted state machine takes no snapshots, and a failed disk takes no writes.
         if proposer.check().is_err() {
             continue;
@@ -33,11 +31,7 @@ pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
                 |metrics| metrics.snapshot.as_ref().is_some_and(|snapshot| snapshot.index() >= stored),
                 "a stored snapshot",
             );
-            let known = tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => return,
-                known = proposer.scoped(known) => known,
-            };
+            let Some(known) = unless_closing(&mut closing, proposer.scoped(known)).await else { return };
             is_known = known.inspect_err(|error| tracing::debug!(error = %error, "log not purged")).is_ok();
         }
         if let Some(upto) = due.purge.filter(|_| is_known)

@@ -29,7 +29,7 @@ use crate::fold::Fold;
 use crate::membership::standing::{names, settle_standing};
 use crate::peer::network::target_of;
 use crate::peer::{Peers, Target, wire};
-use crate::proposer::{ProposeError, Proposer};
+use crate::proposer::{ProposeError, Proposer, unless_closing};
 use crate::raft::Identity;
 use crate::raft::types::{StoredMembership, position};
 use crate::storage::{Life, LogPosition};
@@ -376,11 +376,7 @@ pub(crate) async fn watch<F: Fold>(proposer: Proposer<F>) {
             look(&proposer).await;
         }
     };
-    tokio::select! {
-        biased;
-        _ = closing.wait_for(|closing| *closing) => {}
-        () = watching => {}
-    }
+    unless_closing(&mut closing, watching).await;
 }
 
 /// The startup check. This node votes only after it.

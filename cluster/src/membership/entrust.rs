@@ -22,7 +22,7 @@ use crate::fold::Fold;
 use crate::membership::members::hello;
 use crate::peer::proof::PeerKey;
 use crate::peer::{LEVEL_OF_PROOFS, Target, Use, is_loopback};
-use crate::proposer::Proposer;
+use crate::proposer::{Proposer, unless_closing};
 use crate::raft::types::Peer;
 
 /// How often to check that every member has the key, in milliseconds.
@@ -100,16 +100,11 @@ pub(crate) async fn settle<F: Fold>(proposer: Proposer<F>) {
     let mut said = String::new();
     let mut round = Round::default();
     loop {
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            () = tokio::time::sleep(Duration::from_millis(LOOK_MS)) => {}
-        }
-        let looked = tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            looked = look(&proposer, &mut round) => looked,
+        let pause = tokio::time::sleep(Duration::from_millis(LOOK_MS));
+        let Some(()) = unless_closing(&mut closing, pause).await else {
+            return;
         };
+        let Some(looked) = unless_closing(&mut closing, look(&proposer, &mut round)).await else { return };
         if let Err(why) = looked
             && why != said
         {

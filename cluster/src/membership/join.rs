@@ -13,7 +13,7 @@ use tonic::Code;
 use crate::fold::Fold;
 use crate::membership::members::{Change, ChangeError, Newcomer, ask, change, hello};
 use crate::peer::Target;
-use crate::proposer::{ProposeError, Proposer};
+use crate::proposer::{ProposeError, Proposer, unless_closing};
 
 /// Waits between two rounds, in milliseconds; doubles from the first to the last.
 const RETRY_MS: (u64, u64) = (100, 3_000);
@@ -70,11 +70,7 @@ pub(crate) async fn join<F: Fold>(
                 _ = seeds.changed() => {}
             }
         };
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            () = round => {}
-        }
+        let Some(()) = unless_closing(&mut closing, round).await else { return };
         wait_ms = wait_ms.saturating_mul(2).min(RETRY_MS.1);
     }
     awaited.send_replace(Joining::default());
@@ -96,11 +92,7 @@ pub(crate) async fn join<F: Fold>(
             wait_ms = wait_ms.saturating_mul(2).min(STRAY_MS.1);
         }
     };
-    tokio::select! {
-        biased;
-        _ = closing.wait_for(|closing| *closing) => {}
-        () = strays => {}
-    }
+    unless_closing(&mut closing, strays).await;
 }
 
 /// Describes a cluster that answers at one of the join addresses. Bootstrapping a second one would split the

@@ -17,7 +17,7 @@ use openraft::raft::Precondition;
 
 use crate::fold::Fold;
 use crate::membership::belonging::{FORGOTTEN, is_outlived};
-use crate::proposer::Proposer;
+use crate::proposer::{Proposer, unless_closing};
 use crate::raft::types::{Membership, Peer, Types, is_half_done};
 use crate::storage::Life;
 
@@ -43,24 +43,20 @@ fn newer(known: Life, heard: Life, has_lost: bool) -> Option<Life> {
 pub(crate) async fn follow<F: Fold>(proposer: Proposer<F>) {
     let mut closing = proposer.closing();
     loop {
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            () = tokio::time::sleep(Duration::from_millis(LOOK_MS)) => {}
-        }
+        let pause = tokio::time::sleep(Duration::from_millis(LOOK_MS));
+        let Some(()) = unless_closing(&mut closing, pause).await else {
+            return;
+        };
         if !proposer.raft().is_leader() || proposer.check().is_err() {
             continue;
         }
         let Some(Due { change, retain, unless }) = due(&proposer) else { continue };
         tracing::debug!(%change, "the leader is updating the membership automatically");
         let making = proposer.scoped(proposer.raft().change_membership_if(change, retain, [unless]));
-        tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => return,
-            made = making => if let Err(error) = made {
-                // Another change is in progress or leadership changed; the next check retries.
-                tracing::debug!(error = %error, "the membership change is not complete yet");
-            }
+        let Some(made) = unless_closing(&mut closing, making).await else { return };
+        if let Err(error) = made {
+            // Another change is in progress or leadership changed; the next check retries.
+            tracing::debug!(error = %error, "the membership change is not complete yet");
         }
     }
 }

@@ -19,6 +19,7 @@ use super::service::{Passed, Service};
 use super::{MESSAGE_BYTES_MAX, PeerListener, UNPROVEN_BYTES_MAX};
 use crate::environment::{BoxFuture, BoxStream};
 use crate::fold::Fold;
+use crate::proposer::unless_closing;
 
 /// Maximum connections: four for each of 64 members.
 const CONNECTIONS_MAX: usize = 256;
@@ -41,11 +42,7 @@ pub(crate) async fn serve<F: Fold>(
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let accepted = tokio::select! {
-            biased;
-            _ = closing.wait_for(|closing| *closing) => break,
-            accepted = listener.0.accept() => accepted,
-        };
+        let Some(accepted) = unless_closing(&mut closing, listener.0.accept()).await else { break };
         match accepted {
             Ok((stream, from)) => match Arc::clone(&slots).try_acquire_owned() {
                 Ok(place) => {

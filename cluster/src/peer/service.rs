@@ -31,7 +31,7 @@ use crate::facts::EventQueue;
 use crate::fold::Fold;
 use crate::membership::belonging::{Refusal, is_outlived, way_back};
 use crate::membership::members::{Change, ChangeError, Newcomer};
-use crate::proposer::{ProposeError, Proposer};
+use crate::proposer::{ProposeError, Proposer, unless_closing};
 use crate::raft::Identity;
 
 /// Answers of a follower that wait to be sent.
@@ -354,11 +354,7 @@ impl<F: Fold> PeerService for Service<F> {
                 }
             };
             let mut closing = scope.closing();
-            tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => {}
-                () = scope.scoped(serve) => {}
-            }
+            unless_closing(&mut closing, scope.scoped(serve)).await;
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
     }

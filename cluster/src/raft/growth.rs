@@ -26,6 +26,7 @@ const MARK_BYTES: u64 = 64 << 10;
 /// Maximum marks; the oldest are dropped.
 const MARKS_MAX: usize = 4_096;
 
+#[derive(Default)]
 struct Counts {
     /// Minimum bytes between snapshots.
     bound: u64,
@@ -64,16 +65,7 @@ pub(crate) struct Growth {
 
 impl Default for Growth {
     fn default() -> Self {
-        let counts = Counts {
-            bound: u64::MAX,
-            applied: 0,
-            held: 0,
-            snapshot_bytes: 0,
-            asked: None,
-            not_stored: 0,
-            stored: None,
-            marks: VecDeque::new(),
-        };
+        let counts = Counts { bound: u64::MAX, ..Counts::default() };
         Self { counts: Mutex::new(counts), changed: Notify::new() }
     }
 }

@@ -77,7 +77,7 @@ pub(super) struct StoredMembershipRecord {
     membership: Option<MembershipRecord>,
 }
 
-fn invalid(why: impl ToString) -> io::Error {
+pub(super) fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 

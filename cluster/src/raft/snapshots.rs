@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 use super::record::{PositionRecord, StoredMembershipRecord};
 use super::types::{Snapshot, SnapshotMeta};
 use crate::environment::Environment;
+use crate::raft::record::invalid;
 use crate::storage::{Change, VALUE_BYTES_MAX, ValueLane, Values};
 
 /// Longest encoded state, in bytes.
@@ -40,10 +41,6 @@ struct Manifest {
     length: u64,
     #[prost(uint32, tag = "5")]
     crc32: u32,
-}
-
-fn invalid(why: impl ToString) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
 fn folder(generation: u64) -> String {
