@@ -26,10 +26,7 @@ pub type Attributes<'f, 'v> = &'f dyn Fn(usize) -> Option<&'v Value>;
 /// The value if it is a finite number.
 #[must_use]
 pub fn number(value: &Value) -> Option<f64> {
-    match value.kind {
-        Some(Kind::NumberValue(number)) if number.is_finite() => Some(number),
-        _ => None,
-    }
+    crate::as_float(value).filter(|number| number.is_finite())
 }
 
 /// Whether an attribute's value passes a test of the tree.

@@ -47,7 +47,7 @@ pub struct Part<'a> {
 }
 
 /// A point, without its variants.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Point<'a> {
     /// The number of points that it stands for.
     pub weight: f64,

@@ -422,14 +422,7 @@ impl<'a> Session<'a> {
         values: [Value<'static>; 2],
         point: &mut Point<'static>,
     ) -> Point<'static> {
-        let mut request = Point {
-            time_ms: point.time_ms,
-            weight: point.weight,
-            segment: Vec::new(),
-            parts: Vec::new(),
-            log: None,
-            failure: None,
-        };
+        let mut request = Point { time_ms: point.time_ms, weight: point.weight, ..Point::default() };
         for (metric, value) in [REQUEST_DURATION, REQUEST_ERRORS].into_iter().zip(values) {
             let mut part = self.part(environment, metric.to_owned(), value, true, attributes);
             point.parts.push(Part { route: Some(route(name, attributes)), ..part.clone() });

@@ -198,10 +198,7 @@ fn text(value: Option<&Value>) -> Option<&str> {
 }
 
 fn number(value: Option<&Value>) -> Option<f64> {
-    match value?.kind {
-        Some(Kind::NumberValue(number)) => Some(number),
-        _ => None,
-    }
+    crate::as_float(value?)
 }
 
 fn texts<'c>(one: &'c Condition, other: &'c Condition) -> Option<(&'c str, &'c str)> {
