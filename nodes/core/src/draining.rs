@@ -5,14 +5,8 @@
 use tokio::sync::watch;
 
 /// A drain signal that can be sent repeatedly.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Parting(watch::Sender<u64>);
-
-impl Default for Parting {
-    fn default() -> Self {
-        Self(watch::Sender::new(0))
-    }
-}
 
 impl Parting {
     /// Signals the current connections.

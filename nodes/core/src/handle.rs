@@ -114,6 +114,14 @@ pub struct Write<'a> {
     pub command: entry::Command,
 }
 
+impl<'a> Write<'a> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(from: &'a Sent, request_id: &'a str, validate_only: bool, command: entry::Command) -> Self {
+        Self { from, request_id, validate_only, command }
+    }
+}
+
 impl Core {
     /// Whether it has nothing to evaluate yet, because it is waiting to join or still replaying the states
     /// from before it joined.
@@ -368,6 +376,19 @@ impl Core {
             Some(why) => Err(Failure::Halted(why).into()),
             None => Ok(()),
         }
+    }
+
+    /// Fails below a feature level. `what` begins the message, as in "a relay needs".
+    ///
+    /// # Errors
+    /// The cluster's level is lower.
+    #[doc(hidden)]
+    pub fn require_level(&self, level: u32, what: &str) -> Result<(), Status> {
+        if self.replica.read(State::feature_level) >= level {
+            return Ok(());
+        }
+        let message = format!("{what} feature level {level}; see 'featureops upgrade plan'");
+        Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message))
     }
 
     /// Whether this node's unit key matches the cluster's.

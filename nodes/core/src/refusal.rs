@@ -164,6 +164,12 @@ pub fn bad_name(field: &str) -> impl Fn(NameError) -> Status + '_ {
     move |error| invalid(field, "", error)
 }
 
+/// A definition that does not compile. `field` is where the request has it.
+#[doc(hidden)]
+pub fn uncompiled(field: &str) -> impl Fn(featureops_evaluation::CompileError) -> Status + '_ {
+    move |error| invalid(&format!("{field}.{}", error.path), &error.value, &error.message)
+}
+
 /// A resource that is not there.
 pub fn not_found(field: &str, name: &str) -> Status {
     with_reason(

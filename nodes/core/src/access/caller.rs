@@ -1,6 +1,7 @@
 //! Identifies the caller. While no token exists, a request names its own unverified principal; afterwards the
 //! token determines it.
 
+use featureops_proto::log;
 use featureops_proto::v1::{Principal, principal::Kind};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -59,6 +60,13 @@ pub fn named(text: &str) -> Result<Principal, Status> {
 #[must_use]
 pub fn system(id: &str) -> Principal {
     Principal { kind: Kind::System.into(), id: id.to_owned(), verified: true }
+}
+
+/// An entry that holds nothing but a command and its principal.
+#[doc(hidden)]
+#[must_use]
+pub fn entry(principal: Principal, command: log::entry::Command) -> log::Entry {
+    log::Entry { principal: Some(principal), command: Some(command), ..log::Entry::default() }
 }
 
 #[cfg(test)]

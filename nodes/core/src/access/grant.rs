@@ -244,14 +244,7 @@ impl Grant {
             return Err(super::no_token());
         }
         let own = self.environments.as_deref().unwrap_or_default().join(", ");
-        Err(refusal::permission_denied(
-            "OUT_OF_SCOPE",
-            format!(
-                "token '{}' is limited to environment {own} and cannot access '{}'",
-                self.id(),
-                clip(environment)
-            ),
-        ))
+        Err(self.limited_to(format!("environment {own} and cannot access '{}'", clip(environment))))
     }
 
     /// Checks that a flag is in scope.
@@ -262,15 +255,7 @@ impl Grant {
         if self.covers_flag(flag) {
             return Ok(());
         }
-        Err(refusal::permission_denied(
-            "OUT_OF_SCOPE",
-            format!(
-                "token '{}' is limited to flags {}* and cannot access '{}'",
-                self.id(),
-                self.flag_prefix,
-                clip(flag)
-            ),
-        ))
+        Err(self.limited_to(format!("flags {}* and cannot access '{}'", self.flag_prefix, clip(flag))))
     }
 
     /// Checks that all flags are in scope.
@@ -281,14 +266,12 @@ impl Grant {
         if self.flag_prefix.is_empty() {
             return Ok(());
         }
-        Err(refusal::permission_denied(
-            "OUT_OF_SCOPE",
-            format!(
-                "token '{}' is limited to flags {}*, but this request affects other flags",
-                self.id(),
-                self.flag_prefix
-            ),
-        ))
+        Err(self.limited_to(format!("flags {}*, but this request affects other flags", self.flag_prefix)))
+    }
+
+    /// The refusal of a request beyond the token's scope.
+    fn limited_to(&self, scope: String) -> Status {
+        refusal::permission_denied("OUT_OF_SCOPE", format!("token '{}' is limited to {scope}", self.id()))
     }
 }
 

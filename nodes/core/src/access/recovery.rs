@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use featureops_cluster::environment::Entropy;
-use featureops_proto::log::{CreateToken, Entry, entry, reply};
+use featureops_proto::log::{CreateToken, entry, reply};
 use featureops_proto::v1::Token;
 use featureops_proto::v1::token::Role;
 use featureops_state::State;
@@ -63,8 +63,7 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
             secret_hash: made.hash.clone(),
             key_id: made.key_id.clone(),
         });
-        let entry =
-            Entry { principal: Some(caller::system("recovery")), command: Some(command), ..Entry::default() };
+        let entry = caller::entry(caller::system("recovery"), command);
         match replica.propose(entry.encode_to_vec()).await {
             Ok((_, answered)) => match answered.result {
                 // An earlier unanswered attempt may have created it, so look it up by key id.

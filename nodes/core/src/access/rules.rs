@@ -527,6 +527,12 @@ pub fn is_request(path: &str) -> bool {
     matches!(method, Some("SubmitChange" | "RefreshChange" | "CancelChange" | "CommentOnChange"))
 }
 
+/// The full names of the services whose methods have rules.
+#[doc(hidden)]
+pub fn services() -> impl Iterator<Item = &'static str> {
+    METHODS.iter().map(|(name, _)| *name)
+}
+
 /// What a path takes; `None`: there is no such way in.
 #[must_use]
 pub fn of(path: &str) -> Option<&'static Rule> {

@@ -12,7 +12,7 @@ use featureops_cluster::environment::{Clock, Entropy};
 use featureops_cluster::peer::Secret;
 use featureops_cluster::storage::way_out;
 use featureops_evaluation::UnitKey;
-use featureops_proto::log::{Entry, Initialize, ReceiptKey, entry, reply};
+use featureops_proto::log::{Initialize, ReceiptKey, entry, reply};
 use featureops_state::{FIRST_FEATURE_LEVEL, State};
 use prost::Message as _;
 
@@ -134,12 +134,8 @@ pub async fn give_identity(
             level => level,
         },
     };
-    let entry = Entry {
-        principal: Some(caller::system("start")),
-        command: Some(entry::Command::Initialize(initialize)),
-        ..Entry::default()
-    }
-    .encode_to_vec();
+    let entry =
+        caller::entry(caller::system("start"), entry::Command::Initialize(initialize)).encode_to_vec();
     let mut last = String::new();
     for _ in 0..IDENTITY_ATTEMPTS {
         match replica.propose(entry.clone()).await {

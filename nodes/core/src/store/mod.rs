@@ -4,7 +4,7 @@
 
 mod aggregates;
 
-use featureops_proto::log::{Done, Entry, entry, reply};
+use featureops_proto::log::{Done, entry, reply};
 use featureops_state::store::{Resource, Stored, blob_digest, parse_record_name, put_blob};
 use prost::Message as _;
 use tonic::Status;
@@ -54,7 +54,7 @@ pub fn list<R: Resource>(
 /// The command was rejected, or its outcome is unknown.
 pub async fn propose(replica: &Replica, task: &str, command: entry::Command) -> Result<Done, Status> {
     replica.check_feature_level(&command).await?;
-    let entry = Entry { principal: Some(caller::system(task)), command: Some(command), ..Entry::default() };
+    let entry = caller::entry(caller::system(task), command);
     match replica.propose(entry.encode_to_vec()).await?.1.result {
         Some(reply::Result::Done(done)) => Ok(done),
         Some(reply::Result::Refusal(error)) => Err(refusal::refused(&error)),
