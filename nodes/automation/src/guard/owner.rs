@@ -81,16 +81,9 @@ struct Judgement {
 
 /// A timed ramp's shares move every second, which is no news.
 fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
-    (old.flag_version, &old.rules, &old.progress, old.autonomy, old.window_periods, old.active, old.grows)
-        == (
-            new.flag_version,
-            &new.rules,
-            &new.progress,
-            new.autonomy,
-            new.window_periods,
-            new.active,
-            new.grows,
-        )
+    let settings =
+        |own: &GuardPlan| (own.flag_version, own.autonomy, own.window_periods, own.active, own.grows);
+    settings(old) == settings(new) && old.rules == new.rules && old.progress == new.progress
 }
 
 /// The flag's guardrails whose metric has left its baseline over all traffic.

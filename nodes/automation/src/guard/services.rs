@@ -26,28 +26,20 @@ fn add_point(traffic: &mut Traffic, rule: &GuardRule, period: i64, values: &[f64
     if count > 0.0 {
         let cell =
             Cell { events: spans * count / all, clusters: vec![[count, sum]], squares, ..Cell::default() };
-        traffic
-            .measured
-            .values
-            .entry(ALL_TRAFFIC.to_owned())
-            .or_default()
-            .entry(period)
-            .or_default()
-            .add(&cell);
+        slot(&mut traffic.measured.values, period).add(&cell);
     }
     if quantile_of(rule).is_some() {
         let bin = |(bucket, count): (usize, &f64)| {
             let (lower, upper) = services::bounds(bucket);
             (*count > 0.0).then(|| Bin::new(lower, upper, *count))
         };
-        traffic
-            .bins
-            .entry(ALL_TRAFFIC.to_owned())
-            .or_default()
-            .entry(period)
-            .or_default()
-            .extend(buckets.iter().enumerate().filter_map(bin));
+        slot(&mut traffic.bins, period).extend(buckets.iter().enumerate().filter_map(bin));
     }
+}
+
+/// What all traffic has in a period.
+fn slot<T: Default>(all: &mut BTreeMap<String, BTreeMap<i64, T>>, period: i64) -> &mut T {
+    all.entry(ALL_TRAFFIC.to_owned()).or_default().entry(period).or_default()
 }
 
 impl totals::Source for Window<'_> {

@@ -52,7 +52,7 @@ pub(super) fn sample_note(subject: &Subject) -> Option<QueryNote> {
 }
 
 /// The log position of the last erasure, or 0.
-fn last_erasure(state: &State) -> u64 {
+pub(crate) fn last_erasure(state: &State) -> u64 {
     let pending = state.history_header().and_then(|header| header.erasures.last());
     pending.map_or_else(|| state.history_progress(WRITER).erased_position, |erasure| erasure.position)
 }

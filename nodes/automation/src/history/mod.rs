@@ -1,7 +1,7 @@
 //! Connects the event history's queries to a node: which files hold a period, and what is missing from them.
 
 mod holdout;
-mod ledger;
+pub(crate) mod ledger;
 mod loads;
 mod question;
 pub mod samples;

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_history::source::Progress;
 use featureops_proto::v1::{HistorySums, LoadedEvent, MetricSums, ReplacedRows};
-use featureops_state::history::WRITER;
 use featureops_state::results::JudgedPhase;
 use featureops_state::{AUTOPILOT_LEVEL, State};
 
@@ -23,8 +22,7 @@ const SEGMENT_SIZE_MIN: u64 = 400;
 
 /// Whether a scan now would give the stored sums again.
 fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
-    let pending = state.history_header().and_then(|header| header.erasures.last());
-    let erased = pending.map_or_else(|| state.history_progress(WRITER).erased_position, |own| own.position);
+    let erased = crate::history::ledger::last_erasure(state);
     let has_same_metrics = || {
         let wanted = state.result_inputs(phase.number, phase.generation).map(|own| own.metrics);
         wanted.is_some_and(|wanted| sums.metrics.iter().filter_map(|own| own.metric.as_ref()).eq(&wanted))

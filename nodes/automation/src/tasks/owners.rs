@@ -202,11 +202,10 @@ async fn claim(replica: &Replica, health: &Health, running: &[Owned], claimed: &
     }
     let assignment = |experiment: &u32| Assignment { experiment: *experiment, node, from_epoch: None };
     let assignments = wanted.iter().map(assignment).collect();
-    let entry = Entry {
-        principal: Some(caller::system("placement")),
-        command: Some(entry::Command::AssignOwners(AssignOwners { assignments })),
-        ..Entry::default()
-    };
+    let entry = caller::entry(
+        caller::system("placement"),
+        entry::Command::AssignOwners(AssignOwners { assignments }),
+    );
     match replica.propose(entry.encode_to_vec()).await {
         Ok((_, reply)) => match reply.result {
             Some(reply::Result::Refusal(refusal)) => {
@@ -232,10 +231,7 @@ impl Proposer for LogProposer {
             let span = tracing::debug_span!("decide", experiment = proposal.experiment);
             let entry = Entry {
                 principal: Some(caller::system("owner")),
-                request_id: String::new(),
                 owner: Some(proposal.stamp),
-                compiled_against: None,
-                sent_hash: None,
                 command: Some(entry::Command::SubmitDecision(log::SubmitDecision {
                     decision: Some(proposal.decision),
                 })),
@@ -339,18 +335,10 @@ pub fn replay(recorded: v1::Decision) -> v1::ReplayDecisionResponse {
         Some(_) => featureops_guard::policy::replay(&recorded),
         None => featureops_decision::replay::replay(&recorded).map_err(|error| error.to_string()),
     };
-    match replayed {
-        Ok(recomputed) => v1::ReplayDecisionResponse {
-            same: recomputed.encode_to_vec() == recorded.encode_to_vec(),
-            recorded: Some(recorded),
-            recomputed: Some(recomputed),
-            unavailable: String::new(),
-        },
-        Err(unavailable) => v1::ReplayDecisionResponse {
-            same: false,
-            recorded: Some(recorded),
-            recomputed: None,
-            unavailable,
-        },
+    v1::ReplayDecisionResponse {
+        same: replayed.as_ref().is_ok_and(|own| own.encode_to_vec() == recorded.encode_to_vec()),
+        recorded: Some(recorded),
+        unavailable: replayed.as_ref().err().cloned().unwrap_or_default(),
+        recomputed: replayed.ok(),
     }
 }

@@ -54,11 +54,7 @@ pub fn assignments(moves: &[Move], principal: &Principal) -> Vec<Entry> {
             from_epoch: Some(found.owned.epoch),
         };
         let assignments = moves.iter().map(assignment).collect();
-        Entry {
-            principal: Some(principal.clone()),
-            command: Some(entry::Command::AssignOwners(AssignOwners { assignments })),
-            ..Entry::default()
-        }
+        caller::entry(principal.clone(), entry::Command::AssignOwners(AssignOwners { assignments }))
     };
     moves.chunks(MAX_ASSIGNMENTS).map(entry).collect()
 }
@@ -229,11 +225,7 @@ fn heard_of(member: &MemberHealth, own: u64, now_ms: u64) -> Option<Heard> {
 
 /// The entry that notes marks.
 fn marks(marks: Vec<LivenessMark>, principal: &Principal) -> Entry {
-    Entry {
-        principal: Some(principal.clone()),
-        command: Some(entry::Command::NoteLiveness(NoteLiveness { marks })),
-        ..Entry::default()
-    }
+    caller::entry(principal.clone(), entry::Command::NoteLiveness(NoteLiveness { marks }))
 }
 
 /// Before a node ends: says so, and waits until its owners are elsewhere, a bounded time. They would follow its silence otherwise,

@@ -15,7 +15,7 @@ use featureops_actors::supervisor::idle;
 use featureops_core::access::caller;
 use featureops_core::definition::changed;
 use featureops_core::replication::replica::Replica;
-use featureops_proto::log::{Entry, ExecuteSchedule, entry, reply};
+use featureops_proto::log::{ExecuteSchedule, entry, reply};
 use featureops_proto::v1::Schedule;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::{Collection, Name};
@@ -68,8 +68,7 @@ pub async fn run(replica: Replica, bell: Arc<Bell>) {
 async fn execute(replica: &Replica, schedule: &Schedule, rest: &[&Schedule]) {
     let together = rest.iter().map(|own| merged(replica, own)).collect();
     let command = entry::Command::ExecuteSchedule(ExecuteSchedule { together, ..merged(replica, schedule) });
-    let entry =
-        Entry { principal: Some(caller::system("schedule")), command: Some(command), ..Entry::default() };
+    let entry = caller::entry(caller::system("schedule"), command);
     match replica.propose(entry.encode_to_vec()).await {
         Ok((_, reply)) => {
             if let Some(reply::Result::Refusal(refusal)) = reply.result {

@@ -85,8 +85,6 @@ fn event(id: String, event_type: &str, flag: &str, resource: &str, summary: Stri
         flag: flag.to_owned(),
         resource: resource.to_owned(),
         summary,
-        webhooks: Vec::new(),
-        result: None,
         ..Default::default()
     }
 }
