@@ -33,8 +33,7 @@ pub async fn raise_alarm(
         alarm: true,
         source: text(&request.source, "source")?,
     });
-    let write =
-        Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
+    let write = Write::new(from, &request.request_id, request.validate_only, command);
     host.write(write, |state, done| {
         let tripped = state.flag(&environment, &flag).is_some_and(|flag| flag.trip.is_some());
         Some(RaiseAlarmResponse { decision: done.decision.clone(), tripped })

@@ -9,7 +9,7 @@ use featureops_actors::supervisor;
 use featureops_connectors::Result;
 use featureops_core::access::caller;
 use featureops_proto::log::{
-    Batch, ConnectorCheckpoint, Entry, IngestStream, Ingested, OutboxEntry, PutRecord, entry::Command, reply,
+    Batch, ConnectorCheckpoint, IngestStream, Ingested, OutboxEntry, PutRecord, entry::Command, reply,
 };
 use featureops_proto::timestamp;
 use featureops_proto::v1::Connector;
@@ -82,8 +82,7 @@ impl Checkpoint {
         } else {
             Command::IngestStream(IngestStream { batches, checkpoint: Some(put) })
         };
-        let entry =
-            Entry { principal: Some(caller::system(self.id)), command: Some(command), ..Entry::default() };
+        let entry = caller::entry(caller::system(self.id), command);
         let proposed = Box::pin(self.host.replica.propose_here(entry.encode_to_vec())).await;
         let (position, answer) = proposed.map_err(|error| Status::from(error).message().to_owned())?;
         let ingested = match answer.result {

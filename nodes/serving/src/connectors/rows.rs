@@ -11,6 +11,7 @@ use featureops_core::replication::replica::Replica;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry, entry::Command};
 use featureops_proto::v1::{Decision, Experiment, ExperimentSummary, Verdict};
+use featureops_text::format::key_of;
 use featureops_text::json::Json;
 use prost::Message;
 use serde_json::{Map, Value};
@@ -225,10 +226,6 @@ fn attributes(experiment: &Experiment, event: &ExposureFact) -> String {
 
 fn unscaled(value: i64, scale: u32) -> f64 {
     value as f64 / 10_u64.saturating_pow(scale) as f64
-}
-
-fn key_of(name: &str) -> &str {
-    name.rsplit('/').next().unwrap_or_default()
 }
 
 fn environment_of(name: &str) -> &str {

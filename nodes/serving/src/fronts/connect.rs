@@ -82,30 +82,8 @@ macro_rules! ask {
             message
         });
         let told = $service.$method(asked).await?.into_inner();
-        (told.value.map_or_written($write), told.variant.into(), told.reason, told.metadata)
+        (Option::from(told.value).map($write), told.variant.into(), told.reason, told.metadata)
     }};
-}
-
-/// v1 always has a value, v2 may have none.
-trait Told<T> {
-    fn map_or_written(self, write: impl FnOnce(T) -> Json) -> Option<Json>;
-}
-
-macro_rules! always_told {
-    ($($kind:ty),*) => {
-        $(impl Told<$kind> for $kind {
-            fn map_or_written(self, write: impl FnOnce($kind) -> Json) -> Option<Json> {
-                Some(write(self))
-            }
-        })*
-    };
-}
-always_told!(bool, String, f64, i64);
-
-impl<T> Told<T> for Option<T> {
-    fn map_or_written(self, write: impl FnOnce(T) -> Json) -> Option<Json> {
-        self.map(write)
-    }
 }
 
 async fn resolved(host: Arc<Host>, request: Request<Body>) -> Result<Json, Status> {
@@ -120,10 +98,10 @@ async fn resolved(host: Arc<Host>, request: Request<Body>) -> Result<Json, Statu
                 match method {
                     "ResolveAll" => return all(&service, asked).await,
                     "ResolveBoolean" => {
-                        ask!(service, resolve_boolean, asked, v1::ResolveBooleanRequest, Json::from)
+                        ask!(service, resolve_boolean, asked, v1::ResolveBooleanRequest, Json::Bool)
                     }
                     "ResolveString" => {
-                        ask!(service, resolve_string, asked, v1::ResolveStringRequest, Json::from)
+                        ask!(service, resolve_string, asked, v1::ResolveStringRequest, Json::String)
                     }
                     "ResolveFloat" => ask!(service, resolve_float, asked, v1::ResolveFloatRequest, float),
                     "ResolveInt" => ask!(service, resolve_int, asked, v1::ResolveIntRequest, integer),
@@ -137,10 +115,10 @@ async fn resolved(host: Arc<Host>, request: Request<Body>) -> Result<Json, Statu
                 let service = EvaluationV2(host);
                 match method {
                     "ResolveBoolean" => {
-                        ask!(service, resolve_boolean, asked, v2::ResolveBooleanRequest, Json::from)
+                        ask!(service, resolve_boolean, asked, v2::ResolveBooleanRequest, Json::Bool)
                     }
                     "ResolveString" => {
-                        ask!(service, resolve_string, asked, v2::ResolveStringRequest, Json::from)
+                        ask!(service, resolve_string, asked, v2::ResolveStringRequest, Json::String)
                     }
                     "ResolveFloat" => ask!(service, resolve_float, asked, v2::ResolveFloatRequest, float),
                     "ResolveInt" => ask!(service, resolve_int, asked, v2::ResolveIntRequest, integer),

@@ -88,6 +88,7 @@ pub fn mismatches(host: &Host) -> BTreeMap<String, String> {
 
 /// Adds warnings about clients to an experiment's status: some sync its flag, or send no key.
 pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
+    let finding = |id: &str, text| HygieneFinding { id: id.to_owned(), text, blocks: false };
     let live = status.experiment.as_ref().filter(|experiment| experiment.end_time.is_none());
     let name = live.map(|experiment| Name::format(environment, Collection::Flags, &experiment.flag));
     let keyless = |flag: &str| host.replica.read(|state| keyless_evaluations(state, environment, flag));
@@ -99,7 +100,7 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
             "since yesterday, {} had no usable {key}; those users got the default and are in no arm. Send it as text or a whole number",
             plural(count, "evaluation")
         );
-        status.hygiene.push(HygieneFinding { id: "missing_targeting_key".to_owned(), text, blocks: false });
+        status.hygiene.push(finding("missing_targeting_key", text));
     }
     let mistyped = |flag: &str| host.replica.read(|state| wrong_type_reads(state, environment, flag));
     if let Some(count @ 1..) = live.map(|experiment| mistyped(&experiment.flag)) {
@@ -107,10 +108,10 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
             "since yesterday, {} asked for another type than the flag has; those users got the code default and are in no arm. Read the flag with the method for its type",
             plural(count, "evaluation")
         );
-        status.hygiene.push(HygieneFinding { id: "wrong_type".to_owned(), text, blocks: false });
+        status.hygiene.push(finding("wrong_type", text));
     }
     if let Some(text) = name.as_ref().and_then(|name| mismatches(host).remove(name)) {
-        status.hygiene.push(HygieneFinding { id: "variant_mismatch".to_owned(), text, blocks: false });
+        status.hygiene.push(finding("variant_mismatch", text));
     }
     let start_ms = live.and_then(|own| own.start_time.as_ref()).map(featureops_proto::unix_ms);
     if let Some((experiment, start_ms)) = live.zip(start_ms)
@@ -119,15 +120,11 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
     {
         let text = "no user is enrolled: clients ask for all flags at once, which does not tell who saw this one. Report \
                     an exposure when the app shows the variant, or use the featureops web provider, which does that";
-        status.hygiene.push(HygieneFinding {
-            id: "bulk_only".to_owned(),
-            text: text.to_owned(),
-            blocks: false,
-        });
+        status.hygiene.push(finding("bulk_only", text.to_owned()));
     }
     if name.is_some_and(|name| synced_experiments(host).contains(&name)) {
         let text = format!("a client syncs this flag: {WARNING}");
-        status.hygiene.push(HygieneFinding { id: "in_process_clients".to_owned(), text, blocks: false });
+        status.hygiene.push(finding("in_process_clients", text));
     }
     status
 }

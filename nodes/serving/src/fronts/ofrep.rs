@@ -134,8 +134,7 @@ pub(crate) async fn answer_one(host: &Host, key: &str, parts: &Parts, body: Body
         }
         Err(Failure::TypeMismatch) if wanted.is_some() => {
             let details = format!("flag `{}` does not have the requested type", clip(key));
-            Refusal { status: StatusCode::BAD_REQUEST, code: Some("TYPE_MISMATCH"), details }
-                .response(Some(key))
+            Refusal::bad("TYPE_MISMATCH", details).response(Some(key))
         }
         Err(failure) => {
             let (status, code, details) = failure.ofrep(key);
@@ -149,14 +148,7 @@ async fn check(State(host): State<Arc<Host>>, request: Request) -> Response {
     let scope =
         host.fronts.scope(&parts.headers, &parts.extensions, "").map_err(|fault| Refusal::selector(&fault));
     let environment = read(body).await.and(scope).and_then(|scope| {
-        scope.environment(&host.publisher.load(), &host.fronts.settings.environments).map_err(|name| Refusal {
-            status: StatusCode::BAD_REQUEST,
-            code: Some("UNKNOWN_ENVIRONMENT"),
-            details: format!(
-                "the environment '{}' does not exist here, or the token does not cover it; see 'featureops environment list'",
-                clip(&name)
-            ),
-        })
+        scope.environment(&host.publisher.load(), &host.fronts.settings.environments).map_err(|name| Refusal::bad("UNKNOWN_ENVIRONMENT", format!("the environment '{}' does not exist here, or the token does not cover it; see 'featureops environment list'", clip(&name))))
     });
     match environment {
         Ok(environment) => json(StatusCode::OK, &serde_json::json!({ "environment": environment })),
@@ -298,11 +290,11 @@ impl Refusal {
     /// A selector that cannot be read.
     #[must_use]
     pub fn selector(fault: &str) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, code: Some("GENERAL"), details: selector_fault(fault) }
+        Self::bad("GENERAL", selector_fault(fault))
     }
 
-    fn context(details: &str) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, code: Some("INVALID_CONTEXT"), details: details.to_owned() }
+    fn bad(code: &'static str, details: String) -> Self {
+        Self { status: StatusCode::BAD_REQUEST, code: Some(code), details }
     }
 
     /// Converts it to a gRPC status.
@@ -383,11 +375,7 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
                 code: None,
                 details: status.message().to_owned(),
             },
-            Err(error) => Refusal {
-                status: StatusCode::BAD_REQUEST,
-                code: Some("GENERAL"),
-                details: format!("the body was not read: {error}"),
-            },
+            Err(error) => Refusal::bad("GENERAL", format!("the body was not read: {error}")),
         })?;
         if bytes.len() + frame.len() > FLAGD_REQUEST_BYTES_MAX {
             return Err(Refusal {
@@ -404,7 +392,7 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
     if featureops_text::json::has_more_objects_than(&bytes, CONTEXT_OBJECTS_MAX) {
         // Malformed JSON keeps the protocol's own error. This check builds no values.
         if serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_err() {
-            return Err(Refusal::context("Provider context is not valid"));
+            return Err(Refusal::bad("INVALID_CONTEXT", "Provider context is not valid".to_owned()));
         }
         let details =
             format!("the body has more than {CONTEXT_OBJECTS_MAX} JSON objects: send fewer attributes");
@@ -421,7 +409,8 @@ pub fn context(body: &[u8]) -> Result<Option<Struct>, Refusal> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
-    request::context(body).map_err(|_| Refusal::context("Provider context is not valid"))
+    request::context(body)
+        .map_err(|_| Refusal::bad("INVALID_CONTEXT", "Provider context is not valid".to_owned()))
 }
 
 #[cfg(test)]

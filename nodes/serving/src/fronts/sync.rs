@@ -14,6 +14,7 @@ mod providers;
 use std::sync::Arc;
 
 use featureops_core::publish::publisher::Published;
+use featureops_core::request::Reply;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
 use featureops_proto::v1::RelayRules;
@@ -93,10 +94,6 @@ impl Sync {
         let scope = self.0.fronts.scope(metadata.as_ref(), &extensions, &selector(message));
         scope.map_err(|fault| bad_selector(&fault))
     }
-
-    fn static_context(&self) -> Option<Struct> {
-        Some(static_context(&self.0))
-    }
 }
 
 /// The attributes that override every context. A relay has its node's.
@@ -111,10 +108,7 @@ fn static_context(host: &Host) -> Struct {
 impl FlagSyncService for Sync {
     type SyncFlagsStream = Streamed<SyncFlagsResponse>;
 
-    async fn sync_flags(
-        &self,
-        request: Request<SyncFlagsRequest>,
-    ) -> Result<Response<Self::SyncFlagsStream>, Status> {
+    async fn sync_flags(&self, request: Request<SyncFlagsRequest>) -> Reply<Self::SyncFlagsStream> {
         let reports_exposures = request.get_ref().provider_id == OWN_SDK;
         let header = |name| request.metadata().get(name).and_then(|value| value.to_str().ok());
         let digest = (reports_exposures && header("featureops-sync") == Some("2"))
@@ -125,30 +119,24 @@ impl FlagSyncService for Sync {
             Some(digest) => tokio::spawn(run_with_heartbeat(host, scope, digest, sender)),
             None => {
                 let follower = Follower::new(Arc::clone(&host), scope);
-                tokio::spawn(run(host, follower, self.static_context(), reports_exposures, sender))
+                tokio::spawn(run(host, follower, Some(static_context(&self.0)), reports_exposures, sender))
             }
         };
         Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
     }
 
-    async fn fetch_all_flags(
-        &self,
-        request: Request<FetchAllFlagsRequest>,
-    ) -> Result<Response<FetchAllFlagsResponse>, Status> {
+    async fn fetch_all_flags(&self, request: Request<FetchAllFlagsRequest>) -> Reply<FetchAllFlagsResponse> {
         let scope = self.scope(request, |message| message.selector)?;
         let published = Arc::clone(&self.0.publisher.load());
         let document = self.0.fronts.documents.get(&self.0, &scope, &published).await?;
         Ok(Response::new(FetchAllFlagsResponse { flag_configuration: document.as_ref().to_owned() }))
     }
 
-    async fn get_metadata(
-        &self,
-        _request: Request<GetMetadataRequest>,
-    ) -> Result<Response<GetMetadataResponse>, Status> {
+    async fn get_metadata(&self, _request: Request<GetMetadataRequest>) -> Reply<GetMetadataResponse> {
         if self.0.fronts.settings.disable_sync_metadata {
             return Err(Status::unimplemented("metadata endpoint disabled"));
         }
-        Ok(Response::new(GetMetadataResponse { metadata: self.static_context() }))
+        Ok(Response::new(GetMetadataResponse { metadata: Some(static_context(&self.0)) }))
     }
 }
 

@@ -15,6 +15,7 @@ use arc_swap::Guard;
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::publish::view::View;
 use featureops_core::refusal::{self, clip};
+use featureops_core::request::Reply;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
@@ -221,18 +222,12 @@ fn rejected(flag: &str, status: &Status) -> EvaluateResponse {
 
 #[tonic::async_trait]
 impl EvaluationService for Evaluations {
-    async fn evaluate(
-        &self,
-        request: Request<EvaluateRequest>,
-    ) -> Result<Response<EvaluateResponse>, Status> {
+    async fn evaluate(&self, request: Request<EvaluateRequest>) -> Reply<EvaluateResponse> {
         let (_, extensions, mut request) = request.into_parts();
         Self::evaluate(self, &mut request, granted(&extensions)).await.map(Response::new)
     }
 
-    async fn evaluate_all(
-        &self,
-        request: Request<EvaluateAllRequest>,
-    ) -> Result<Response<EvaluateAllResponse>, Status> {
+    async fn evaluate_all(&self, request: Request<EvaluateAllRequest>) -> Reply<EvaluateAllResponse> {
         let (_, extensions, mut request) = request.into_parts();
         let grant = granted(&extensions);
         check(grant, &request.environment, "")?;
@@ -270,7 +265,7 @@ impl EvaluationService for Evaluations {
     async fn evaluate_stream(
         &self,
         request: Request<Streaming<EvaluateRequest>>,
-    ) -> Result<Response<Self::EvaluateStreamStream>, Status> {
+    ) -> Reply<Self::EvaluateStreamStream> {
         let (service, grant) = (self.clone(), granted(request.extensions()).cloned());
         // Without a feature store nothing waits, so no message needs a future.
         if !features::is_configured(&self.0) {
@@ -294,7 +289,7 @@ impl EvaluationService for Evaluations {
         Ok(Response::new(until_drain(&self.0, answers, None)))
     }
 
-    async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
+    async fn explain(&self, request: Request<ExplainRequest>) -> Reply<ExplainResponse> {
         let (_, extensions, mut request) = request.into_parts();
         check(granted(&extensions), &request.environment, &request.flag)?;
         if self.0.connectors.relay().is_some() {

@@ -1,6 +1,5 @@
 //! The event service: exposures and outcomes, by batch or by stream.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,6 +9,7 @@ use featureops_core::ingest::validation::{Door, answer};
 use featureops_core::limits::STREAM_IN_FLIGHT_MAX;
 use featureops_core::refusal::{self, clip};
 use featureops_core::replication::freshness;
+use featureops_core::request::Reply;
 use featureops_proto::log::Batch;
 use featureops_proto::v1::{
     FactBatch, RefusedBatch, ReportExposuresRequest, ReportFactsResponse, ReportOutcomesRequest,
@@ -143,10 +143,7 @@ fn names_unknown(admitted: &Batch) -> bool {
 
 #[tonic::async_trait]
 impl FactService for Facts {
-    async fn report_exposures(
-        &self,
-        request: Request<ReportExposuresRequest>,
-    ) -> Result<Response<ReportFactsResponse>, Status> {
+    async fn report_exposures(&self, request: Request<ReportExposuresRequest>) -> Reply<ReportFactsResponse> {
         let (_, extensions, request) = request.into_parts();
         check(granted(&extensions), &request.environment, "")?;
         let ReportExposuresRequest { environment, producer, sequence, exposures } = request;
@@ -154,10 +151,7 @@ impl FactService for Facts {
         self.take(batch).await.map(Response::new)
     }
 
-    async fn report_outcomes(
-        &self,
-        request: Request<ReportOutcomesRequest>,
-    ) -> Result<Response<ReportFactsResponse>, Status> {
+    async fn report_outcomes(&self, request: Request<ReportOutcomesRequest>) -> Reply<ReportFactsResponse> {
         let (_, extensions, request) = request.into_parts();
         check(granted(&extensions), &request.environment, "")?;
         let ReportOutcomesRequest { environment, producer, sequence, outcomes } = request;
@@ -170,10 +164,7 @@ impl FactService for Facts {
         self.take_events(batch, &Envelope::default(), granted(&extensions)).await.map(Response::new)
     }
 
-    async fn stream_facts(
-        &self,
-        request: Request<Streaming<FactBatch>>,
-    ) -> Result<Response<StreamFactsResponse>, Status> {
+    async fn stream_facts(&self, request: Request<Streaming<FactBatch>>) -> Reply<StreamFactsResponse> {
         let account = request.extensions().get::<Arc<Account>>().cloned();
         let account =
             account.ok_or_else(|| Status::internal("an event stream has no memory budget attached"))?;
@@ -199,7 +190,7 @@ impl FactService for Facts {
             while in_flight.len() >= STREAM_IN_FLIGHT_MAX {
                 total.join(in_flight.join_next().await);
             }
-            total.batches += 1;
+            total.response.batches += 1;
             let (service, producer, sequence) = (self.clone(), batch.producer.clone(), batch.sequence);
             if let Err(beyond) = check(grant.as_ref(), &batch.environment, "") {
                 total.refuse(&producer, sequence, &beyond);
@@ -231,7 +222,7 @@ impl FactService for Facts {
         // If any batch is unanswered, the totals would be wrong, so fail and let the client resend.
         match total.unknown {
             Some(status) => Err(status),
-            None => Ok(Response::new(total.response())),
+            None => Ok(Response::new(total.response)),
         }
     }
 }
@@ -241,12 +232,7 @@ type Joined = Result<(String, u64, Result<ReportFactsResponse, Status>), tokio::
 /// A stream's totals.
 #[derive(Default)]
 struct Total {
-    position: String,
-    batches: u64,
-    counted: u64,
-    verdicts: BTreeMap<String, u64>,
-    refused: Vec<RefusedBatch>,
-    refused_batches: u64,
+    response: StreamFactsResponse,
     unknown: Option<Status>,
 }
 
@@ -269,12 +255,12 @@ impl Total {
 
     fn add(&mut self, answered: ReportFactsResponse) {
         // Hexadecimal without leading zeros: the longer is the later, then the greater.
-        let later = (answered.position.len(), &answered.position) > (self.position.len(), &self.position);
-        if later {
-            self.position.clone_from(&answered.position);
+        let position = &mut self.response.position;
+        if (answered.position.len(), &answered.position) > (position.len(), &*position) {
+            position.clone_from(&answered.position);
         }
         if !answered.duplicate {
-            self.counted += u64::from(answered.counted);
+            self.response.counted += u64::from(answered.counted);
             self.note(Verdict::Counted, u64::from(answered.counted));
         } else {
             self.note(Verdict::Duplicate, u64::from(answered.counted));
@@ -286,31 +272,20 @@ impl Total {
 
     fn note(&mut self, verdict: Verdict, events: u64) {
         if events > 0 {
-            *self.verdicts.entry(verdict.as_str_name().to_owned()).or_default() += events;
+            *self.response.verdicts.entry(verdict.as_str_name().to_owned()).or_default() += events;
         }
     }
 
     fn refuse(&mut self, producer: &str, sequence: u64, status: &Status) {
-        self.refused_batches += 1;
-        if self.refused.len() < REFUSED_MAX {
+        self.response.refused_batches += 1;
+        if self.response.refused.len() < REFUSED_MAX {
             let code = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();
-            self.refused.push(RefusedBatch {
+            self.response.refused.push(RefusedBatch {
                 producer: clip(producer),
                 sequence,
                 code,
                 message: status.message().to_owned(),
             });
-        }
-    }
-
-    fn response(self) -> StreamFactsResponse {
-        StreamFactsResponse {
-            position: self.position,
-            batches: self.batches,
-            counted: self.counted,
-            verdicts: self.verdicts,
-            refused: self.refused,
-            refused_batches: self.refused_batches,
         }
     }
 }

@@ -10,15 +10,16 @@ use featureops_api::rpc::relay_service_server::RelayService;
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::publish::view::View;
 use featureops_core::replication::freshness;
+use featureops_core::request::Reply;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::{refusal, request, store, usage};
 use featureops_evaluation::evaluate_flag;
 use featureops_proto::log::TokenRecord;
+use featureops_proto::timestamp;
 use featureops_proto::v1::{
     EvaluateAllResponse, RelayStatus, RelayedBatch, RelayedRead, ReportRelayRequest, ReportRelayResponse,
     ResolveFlagsRequest, ResolveFlagsResponse, RulesUpdate, Verdict, WatchRulesRequest,
 };
-use featureops_proto::{ErrorCode, timestamp};
 use featureops_state::relays::LEVEL;
 use featureops_state::store::{delete_record, put_record};
 use futures_util::future::join_all;
@@ -65,10 +66,7 @@ impl Relays {
             check(grant, parent.strip_prefix("environments/").unwrap_or(parent), "")?;
             request::environment(parent, "parent")?
         };
-        if self.0.replica.read(|state| state.feature_level() < LEVEL) {
-            let message = format!("a relay needs feature level {LEVEL}; see 'featureops upgrade plan'");
-            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
-        }
+        self.0.require_level(LEVEL, "a relay needs")?;
         if environment != default_environment(None)
             && self.0.publisher.load().registry.environment(environment).is_none()
         {
@@ -92,11 +90,7 @@ impl Relays {
         let view = View::new(&self.0, &published, environment);
         let (context, mut walk, mut evaluations) =
             (view.context(&attributes), Walk::new(&attributes, extensions), Vec::new());
-        for flag in flags
-            .iter()
-            .collect::<std::collections::BTreeSet<_>>()
-            .into_iter()
-            .filter_map(|key| view.flag(key))
+        for flag in std::collections::BTreeSet::from_iter(&flags).into_iter().filter_map(|key| view.flag(key))
         {
             let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
             // The relay has the values.
@@ -215,10 +209,7 @@ async fn send_rules(
 impl RelayService for Relays {
     type WatchRulesStream = Streamed<RulesUpdate>;
 
-    async fn watch_rules(
-        &self,
-        request: Request<WatchRulesRequest>,
-    ) -> Result<Response<Self::WatchRulesStream>, Status> {
+    async fn watch_rules(&self, request: Request<WatchRulesRequest>) -> Reply<Self::WatchRulesStream> {
         let environment = self.environment(&request.get_ref().parent, request.extensions())?;
         let (host, digest, (sender, receiver)) =
             (Arc::clone(&self.0), request.get_ref().digest, mpsc::channel(1));
@@ -230,10 +221,7 @@ impl RelayService for Relays {
         Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
     }
 
-    async fn resolve_flags(
-        &self,
-        request: Request<ResolveFlagsRequest>,
-    ) -> Result<Response<ResolveFlagsResponse>, Status> {
+    async fn resolve_flags(&self, request: Request<ResolveFlagsRequest>) -> Reply<ResolveFlagsResponse> {
         let (_, extensions, ResolveFlagsRequest { parent, reads }) = request.into_parts();
         let environment = self.environment(&parent, &extensions)?;
         if reads.len() > MAX_READS {
@@ -250,10 +238,7 @@ impl RelayService for Relays {
         Ok(Response::new(ResolveFlagsResponse { answers }))
     }
 
-    async fn report_relay(
-        &self,
-        request: Request<ReportRelayRequest>,
-    ) -> Result<Response<ReportRelayResponse>, Status> {
+    async fn report_relay(&self, request: Request<ReportRelayRequest>) -> Reply<ReportRelayResponse> {
         let (_, extensions, report) = request.into_parts();
         let environment = self.environment(&report.parent, &extensions)?;
         if report.batches.len() > MAX_BATCHES {

@@ -10,6 +10,7 @@ use featureops_core::ingest::properties::fit;
 use featureops_core::limits::{ATTRIBUTES_MAX, EVENTS_MAX};
 use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
+use featureops_core::request::Reply;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, evaluate_flag};
@@ -18,7 +19,7 @@ use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
     ReportActivityResponse,
 };
-use featureops_proto::{ErrorCode, timestamp, unix_ms};
+use featureops_proto::{timestamp, unix_ms};
 use featureops_state::BATCH_ID_LEVEL;
 use featureops_state::loads::StoppedExperiment;
 use prost::Message as _;
@@ -184,10 +185,8 @@ impl Tracking {
             let fix = format!("events are too many; send at most {EVENTS_MAX} per batch");
             return Err(refusal::invalid("outcomes", events, fix));
         }
-        if relay.is_none() && self.0.replica.read(|state| state.feature_level() < BATCH_ID_LEVEL) {
-            let message =
-                format!("SDK tracking needs feature level {BATCH_ID_LEVEL}; see 'featureops upgrade plan'");
-            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        if relay.is_none() {
+            self.0.require_level(BATCH_ID_LEVEL, "SDK tracking needs")?;
         }
         Ok(())
     }
@@ -283,7 +282,7 @@ impl TrackingService for Tracking {
     async fn report_activity(
         &self,
         request: Request<ReportActivityRequest>,
-    ) -> Result<Response<ReportActivityResponse>, Status> {
+    ) -> Reply<ReportActivityResponse> {
         let (headers, extensions, mut request) = request.into_parts();
         let grant = granted(&extensions);
         let Some(relay) = self.0.connectors.relay() else {

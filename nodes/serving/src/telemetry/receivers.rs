@@ -122,10 +122,7 @@ impl Sender {
         if host.replica.health().leader.is_none() {
             return Err(Status::unavailable("the cluster has no leader; send it again later"));
         }
-        if host.replica.read(|state| state.feature_level() < TOTALS.level) {
-            let message = "telemetry needs feature level 4; see 'featureops upgrade plan'";
-            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
-        }
+        host.require_level(TOTALS.level, "telemetry needs")?;
         let allowed = grant.as_deref().and_then(Grant::environments).map(<[String]>::to_vec);
         Ok(Self { host, allowed, environment })
     }
