@@ -63,6 +63,16 @@ impl Finding {
         Self { name, fault, detail, remedy, needed }
     }
 
+    /// One whose fault leaves the node ready.
+    fn advice(name: &'static str, fault: Option<String>, detail: String, remedy: &'static str) -> Self {
+        Self::new(name, false, fault, detail, remedy)
+    }
+
+    /// One that only informs.
+    fn note(name: &'static str, detail: String) -> Self {
+        Self::advice(name, None, detail, "")
+    }
+
     fn check(self) -> Check {
         let ok = self.fault.is_none();
         Check {
@@ -109,16 +119,10 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     if let Some(flag) = in_process::synced_experiments(host).first() {
         let detail =
             format!("warning: a client syncs {flag}, which has an experiment; {}", in_process::WARNING);
-        findings.push(Finding::new("in-process clients", false, None, detail, ""));
+        findings.push(Finding::note("in-process clients", detail));
     }
     for (flag, warning) in in_process::mismatches(host).into_iter().take(3) {
-        findings.push(Finding::new(
-            "reported variants",
-            false,
-            None,
-            format!("warning: {flag}: {warning}"),
-            "",
-        ));
+        findings.push(Finding::note("reported variants", format!("warning: {flag}: {warning}")));
     }
     if erasures.count > 0 {
         findings.push(erasure_finding(&erasures, &health));
@@ -220,9 +224,8 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             "accepting requests".to_owned(),
             "send new requests to another node",
         ),
-        Finding::new(
+        Finding::advice(
             "log time",
-            false,
             (log_time_ms > 0 && lag_ms.abs() > LOG_TIME_LAG_MS_MAX).then(|| lag.clone()),
             lag,
             if host.unconfirmed_time_ms().is_some() {
@@ -235,25 +238,22 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
                 "evaluations use the last good state and report its age; see 'leader' and 'clock'"
             },
         ),
-        Finding::new(
+        Finding::advice(
             "publication",
-            false,
             (host.publisher.lag_ms() > PUBLISH_LAG_MS_MAX)
                 .then(|| format!("the last one took {} ms", host.publisher.lag_ms())),
             format!("position {published}, {} ms after it was applied", host.publisher.lag_ms()),
             "the node is short of CPU; add CPU or reduce its load",
         ),
-        Finding::new(
+        Finding::advice(
             "compilation",
-            false,
             (host.publisher.not_compiled() > 0)
                 .then(|| format!("{} committed definitions did not compile", host.publisher.not_compiled())),
             "every committed flag compiles".to_owned(),
             "the process log lists the flags; set them again, or revert them",
         ),
-        Finding::new(
+        Finding::advice(
             "unit key",
-            false,
             match (&host.unit_key_fault, standing == Standing::Good) {
                 (Some(fault), false) => Some(format!("events are rejected: {fault}")),
                 (_, false) => Some(format!("events are rejected: {}", standing.fault())),
@@ -262,16 +262,14 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             "matches the cluster's".to_owned(),
             if is_outside(health) { OUTSIDE } else { Standing::REMEDY },
         ),
-        Finding::new(
+        Finding::advice(
             "exposures",
-            false,
             (lost > 0).then(|| format!("{lost} automatic exposures were lost since the start")),
             format!("{} waiting, none lost", host.exposures.waiting()),
             exposures_remedy(&host.exposures.refused()),
         ),
-        Finding::new(
+        Finding::advice(
             "owners",
-            false,
             (!held.is_empty())
                 .then(|| format!("experiments {held:?} have no actor because it crashed repeatedly")),
             format!("{} running", host.owners.running()),
@@ -291,7 +289,7 @@ fn history_finding((flags, versions): (u64, u64)) -> Finding {
             MAX_HISTORY_BYTES >> 10
         ),
     };
-    Finding::new("histories", false, None, detail, "")
+    Finding::note("histories", detail)
 }
 
 /// How full the ledgers of experiments are.
@@ -304,9 +302,8 @@ fn ledger_finding(usage: &LedgerUsage) -> Finding {
     if usage.is_near() {
         faults.push(held.clone());
     }
-    Finding::new(
+    Finding::advice(
         "ledger",
-        false,
         (!faults.is_empty()).then(|| faults.join("; ")),
         held,
         "at the limit, half of the counted units are dropped permanently; stop finished experiments \
@@ -337,9 +334,8 @@ fn placement_finding(host: &Host) -> Option<Finding> {
         }
     }
     let up = marks.iter().filter(|record| record.mark() == Mark::Up).count();
-    Some(Finding::new(
+    Some(Finding::advice(
         "placement",
-        false,
         (!faults.is_empty()).then(|| faults.join("; ")),
         match host.replica.health().leader {
             Some(_) => format!("{} running experiments on {up} members that are up", owned.len()),
@@ -362,9 +358,8 @@ fn access_finding(host: &Host) -> Finding {
         (false, false) => "no token exists, so only anonymous evaluation is possible".to_owned(),
     };
     let closed = !host.access.has_tokens() && !host.access.is_open();
-    Finding::new(
+    Finding::advice(
         "access",
-        false,
         closed.then(|| detail.clone()),
         detail,
         "start the node with --recover-admin to write an admin token to the data folder",
@@ -438,9 +433,8 @@ fn own_finding(health: &Health, restored: bool) -> Option<(bool, String, &'stati
 fn peer_findings(host: &Host, health: &Health) -> Vec<Finding> {
     let Some(advertised) = &host.advertised else { return Vec::new() };
     let lacks = health.cluster != 0 && !health.peer_key;
-    let key = Finding::new(
+    let key = Finding::advice(
         "peer key",
-        false,
         lacks.then(|| {
             format!("this node has no {}, so peer connections are not authenticated", peer_key::FILE_NAME)
         }),
@@ -476,7 +470,7 @@ fn erasure_finding(erasures: &ErasuresRecord, health: &Health) -> Finding {
              and log purge (snapshot_every_entries, snapshot_every_bytes)"
         ),
     };
-    Finding::new("erasures", false, None, detail, "")
+    Finding::note("erasures", detail)
 }
 
 /// The fix for lost exposures, based on the latest batch's rejection.

@@ -282,15 +282,8 @@ impl Metrics {
             state.records_history().then(|| (problem(host, state).is_empty(), lost(state)))
         };
         let Some((is_up, lost)) = host.replica.read(read) else { return };
-        let (up, counter) = (Gauge::<i64>::default(), Counter::<u64>::default());
-        up.set(is_up.into());
-        counter.inc_by(lost);
-        self.0.register("history_up", "1 while the event history is being written", up);
-        self.0.register(
-            "history_lost",
-            "records that the event history lost to a full buffer or disk",
-            counter,
-        );
+        self.gauge("history_up", "1 while the event history is being written", is_up);
+        self.counter("history_lost", "records that the event history lost to a full buffer or disk", lost);
     }
 
     fn connectors(&mut self, all: &[Connector]) {

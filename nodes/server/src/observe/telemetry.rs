@@ -148,33 +148,20 @@ fn exporters(
 /// Exports a node's counters beside `/metrics`; read when the exporter asks.
 pub fn export(observation: &Arc<Observation>) {
     let meter = opentelemetry::global::meter("featureops");
-    let seen = Arc::clone(observation);
-    let _ = meter
-        .u64_observable_counter("featureops.evaluations")
-        .with_callback(move |observer| {
-            for (reason, count) in seen.evaluations() {
-                observer.observe(count, &[KeyValue::new("reason", reason)]);
-            }
-        })
-        .build();
-    let seen = Arc::clone(observation);
-    let _ = meter
-        .u64_observable_counter("featureops.facts")
-        .with_callback(move |observer| {
-            for (verdict, count) in seen.facts() {
-                observer.observe(count, &[KeyValue::new("verdict", verdict)]);
-            }
-        })
-        .build();
-    let seen = Arc::clone(observation);
-    let _ = meter
-        .u64_observable_counter("featureops.proposals")
-        .with_callback(move |observer| {
-            for (outcome, count) in seen.proposals() {
-                observer.observe(count, &[KeyValue::new("outcome", outcome)]);
-            }
-        })
-        .build();
+    let labelled = |name, label: &'static str, read: fn(&Observation) -> Vec<(&'static str, u64)>| {
+        let seen = Arc::clone(observation);
+        let _ = meter
+            .u64_observable_counter(name)
+            .with_callback(move |observer| {
+                for (value, count) in read(&seen) {
+                    observer.observe(count, &[KeyValue::new(label, value)]);
+                }
+            })
+            .build();
+    };
+    labelled("featureops.evaluations", "reason", |seen| seen.evaluations().collect());
+    labelled("featureops.facts", "verdict", |seen| seen.facts().collect());
+    labelled("featureops.proposals", "outcome", |seen| seen.proposals().collect());
     let single = |name, read: fn(&Observation) -> &AtomicU64| {
         let seen = Arc::clone(observation);
         let _ = meter

@@ -44,9 +44,8 @@ fn sync_finding(sync_ms: Option<(u64, u64)>) -> Finding {
         |(median, longest)| format!("log sync takes {median} ms (median), {longest} ms at most"),
     );
     let slow = sync_ms.is_some_and(|(median, longest)| median > SYNC_MS_MAX || longest > SYNC_LONGEST_MS_MAX);
-    Finding::new(
+    Finding::advice(
         "disk sync",
-        false,
         slow.then(|| detail.clone()),
         detail,
         "every write waits for a disk sync; move the data folder to a fast dedicated disk, or reduce other \
@@ -62,9 +61,8 @@ fn stored_finding(health: &Health, every_entries: u64) -> Finding {
     };
     // Allow for entries that arrive while a snapshot is being written.
     let old = behind > every_entries.saturating_mul(2).saturating_add(10_000);
-    Finding::new(
+    Finding::advice(
         "stored snapshot",
-        false,
         old.then(|| detail.clone()),
         detail,
         "without snapshots the log grows and startup slows; see 'disk', 'log' and the process log for the \
@@ -88,9 +86,8 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
         _ => "none recorded (featureops backup create FOLDER)".to_owned(),
     };
     let old = age_days.is_some_and(|days| days >= BACKUP_DAYS_MAX);
-    Finding::new(
+    Finding::advice(
         "backup",
-        false,
         old.then(|| detail.clone()),
         detail,
         "run featureops backup create FOLDER, and check your scheduled backup job",
@@ -102,7 +99,7 @@ fn level_finding(level: u32, level_max: u32) -> Finding {
         true => format!("{level}; this build supports {level_max} (featureops upgrade plan)"),
         false => level.to_string(),
     };
-    Finding::new("feature level", false, None, detail, "")
+    Finding::note("feature level", detail)
 }
 
 fn reach_finding(members: &[Surveyed]) -> Finding {
@@ -113,9 +110,8 @@ fn reach_finding(members: &[Surveyed]) -> Finding {
         })
         .collect();
     let slowest = members.iter().map(|member| member.answer_ms).max().unwrap_or_default();
-    Finding::new(
+    Finding::advice(
         "peers",
-        false,
         (!silent.is_empty()).then(|| silent.join("; ")),
         format!("all {} members answer this node, the slowest within {slowest} ms", members.len()),
         "fix the reported errors, start any stopped nodes, and check that each advertised peer address is \
@@ -143,9 +139,8 @@ fn pace_finding(own: u64, members: &[Surveyed]) -> Finding {
         )),
         (None, None) => None,
     };
-    Finding::new(
+    Finding::advice(
         "heartbeats",
-        false,
         fault,
         match others {
             0 => format!("every {heartbeat_ms} ms; no other member answers"),
@@ -172,9 +167,8 @@ fn clock_finding(members: &[Surveyed]) -> Finding {
     let faults: Vec<String> = members.iter().filter(off).map(told).collect();
     let heard = members.iter().filter(|member| member.fault.is_none());
     let most = heard.clone().map(|member| member.clock_ahead_ms.unsigned_abs()).max().unwrap_or_default();
-    Finding::new(
+    Finding::advice(
         "members' clocks",
-        false,
         (!faults.is_empty()).then(|| faults.join("; ")),
         match heard.count() {
             0 | 1 => "no other member answers".to_owned(),
@@ -202,9 +196,8 @@ fn lag_finding(health: &Health) -> Finding {
         .map(|(node, lag)| format!("node {node} is {lag} entries behind"))
         .collect();
     let most = lags.iter().map(|(_, lag)| *lag).max().unwrap_or_default();
-    Finding::new(
+    Finding::advice(
         "replication",
-        false,
         (!behind.is_empty()).then(|| behind.join("; ")),
         match health.leads {
             true => format!("no member is more than {most} entries behind"),

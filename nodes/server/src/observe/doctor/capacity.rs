@@ -27,7 +27,7 @@ pub(super) fn findings(host: &Host) -> Vec<Finding> {
         let is_low = free < FREE.1 && (free as f64) < FREE.0 * total as f64;
         let remedy =
             "free space or grow the volume; a node with a full disk takes no writes and falls behind";
-        Finding::new("disk space", false, is_low.then(|| detail.clone()), detail, remedy)
+        Finding::advice("disk space", is_low.then(|| detail.clone()), detail, remedy)
     });
     host.replica.read(|state| [Some(limits(state)), history(state), disk]).into_iter().flatten().collect()
 }
@@ -37,9 +37,8 @@ fn limits(state: &State) -> Finding {
     let near: Vec<String> = near
         .map(|(name, held, most)| format!("{} of {} {name}", count_text(held), count_text(most)))
         .collect();
-    Finding::new(
+    Finding::advice(
         "limits",
-        false,
         (!near.is_empty()).then(|| near.join("; ")),
         "no collection has reached 80% of its limit".to_owned(),
         "at the limit, new ones are refused; remove unused ones, as with 'featureops environment delete' or 'featureops token revoke'",
@@ -80,5 +79,5 @@ fn history(state: &State) -> Option<Finding> {
     });
     let remedy =
         "raise the limit with 'featureops history set --max-size' or '--retention', or stop the experiment";
-    Some(Finding::new("history size", false, fault, detail, remedy))
+    Some(Finding::advice("history size", fault, detail, remedy))
 }

@@ -30,9 +30,8 @@ pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
         format!("this node's is not valid for '{host}', its advertised host, so peers reject it")
     });
     let faults: Vec<String> = unused.into_iter().chain(misnamed).chain(soon).collect();
-    Finding::new(
+    Finding::advice(
         "peer certificate",
-        false,
         (!faults.is_empty()).then(|| faults.join("; ")),
         all.iter().map(told).collect::<Vec<_>>().join("; "),
         "replace that node's peer_tls.cert and peer_tls.key, with its advertised host (advertise, or else \
@@ -61,9 +60,8 @@ pub fn of_listeners(tls: &Tls, now_ms: i64) -> Finding {
         .map(|why| format!("the new files were rejected and the previous ones remain in use: {why}"));
     let soon = ends.as_ref().filter(|(days, _)| *days < DAYS_MIN).map(|(_, text)| text.clone());
     let detail = ends.map_or_else(|| "in use; its expiry date cannot be read".to_owned(), |(_, text)| text);
-    Finding::new(
+    Finding::advice(
         "certificate",
-        false,
         fault.or(soon),
         detail,
         "replace tls.cert and tls.key; they are reloaded within seconds, or on SIGHUP",

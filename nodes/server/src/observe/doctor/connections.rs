@@ -22,5 +22,5 @@ pub(super) fn finding(host: &Host) -> Finding {
     };
     let fault = shortage.map(|shortage| format!("{shortage}; {detail}"));
     let remedy = "raise limits.connections and the open file limit, or add a node";
-    Finding::new("connections", false, fault, detail, remedy)
+    Finding::advice("connections", fault, detail, remedy)
 }

@@ -14,6 +14,6 @@ pub(super) fn finding(host: &Host) -> Option<Finding> {
             false => "off, so later questions cannot be answered; turn it on with 'featureops history set --on', in a cluster with --url".to_owned(),
         };
         let fault = Some(problem(host, state)).filter(|problem| !problem.is_empty());
-        Some(Finding::new("event history", false, fault, detail, "experiments and guardrails go on; see 'featureops history check'"))
+        Some(Finding::advice("event history", fault, detail, "experiments and guardrails go on; see 'featureops history check'"))
     })
 }

@@ -23,9 +23,8 @@ fn guardrails(state: &State, host: &Host) -> Option<Finding> {
     faults.extend((blind.len() > MAX_NAMED).then(|| format!("{} more flags", blind.len() - MAX_NAMED)));
     let is_recent = lost.outcomes > 0 && state.log_time_ms() - lost.last_ms < RECENT_MS;
     faults.extend(is_recent.then(|| format!("this node was too busy to sum {} outcomes", lost.outcomes)));
-    Some(Finding::new(
+    Some(Finding::advice(
         "guardrails",
-        false,
         (!faults.is_empty()).then(|| faults.join(". ")),
         format!("{} guarded", plural(guarded as u64, "flag")),
         "these flags are not protected, and their automatic growth is held; see 'featureops guardrail get FLAG'",
@@ -40,8 +39,7 @@ fn telemetry(state: &State) -> Option<Finding> {
     let faults: Vec<String> = dropped.take(MAX_NAMED).collect();
     let remedy = "series that a guardrail names have their own room; send fewer metric and span names, or fix the senders' \
                   clocks (featureops telemetry show)";
-    (!faults.is_empty())
-        .then(|| Finding::new("telemetry", false, Some(faults.join("; ")), String::new(), remedy))
+    (!faults.is_empty()).then(|| Finding::advice("telemetry", Some(faults.join("; ")), String::new(), remedy))
 }
 
 fn stores(state: &State) -> Finding {
@@ -55,7 +53,7 @@ fn stores(state: &State) -> Finding {
     let is_near = usage.total() > usage.budget / 100 * 85 || usage.records > usage.budget / 100 * 45;
     let remedy = "when the budget is full, the oldest telemetry and decision inputs are dropped, and at half of it new records are \
                   refused; raise it with 'featureops budget set --stores'";
-    Finding::new("stores", false, is_near.then(|| detail.clone()), detail, remedy)
+    Finding::advice("stores", is_near.then(|| detail.clone()), detail, remedy)
 }
 
 pub(super) fn findings(host: &Host) -> Vec<Finding> {

@@ -100,9 +100,8 @@ pub(super) fn findings(health: &Health, initialized: bool, has_better_peer: bool
                 "wait for the first start to finish; if it does not, see 'log', 'disk' and 'leader'"
             },
         ),
-        Finding::new(
+        Finding::advice(
             "clock",
-            false,
             health.clock_off_ms.map(|off_ms| {
                 let way = if off_ms < 0 { "behind" } else { "ahead of" };
                 format!(

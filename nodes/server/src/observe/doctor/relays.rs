@@ -34,5 +34,5 @@ pub(super) fn finding(host: &Host) -> Option<Finding> {
         }
         problems => format!("warning: {problems}"),
     };
-    (!all.is_empty()).then(|| Finding::new("relays", false, None, detail, ""))
+    (!all.is_empty()).then(|| Finding::note("relays", detail))
 }
