@@ -25,14 +25,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use featureops_api::rpc::history_service_server::HistoryServiceServer;
 use featureops_api::rpc::load_service_server::LoadServiceServer;
-use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
-use crate::fronts::evaluation_v1::EvaluationV1;
-use crate::fronts::evaluation_v2::EvaluationV2;
-use crate::fronts::sync::Sync;
 use crate::host::Host;
 use crate::limits::SMALL_BYTES_MAX;
 use crate::observe::doctor;
@@ -46,9 +42,7 @@ use crate::services::cluster::Clusters;
 use crate::services::connector::Connectors;
 use crate::services::decision::Decisions;
 use crate::services::environment::Environments;
-use crate::services::evaluation::Evaluations;
 use crate::services::experiment::Experiments;
-use crate::services::facts::Facts;
 use crate::services::flag::Flags;
 use crate::services::guardrail::Guardrails;
 use crate::services::health::Healths;
@@ -75,8 +69,6 @@ use crate::services::usage::Usages;
 use crate::services::webhook::Webhooks;
 use crate::transport::middleware::Front;
 use crate::transport::routes::{flagd_ports, main_port};
-use featureops_api::flagd::evaluation::{v1, v2};
-use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
 use featureops_api::rpc::administration_service_server::AdministrationServiceServer;
 use featureops_api::rpc::ask_service_server::AskServiceServer;
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
@@ -87,9 +79,7 @@ use featureops_api::rpc::cluster_service_server::ClusterServiceServer;
 use featureops_api::rpc::connector_service_server::ConnectorServiceServer;
 use featureops_api::rpc::decision_service_server::DecisionServiceServer;
 use featureops_api::rpc::environment_service_server::EnvironmentServiceServer;
-use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
 use featureops_api::rpc::experiment_service_server::ExperimentServiceServer;
-use featureops_api::rpc::fact_service_server::FactServiceServer;
 use featureops_api::rpc::flag_service_server::FlagServiceServer;
 use featureops_api::rpc::guardrail_service_server::GuardrailServiceServer;
 use featureops_api::rpc::impact_service_server::ImpactServiceServer;
@@ -116,56 +106,16 @@ use featureops_api::rpc::variation_service_server::VariationServiceServer;
 use featureops_api::rpc::webhook_service_server::WebhookServiceServer;
 
 /// Names by which gRPC health is asked.
-const SERVICES: &[&str] = &[
-    "",
-    <EvaluationServiceServer<Evaluations> as NamedService>::NAME,
-    <FactServiceServer<Facts> as NamedService>::NAME,
-    <FlagServiceServer<Flags> as NamedService>::NAME,
-    <EnvironmentServiceServer<Environments> as NamedService>::NAME,
-    <AskServiceServer<Asks> as NamedService>::NAME,
-    <SegmentServiceServer<Segments> as NamedService>::NAME,
-    <MetricServiceServer<Metrics> as NamedService>::NAME,
-    <ExperimentServiceServer<Experiments> as NamedService>::NAME,
-    <CampaignServiceServer<Campaigns> as NamedService>::NAME,
-    <TelemetryServiceServer<Telemetries> as NamedService>::NAME,
-    <TeamServiceServer<Teams> as NamedService>::NAME,
-    <WebhookServiceServer<Webhooks> as NamedService>::NAME,
-    <ChangeServiceServer<Changes> as NamedService>::NAME,
-    <LayerServiceServer<Layers> as NamedService>::NAME,
-    <LoadServiceServer<Loads> as NamedService>::NAME,
-    <LedgerServiceServer<Ledgers> as NamedService>::NAME,
-    <HistoryServiceServer<Histories> as NamedService>::NAME,
-    <InsightsServer<Analyses> as NamedService>::NAME,
-    <MemoryServiceServer<Memories> as NamedService>::NAME,
-    <VariationServiceServer<Memories> as NamedService>::NAME,
-    <UpliftServiceServer<Uplifts> as NamedService>::NAME,
-    <SummaryServiceServer<Summaries> as NamedService>::NAME,
-    <GuardrailServiceServer<Guardrails> as NamedService>::NAME,
-    <RolloutServiceServer<Rollouts> as NamedService>::NAME,
-    <IncidentServiceServer<Incidents> as NamedService>::NAME,
-    <DecisionServiceServer<Decisions> as NamedService>::NAME,
-    <UsageServiceServer<Usages> as NamedService>::NAME,
-    <ModelServiceServer<Models> as NamedService>::NAME,
-    <StaleFlagServiceServer<StaleFlags> as NamedService>::NAME,
-    <ImpactServiceServer<Impacts> as NamedService>::NAME,
-    <ScheduleServiceServer<Schedules> as NamedService>::NAME,
-    <AdministrationServiceServer<Administration> as NamedService>::NAME,
-    <TokenServiceServer<Tokens> as NamedService>::NAME,
-    <OverviewServiceServer<Overviews> as NamedService>::NAME,
-    <ClockServiceServer<Clocks> as NamedService>::NAME,
-    <ClusterServiceServer<Clusters> as NamedService>::NAME,
-    <ConnectorServiceServer<Connectors> as NamedService>::NAME,
-    <BackupServiceServer<Backups> as NamedService>::NAME,
-    <UpgradeServiceServer<Upgrades> as NamedService>::NAME,
-    <v1::service_server::ServiceServer<EvaluationV1> as NamedService>::NAME,
-    <v2::service_server::ServiceServer<EvaluationV2> as NamedService>::NAME,
-    <FlagSyncServiceServer<Sync> as NamedService>::NAME,
-];
+fn services() -> impl Iterator<Item = &'static str> {
+    // These two have no health status of their own.
+    const UNREPORTED: [&str; 2] = ["featureops.v1.TrackingService", "featureops.v1.RelayService"];
+    std::iter::once("").chain(crate::access::rules::services().filter(|name| !UNREPORTED.contains(name)))
+}
 
 /// Tells gRPC health whether this node serves.
 pub async fn set_serving(health: &HealthReporter, serves: bool) {
     use tonic_health::ServingStatus::{NotServing, Serving};
-    for service in SERVICES {
+    for service in services() {
         health.set_service_status(service, if serves { Serving } else { NotServing }).await;
     }
 }
@@ -228,14 +178,9 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
         .add_service(ExperimentServiceServer::new(Experiments(host.clone())).max_decoding_message_size(small))
         .add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
         .add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
-        .add_service(
-            TeamServiceServer::new(Teams(host.clone())).max_decoding_message_size(host.limits.request_bytes),
-        )
+        .add_service(TeamServiceServer::new(Teams(host.clone())).max_decoding_message_size(bytes))
         .add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
-        .add_service(
-            ChangeServiceServer::new(Changes(host.clone()))
-                .max_decoding_message_size(host.limits.request_bytes),
-        )
+        .add_service(ChangeServiceServer::new(Changes(host.clone())).max_decoding_message_size(bytes))
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(LoadServiceServer::new(Loads(host.clone())).max_decoding_message_size(bytes))
