@@ -9,7 +9,7 @@ use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use featureops_cluster::LAYOUT;
+use featureops_cluster::{LAYOUT, crc32};
 use featureops_proto::v1::{BackupFrame, BackupHead, BackupManifest, BackupTail, backup_frame::Frame};
 use featureops_state::SectionDigest;
 use prost::Message as _;
@@ -206,11 +206,6 @@ fn written_elsewhere() -> io::Error {
     io::Error::new(io::ErrorKind::WouldBlock, "another process is writing this backup")
 }
 
-/// The CRC-32 that precedes a frame.
-fn crc32(bytes: &[u8]) -> u32 {
-    featureops_cluster::crc32(bytes)
-}
-
 /// A reader of a file's frames.
 struct Frames {
     file: Box<dyn Plaintext>,
@@ -222,6 +217,11 @@ struct Frames {
 }
 
 impl Frames {
+    fn manifest(&self, path: &Path, head: BackupHead, tail: BackupTail) -> BackupManifest {
+        let (file, file_bytes) = (path.display().to_string(), self.file_bytes);
+        BackupManifest { head: Some(head), tail: Some(tail), file, file_bytes, fault: String::new() }
+    }
+
     fn open(path: &Path, passphrase: Option<&Passphrase>) -> Result<(Self, u64), String> {
         let said = |error: io::Error| format!("'{}' cannot be read: {error}", path.display());
         let file = File::open(path).map_err(said)?;
@@ -413,13 +413,7 @@ fn checked(
             tail.digest
         ));
     }
-    Ok(BackupManifest {
-        head: Some(head),
-        tail: Some(tail),
-        file: path.display().to_string(),
-        file_bytes: frames.file_bytes,
-        fault: String::new(),
-    })
+    Ok(frames.manifest(path, head, tail))
 }
 
 /// Whether it is a regular file that starts like a backup, complete or not.
@@ -458,13 +452,7 @@ pub fn peek_with(path: &Path, passphrase: Option<&Passphrase>) -> Result<BackupM
     let Some((_, Frame::Tail(tail))) = frames.next()? else {
         return Err("its trailer is missing: the file was changed".to_owned());
     };
-    Ok(BackupManifest {
-        head: Some(head),
-        tail: Some(tail),
-        file: path.display().to_string(),
-        file_bytes: frames.file_bytes,
-        fault: String::new(),
-    })
+    Ok(frames.manifest(path, head, tail))
 }
 
 /// Parses the state's sections as a stream to compute their digest, without buffering any.

@@ -11,7 +11,7 @@ use tonic::Status;
 use super::share::{ALL, Target, parts, same_conditions, serves};
 use crate::refusal;
 
-fn refuse<T>(message: String) -> Result<T, Status> {
+pub(super) fn refuse<T>(message: String) -> Result<T, Status> {
     Err(refusal::coded(featureops_proto::ErrorCode::WrongState, message))
 }
 

@@ -346,9 +346,8 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
             }
             Operation::SetFlag(set) if environment.is_some() && uses_shared_rules(set) => {
                 let flag = definition::flag(required(set.flag.clone(), "flag")?);
-                featureops_evaluation::check(&flag, required(environment.as_ref(), "environment")?).map_err(
-                    |error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message),
-                )?;
+                featureops_evaluation::check(&flag, required(environment.as_ref(), "environment")?)
+                    .map_err(refusal::uncompiled("flag"))?;
                 let set = featureops_proto::log::SetFlag { flag: Some(flag), etag: set.etag.clone() };
                 Entry { command: Some(Command::SetFlag(set)), ..Entry::default() }
             }

@@ -391,7 +391,7 @@ fn conflicts(
         }));
     }
     for rule in &new.rules {
-        let attribute = |rule: &featureops_proto::v1::Rule| match &rule.serve {
+        let attribute = |rule: &Rule| match &rule.serve {
             Some(featureops_proto::v1::rule::Serve::Split(split)) => Some(split.attribute.clone()),
             _ => None,
         };
@@ -652,11 +652,7 @@ fn describe_rollout(rollout: &Rollout) -> String {
 }
 
 /// A reviewer must see what a schedule writes, not only what its author says about it.
-fn describe_schedule(
-    state: &State,
-    environment: &str,
-    schedule: Option<&featureops_proto::v1::Schedule>,
-) -> String {
+fn describe_schedule(state: &State, environment: &str, schedule: Option<&Schedule>) -> String {
     let Some(schedule) = schedule else { return String::new() };
     let (key, time) = (&schedule.flag, words::time(schedule.time.as_ref()));
     let Some(schedule::Action::Change(change)) = &schedule.action else {

@@ -19,16 +19,12 @@ use featureops_state::{State, rollouts};
 use featureops_text::format::share_text;
 use tonic::Status;
 
-use super::edit;
+use super::edit::{self, refuse};
 use super::share::{ALL, same_conditions};
 use crate::refusal;
 
 /// The telemetry periods of a stage, and of one that only time can vouch for: the last, or any without guardrails.
 const STAGE_PERIODS: (i64, i64) = (15, 60);
-
-fn refuse<T>(message: String) -> Result<T, Status> {
-    Err(refusal::coded(ErrorCode::WrongState, message))
-}
 
 /// What an audience gets now. Empty if the flag is off.
 fn served(flag: &Flag, audience: &[Condition], now_ms: i64) -> Vec<WeightedVariant> {
@@ -246,7 +242,7 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
     flag.safe_variant.get_or_insert_with(|| rollout.control.clone());
     let flag = keep_buckets(flag, &before);
     featureops_evaluation::check(&flag, &state.environment(environment))
-        .map_err(|error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message))?;
+        .map_err(refusal::uncompiled("flag"))?;
     Ok(Command::StartRollout(log::StartRollout {
         rollout: Some(rollout),
         flag: Some(flag),

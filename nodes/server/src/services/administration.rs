@@ -24,7 +24,7 @@ use crate::refusal;
 use crate::services::flag::named_flag;
 use crate::services::page::Page;
 use crate::services::sent::sent;
-use crate::services::{Streamed, name, required, text, until_drain};
+use crate::services::{Reply, Streamed, name, required, text, until_drain};
 use featureops_api::rpc::administration_service_server::AdministrationService;
 
 /// Audit records read in one go.
@@ -40,7 +40,7 @@ fn oversight_of<'a>(text: &'a str, field: &str) -> Result<&'a str, Status> {
     environment_of(text.strip_suffix("/oversight").unwrap_or(text)).map_err(refusal::bad_name(field))
 }
 
-fn check_level(level: i32, field: &str) -> Result<(), Status> {
+pub(super) fn check_level(level: i32, field: &str) -> Result<(), Status> {
     AutonomyLevel::try_from(level)
         .map(|_| ())
         .map_err(|_| refusal::invalid(field, level, "is not an autonomy level; send A0_OFF to A5_AUTOPILOT"))
@@ -54,7 +54,7 @@ fn check_levels(levels: Option<&AutonomyLevels>, field: &str) -> Result<(), Stat
 
 #[tonic::async_trait]
 impl AdministrationService for Administration {
-    async fn trip_flag(&self, request: Request<TripFlagRequest>) -> Result<Response<Flag>, Status> {
+    async fn trip_flag(&self, request: Request<TripFlagRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         let command = entry::Command::TripFlag(log::TripFlag {
@@ -63,60 +63,38 @@ impl AdministrationService for Administration {
             alarm: false,
             source: String::new(),
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let flag = self.0.write(write, named_flag).await?;
         Ok(Response::new(
             self.0.replica.read(|state| super::flag::with_dependents(state, from.grant.as_deref(), flag)),
         ))
     }
 
-    async fn get_trip_reach(
-        &self,
-        request: Request<GetTripReachRequest>,
-    ) -> Result<Response<TripReach>, Status> {
+    async fn get_trip_reach(&self, request: Request<GetTripReachRequest>) -> Reply<TripReach> {
         super::reach::of_trip(&self.0, &request.get_ref().name).await.map(Response::new)
     }
 
-    async fn resume_flag(&self, request: Request<ResumeFlagRequest>) -> Result<Response<Flag>, Status> {
+    async fn resume_flag(&self, request: Request<ResumeFlagRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         let reason = text(&request.reason, "reason")?;
         let command = entry::Command::ResumeFlag(log::ResumeFlag { name: request.name, reason });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, named_flag).await.map(Response::new)
     }
 
-    async fn raise_alarm(
-        &self,
-        request: Request<RaiseAlarmRequest>,
-    ) -> Result<Response<RaiseAlarmResponse>, Status> {
+    async fn raise_alarm(&self, request: Request<RaiseAlarmRequest>) -> Reply<RaiseAlarmResponse> {
         let (from, request) = sent(request);
         raise_alarm(&self.0, &from, request).await.map(Response::new)
     }
 
-    async fn get_oversight(
-        &self,
-        request: Request<GetOversightRequest>,
-    ) -> Result<Response<Oversight>, Status> {
+    async fn get_oversight(&self, request: Request<GetOversightRequest>) -> Reply<Oversight> {
         let request = request.into_inner();
         let environment = oversight_of(&request.name, "name")?;
         Ok(Response::new(self.0.replica.read(|state| state.oversight(environment))))
     }
 
-    async fn set_oversight(
-        &self,
-        request: Request<SetOversightRequest>,
-    ) -> Result<Response<Oversight>, Status> {
+    async fn set_oversight(&self, request: Request<SetOversightRequest>) -> Reply<Oversight> {
         let (from, request) = sent(request);
         let oversight = required(request.oversight, "oversight")?;
         let environment = oversight_of(&oversight.name, "oversight.name")?.to_owned();
@@ -138,23 +116,15 @@ impl AdministrationService for Administration {
             oversight: Some(oversight),
             etag: request.etag,
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| Some(state.oversight(&environment))).await.map(Response::new)
     }
 
-    async fn get_budgets(&self, _: Request<GetBudgetsRequest>) -> Result<Response<BudgetsStatus>, Status> {
+    async fn get_budgets(&self, _: Request<GetBudgetsRequest>) -> Reply<BudgetsStatus> {
         Ok(Response::new(self.0.replica.read(featureops_state::State::budgets_status)))
     }
 
-    async fn set_budgets(
-        &self,
-        request: Request<SetBudgetsRequest>,
-    ) -> Result<Response<BudgetsStatus>, Status> {
+    async fn set_budgets(&self, request: Request<SetBudgetsRequest>) -> Reply<BudgetsStatus> {
         let (from, request) = sent(request);
         let budgets = required(request.budgets, "budgets")?;
         let command = entry::Command::SetBudgets(log::SetBudgets {
@@ -162,12 +132,7 @@ impl AdministrationService for Administration {
             thin: request.thin,
             etag: request.etag,
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let answer = |state: &State, done: &Done| {
             let thinned = done.thinned.iter().map(|one| ThinnedExperiment {
                 name: one.name.clone(),
@@ -180,10 +145,7 @@ impl AdministrationService for Administration {
         self.0.write(write, answer).await.map(Response::new)
     }
 
-    async fn set_flag_autonomy(
-        &self,
-        request: Request<SetFlagAutonomyRequest>,
-    ) -> Result<Response<Flag>, Status> {
+    async fn set_flag_autonomy(&self, request: Request<SetFlagAutonomyRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         let autonomy = required(request.autonomy, "autonomy")?;
@@ -192,37 +154,23 @@ impl AdministrationService for Administration {
             name: request.name,
             autonomy: Some(autonomy),
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, named_flag).await.map(Response::new)
     }
 
-    async fn list_audit(
-        &self,
-        request: Request<ListAuditRequest>,
-    ) -> Result<Response<ListAuditResponse>, Status> {
+    async fn list_audit(&self, request: Request<ListAuditRequest>) -> Reply<ListAuditResponse> {
         let request = request.into_inner();
         let page = Page::of(request.page_size, &request.page_token, &["audit"])?;
         let before = page.before()?;
-        featureops_core::offload(&self.0, move |host| {
-            let found = matching_audit(&host.replica.copy(), &request, before, page);
-            Ok(Response::new(found))
-        })
-        .await
+        super::report(&self.0, move |host| Ok(matching_audit(&host.replica.copy(), &request, before, page)))
+            .await
     }
 
     type TailAuditStream = Streamed<AuditRecord>;
 
-    async fn tail_audit(
-        &self,
-        request: Request<TailAuditRequest>,
-    ) -> Result<Response<Self::TailAuditStream>, Status> {
+    async fn tail_audit(&self, request: Request<TailAuditRequest>) -> Reply<Self::TailAuditStream> {
         let host = Arc::clone(&self.0);
-        let last = host.replica.read(|state| state.audit(0, 1).first().map_or(0, |record| record.number));
+        let last = host.replica.read(super::overview::revision);
         let mut next = match request.into_inner().from {
             0 => last.saturating_add(1),
             from => from,
@@ -254,19 +202,13 @@ impl AdministrationService for Administration {
         Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
     }
 
-    async fn verify_audit(
-        &self,
-        _request: Request<VerifyAuditRequest>,
-    ) -> Result<Response<VerifyAuditResponse>, Status> {
+    async fn verify_audit(&self, _request: Request<VerifyAuditRequest>) -> Reply<VerifyAuditResponse> {
         // On a copy: hashing 100,000 records would hold apply for as long.
         let replica = self.0.replica.clone();
         self.0.beside(move || replica.copy().verify_audit()).await.map(Response::new)
     }
 
-    async fn get_node_health(
-        &self,
-        _request: Request<GetNodeHealthRequest>,
-    ) -> Result<Response<NodeHealth>, Status> {
+    async fn get_node_health(&self, _request: Request<GetNodeHealthRequest>) -> Reply<NodeHealth> {
         Ok(Response::new(doctor::look_around(&self.0).await))
     }
 }

@@ -4,27 +4,24 @@ use std::sync::Arc;
 
 use featureops_api::rpc::ask_service_server::AskService;
 use featureops_proto::v1::{ApplyPlanRequest, ApplyPlanResponse, AskRequest, AskResponse};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::ask;
 use crate::caller::Caller;
 use crate::host::Host;
-use crate::services::{request_id, required};
+use crate::services::{Reply, request_id, required};
 
 pub struct Asks(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl AskService for Asks {
-    async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskResponse>, Status> {
+    async fn ask(&self, request: Request<AskRequest>) -> Reply<AskResponse> {
         let (metadata, extensions, request) = request.into_parts();
         let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
         Box::pin(ask::respond(&caller, &request)).await.map(Response::new)
     }
 
-    async fn apply_plan(
-        &self,
-        request: Request<ApplyPlanRequest>,
-    ) -> Result<Response<ApplyPlanResponse>, Status> {
+    async fn apply_plan(&self, request: Request<ApplyPlanRequest>) -> Reply<ApplyPlanResponse> {
         let (metadata, extensions, request) = request.into_parts();
         let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
         let (plan, id) = (required(request.plan.clone(), "plan")?, request_id(&request.request_id)?);

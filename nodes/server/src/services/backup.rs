@@ -25,7 +25,7 @@ use crate::host::{Host, Write};
 use crate::limits::BACKUP_FRAMES_MAX;
 use crate::refusal::{self, Failure};
 use crate::services::sent::sent;
-use crate::services::{Streamed, person, required, until_end};
+use crate::services::{Reply, Streamed, person, required, until_end};
 use featureops_api::rpc::backup_service_server::BackupService;
 
 /// The service.
@@ -35,10 +35,7 @@ pub struct Backups(pub Arc<Host>);
 impl BackupService for Backups {
     type StreamBackupStream = Streamed<BackupFrame>;
 
-    async fn stream_backup(
-        &self,
-        request: Request<StreamBackupRequest>,
-    ) -> Result<Response<Self::StreamBackupStream>, Status> {
+    async fn stream_backup(&self, request: Request<StreamBackupRequest>) -> Reply<Self::StreamBackupStream> {
         let caller = person(&self.0, &request)?.id;
         let host = Arc::clone(&self.0);
         let StreamBackupRequest { with_unit_key, local, with_history } = request.into_inner();
@@ -84,19 +81,11 @@ impl BackupService for Backups {
         Ok(Response::new(until_end(&self.0, ReceiverStream::new(receiver))))
     }
 
-    async fn record_backup(
-        &self,
-        request: Request<RecordBackupRequest>,
-    ) -> Result<Response<BackupRecord>, Status> {
+    async fn record_backup(&self, request: Request<RecordBackupRequest>) -> Reply<BackupRecord> {
         let (from, request) = sent(request);
         let backup = noted(required(request.backup, "backup")?);
         let command = entry::Command::NoteBackup(log::NoteBackup { backup: Some(backup) });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| state.last_backup().cloned()).await.map(Response::new)
     }
 }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::campaign_service_server::CampaignService;
-use featureops_core::offload;
-use featureops_proto::environment_of;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
     Campaign, ChangeCampaignRequest, CreateCampaignRequest, DecisionDigest, GetCampaignRequest,
@@ -18,6 +16,7 @@ use crate::access::grant::{check, granted};
 use crate::campaigns::actor::generate;
 use crate::campaigns::{command, describe, digest};
 use crate::host::{Host, Write};
+use crate::services::Reply;
 use crate::services::sent::{Sent, sent};
 use crate::{refusal, services, store};
 
@@ -32,7 +31,7 @@ impl Campaigns {
         &self,
         (from, request): (Sent, ChangeCampaignRequest),
         change: Change,
-    ) -> Result<Response<Campaign>, Status> {
+    ) -> Reply<Campaign> {
         let (environment, id) = parse(&request.name)?;
         if !matches!(change, Change::Create(_)) {
             check(
@@ -42,22 +41,14 @@ impl Campaigns {
             )?;
         }
         let command = command(&request.name, &request.etag, change);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         Box::pin(self.0.write(write, |state, _| describe(state, environment, id))).await.map(Response::new)
     }
 }
 
 #[tonic::async_trait]
 impl CampaignService for Campaigns {
-    async fn create_campaign(
-        &self,
-        request: Request<CreateCampaignRequest>,
-    ) -> Result<Response<Campaign>, Status> {
+    async fn create_campaign(&self, request: Request<CreateCampaignRequest>) -> Reply<Campaign> {
         let (from, CreateCampaignRequest { campaign, request_id, validate_only }) = sent(request);
         let campaign = services::required(campaign, "campaign")?;
         let (environment, _) = parse(&campaign.name)?;
@@ -81,7 +72,7 @@ impl CampaignService for Campaigns {
         self.change((from, request), Change::Create(campaign)).await
     }
 
-    async fn get_campaign(&self, request: Request<GetCampaignRequest>) -> Result<Response<Campaign>, Status> {
+    async fn get_campaign(&self, request: Request<GetCampaignRequest>) -> Reply<Campaign> {
         let name = &request.get_ref().name;
         let (environment, id) = parse(name)?;
         let campaign = self.0.replica.read(|state| describe(state, environment, id));
@@ -90,13 +81,10 @@ impl CampaignService for Campaigns {
         Ok(Response::new(campaign))
     }
 
-    async fn list_campaigns(
-        &self,
-        request: Request<ListCampaignsRequest>,
-    ) -> Result<Response<ListCampaignsResponse>, Status> {
+    async fn list_campaigns(&self, request: Request<ListCampaignsRequest>) -> Reply<ListCampaignsResponse> {
         let (grant, request) = (granted(request.extensions()).cloned(), request.into_inner());
         let work = move |host: &Host| {
-            let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+            let environment = super::parent(&request.parent)?;
             let keep =
                 |campaign: &Campaign| grant.as_ref().is_none_or(|grant| grant.covers_flag(&campaign.flag));
             let (stored, next_page_token) =
@@ -109,49 +97,32 @@ impl CampaignService for Campaigns {
             });
             Ok(ListCampaignsResponse { campaigns: campaigns.collect(), next_page_token })
         };
-        offload(&self.0, work).await.map(Response::new)
+        super::report(&self.0, work).await
     }
 
-    async fn pause_campaign(
-        &self,
-        request: Request<ChangeCampaignRequest>,
-    ) -> Result<Response<Campaign>, Status> {
+    async fn pause_campaign(&self, request: Request<ChangeCampaignRequest>) -> Reply<Campaign> {
         self.change(sent(request), Change::Pause(String::new())).await
     }
 
-    async fn resume_campaign(
-        &self,
-        request: Request<ChangeCampaignRequest>,
-    ) -> Result<Response<Campaign>, Status> {
+    async fn resume_campaign(&self, request: Request<ChangeCampaignRequest>) -> Reply<Campaign> {
         self.change(sent(request), Change::Resume(Empty {})).await
     }
 
-    async fn stop_campaign(
-        &self,
-        request: Request<ChangeCampaignRequest>,
-    ) -> Result<Response<Campaign>, Status> {
+    async fn stop_campaign(&self, request: Request<ChangeCampaignRequest>) -> Reply<Campaign> {
         self.change(sent(request), Change::Stop(Empty {})).await
     }
 
-    async fn review_campaign(
-        &self,
-        request: Request<ReviewCampaignRequest>,
-    ) -> Result<Response<Campaign>, Status> {
+    async fn review_campaign(&self, request: Request<ReviewCampaignRequest>) -> Reply<Campaign> {
         let (from, ReviewCampaignRequest { name, request_id, validate_only, etag, rejected_variants }) =
             sent(request);
         let request = ChangeCampaignRequest { name, request_id, validate_only, etag };
         self.change((from, request), Change::Review(Review { rejected_variants })).await
     }
 
-    async fn get_decision_digest(
-        &self,
-        request: Request<GetDecisionDigestRequest>,
-    ) -> Result<Response<DecisionDigest>, Status> {
+    async fn get_decision_digest(&self, request: Request<GetDecisionDigestRequest>) -> Reply<DecisionDigest> {
         let GetDecisionDigestRequest { parent, window_seconds } = request.into_inner();
-        let environment = environment_of(&parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let environment = super::parent(&parent)?.to_owned();
         let window_ms = if window_seconds == 0 { 7 * DAY_MS } else { i64::from(window_seconds) * 1_000 };
-        offload(&self.0, move |host| Ok(digest(&host.replica.copy(), &environment, window_ms)))
-            .await
-            .map(Response::new)
+        super::report(&self.0, move |host| Ok(digest(&host.replica.copy(), &environment, window_ms))).await
     }
 }

@@ -10,18 +10,18 @@ use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{self, ChangeRecord, Done};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{self, ChangePolicy, ChangeRequest, change_request};
-use featureops_proto::{ErrorCode, environment_of, unix_ms};
+use featureops_proto::{ErrorCode, unix_ms};
 use featureops_state::State;
 use featureops_state::changes::POLICY;
-use featureops_state::store::{Stored, parse_record_name, put_record};
+use featureops_state::store::{Stored, put_record};
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::{Grant, granted};
 use crate::caller::Caller;
 use crate::host::{Host, Write};
 use crate::services::page::Page;
-use crate::services::required;
 use crate::services::sent::{Sent, sent};
+use crate::services::{Reply, required, scoped};
 use crate::{changes, refusal};
 
 const SUBMIT_PATH: &str = "/featureops.v1.ChangeService/SubmitChange";
@@ -30,10 +30,7 @@ const SUBMIT_PATH: &str = "/featureops.v1.ChangeService/SubmitChange";
 pub struct Changes(pub Arc<Host>);
 
 fn parse(name: &str) -> Result<(&str, &str), Status> {
-    match parse_record_name::<ChangeRecord>(name).map_err(|error| refusal::refused(&error))? {
-        ("", _) => Err(refusal::invalid("name", name, "must be environments/{environment}/changes/{id}")),
-        parsed => Ok(parsed),
-    }
+    scoped::<ChangeRecord>(name, "must be environments/{environment}/changes/{id}")
 }
 
 fn named(state: &State, done: &Done) -> Option<ChangeRequest> {
@@ -95,15 +92,15 @@ impl Changes {
         from: &Sent,
         (request_id, validate_only): (&str, bool),
         command: Command,
-    ) -> Result<Response<ChangeRequest>, Status> {
-        self.0.write(Write { from, request_id, validate_only, command }, named).await.map(Response::new)
+    ) -> Reply<ChangeRequest> {
+        self.0.write(Write::new(from, request_id, validate_only, command), named).await.map(Response::new)
     }
 
     async fn review(
         &self,
         request: Request<v1::ReviewChangeRequest>,
         verdict: Verdict,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    ) -> Reply<ChangeRequest> {
         let (from, v1::ReviewChangeRequest { name, etag, comment, request_id, validate_only }) =
             sent(request);
         self.stored(from.grant.as_ref(), &name)?;
@@ -115,10 +112,7 @@ impl Changes {
 
 #[tonic::async_trait]
 impl ChangeService for Changes {
-    async fn preview_change(
-        &self,
-        request: Request<v1::SubmitChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn preview_change(&self, request: Request<v1::SubmitChangeRequest>) -> Reply<ChangeRequest> {
         let change = required(request.get_ref().change.clone(), "change")?;
         let mut caller = self.caller(&request, &change.name)?;
         caller.is_viewer = request.get_ref().as_viewer;
@@ -126,10 +120,7 @@ impl ChangeService for Changes {
         Ok(Response::new(record.request.unwrap_or_default()))
     }
 
-    async fn submit_change(
-        &self,
-        request: Request<v1::SubmitChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn submit_change(&self, request: Request<v1::SubmitChangeRequest>) -> Reply<ChangeRequest> {
         let change = required(request.get_ref().change.clone(), "change")?;
         let caller = self.caller(&request, &change.name)?;
         let (from, request) = sent(request);
@@ -156,10 +147,7 @@ impl ChangeService for Changes {
         self.write(&from, (&request.request_id, request.validate_only), command).await
     }
 
-    async fn refresh_change(
-        &self,
-        request: Request<v1::ReviewChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn refresh_change(&self, request: Request<v1::ReviewChangeRequest>) -> Reply<ChangeRequest> {
         let caller = self.caller(&request, &request.get_ref().name)?;
         let (from, request) = sent(request);
         let stored = self.stored(caller.grant(), &request.name)?;
@@ -187,12 +175,9 @@ impl ChangeService for Changes {
         self.write(&from, (&request.request_id, request.validate_only), command).await
     }
 
-    async fn get_change(
-        &self,
-        request: Request<v1::GetChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn get_change(&self, request: Request<v1::GetChangeRequest>) -> Reply<ChangeRequest> {
         let stored = self.stored(granted(request.extensions()), &request.get_ref().name)?;
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let mut state = host.replica.copy();
             let mut change = with_comments(&state, stored.clone());
             if change.state() == change_request::State::Pending
@@ -200,17 +185,14 @@ impl ChangeService for Changes {
             {
                 refusal::refused(&refused).message().clone_into(&mut change.conflict);
             }
-            Ok(Response::new(change))
+            Ok(change)
         })
         .await
     }
 
-    async fn list_changes(
-        &self,
-        request: Request<v1::ListChangesRequest>,
-    ) -> Result<Response<v1::ListChangesResponse>, Status> {
+    async fn list_changes(&self, request: Request<v1::ListChangesRequest>) -> Reply<v1::ListChangesResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(
             request.page_size,
             &request.page_token,
@@ -238,40 +220,25 @@ impl ChangeService for Changes {
         Ok(Response::new(v1::ListChangesResponse { changes, next_page_token }))
     }
 
-    async fn approve_change(
-        &self,
-        request: Request<v1::ReviewChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn approve_change(&self, request: Request<v1::ReviewChangeRequest>) -> Reply<ChangeRequest> {
         self.review(request, Verdict::Approve).await
     }
 
-    async fn reject_change(
-        &self,
-        request: Request<v1::ReviewChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn reject_change(&self, request: Request<v1::ReviewChangeRequest>) -> Reply<ChangeRequest> {
         self.review(request, Verdict::Reject).await
     }
 
-    async fn cancel_change(
-        &self,
-        request: Request<v1::ReviewChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn cancel_change(&self, request: Request<v1::ReviewChangeRequest>) -> Reply<ChangeRequest> {
         self.review(request, Verdict::Cancel).await
     }
 
-    async fn comment_on_change(
-        &self,
-        request: Request<v1::ReviewChangeRequest>,
-    ) -> Result<Response<ChangeRequest>, Status> {
+    async fn comment_on_change(&self, request: Request<v1::ReviewChangeRequest>) -> Reply<ChangeRequest> {
         self.review(request, Verdict::Comment).await
     }
 
-    async fn get_applied_file(
-        &self,
-        request: Request<v1::GetAppliedFileRequest>,
-    ) -> Result<Response<v1::AppliedFile>, Status> {
+    async fn get_applied_file(&self, request: Request<v1::GetAppliedFileRequest>) -> Reply<v1::AppliedFile> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let environment = super::parent(&request.parent)?.to_owned();
         let recorded =
             move |host: &Host| changes::file::recorded(&host.replica.copy(), &environment, &request.id);
         let mut file = offload(&self.0, move |host| Ok(recorded(host))).await?;
@@ -282,30 +249,19 @@ impl ChangeService for Changes {
         Ok(Response::new(file))
     }
 
-    async fn get_change_policy(
-        &self,
-        request: Request<v1::GetChangePolicyRequest>,
-    ) -> Result<Response<ChangePolicy>, Status> {
-        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+    async fn get_change_policy(&self, request: Request<v1::GetChangePolicyRequest>) -> Reply<ChangePolicy> {
+        let environment = super::parent(&request.get_ref().parent)?;
         Ok(Response::new(ChangePolicy {
             require_approval: self.0.replica.read(|state| state.requires_approval(environment)),
         }))
     }
 
-    async fn set_change_policy(
-        &self,
-        request: Request<v1::SetChangePolicyRequest>,
-    ) -> Result<Response<ChangePolicy>, Status> {
+    async fn set_change_policy(&self, request: Request<v1::SetChangePolicyRequest>) -> Reply<ChangePolicy> {
         let (from, request) = sent(request);
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let policy = required(request.policy, "policy")?;
         let command = put_record(environment, POLICY, &policy, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(policy)).await.map(Response::new)
     }
 }

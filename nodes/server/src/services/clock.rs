@@ -9,12 +9,12 @@ use featureops_proto::v1::{ClockStatus, ConfirmTimeRequest, GetClockRequest, pri
 use featureops_proto::{ErrorCode, timestamp, unix_ms};
 use featureops_state::State;
 use prost::Message as _;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::host::{Host, Write};
 use crate::refusal;
-use crate::services::required;
 use crate::services::sent::sent;
+use crate::services::{Reply, required};
 
 /// Wide enough for a plain date in any time zone.
 const TOLERANCE_MS: u64 = 2 * 86_400_000;
@@ -32,14 +32,11 @@ fn status(cluster_ms: i64, node_ms: i64) -> Response<ClockStatus> {
 
 #[tonic::async_trait]
 impl ClockService for Clocks {
-    async fn get_clock(&self, _: Request<GetClockRequest>) -> Result<Response<ClockStatus>, Status> {
+    async fn get_clock(&self, _: Request<GetClockRequest>) -> Reply<ClockStatus> {
         Ok(status(self.0.replica.read(State::log_time_ms), self.0.clock.unix_ms()))
     }
 
-    async fn confirm_time(
-        &self,
-        request: Request<ConfirmTimeRequest>,
-    ) -> Result<Response<ClockStatus>, Status> {
+    async fn confirm_time(&self, request: Request<ConfirmTimeRequest>) -> Reply<ClockStatus> {
         let (host, (from, request)) = (&self.0, sent(request));
         let time = required(request.time, "time")?;
         if host.principal(&from)?.kind() != principal::Kind::Human {
@@ -58,12 +55,7 @@ impl ClockService for Clocks {
         }
         if host.replica.read(State::guards_operator_mistakes) {
             let command = Command::ConfirmTime(ConfirmTime { now_ms });
-            let write = Write {
-                from: &from,
-                request_id: &request.request_id,
-                validate_only: request.validate_only,
-                command,
-            };
+            let write = Write::new(&from, &request.request_id, request.validate_only, command);
             return host.write(write, |state, _| Some(status(state.log_time_ms(), now_ms))).await;
         }
         // Older feature levels have only the leader's tick, which is audited without the operator's name.

@@ -29,7 +29,7 @@ use crate::refusal;
 use crate::replication::identity::{give_identity, take_key};
 use crate::replication::replica::failure;
 use crate::services::sent::{Sent, sent};
-use crate::services::{self, person};
+use crate::services::{self, Reply, person};
 use crate::tasks::placement;
 use featureops_api::rpc::cluster_service_server::ClusterService;
 
@@ -141,22 +141,15 @@ pub async fn follow_members(host: Arc<Host>) {
         }
         let Some((index, _)) = host.replica.member().committed_members() else { continue };
         // Wait one round, so that the requester can record it first.
-        if std::mem::replace(&mut seen, index) == index
-            && let Err(status) = note(&host, caller::system("membership"), String::new(), String::new()).await
-        {
-            tracing::debug!(why = status.message(), "the members are not recorded yet");
+        if std::mem::replace(&mut seen, index) == index {
+            Clusters(Arc::clone(&host)).note_rest().await;
         }
     }
 }
 
 impl Clusters {
     /// Makes a membership change for a caller and returns the result.
-    async fn change<T>(
-        &self,
-        from: &Request<T>,
-        request_id: &str,
-        change: Change,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn change<T>(&self, from: &Request<T>, request_id: &str, change: Change) -> Reply<Cluster> {
         let principal = person(&self.0, from)?;
         let request_id = services::request_id(request_id)?;
         self.0.accepts_writes()?;
@@ -222,7 +215,7 @@ impl Clusters {
         request_id: &str,
         validate_only: bool,
         mark: LivenessMark,
-    ) -> Result<Response<Cluster>, Status> {
+    ) -> Reply<Cluster> {
         let known = || {
             self.0.replica.read(|state| {
                 let members = state.members().iter().filter_map(|record| record.member.as_ref());
@@ -245,7 +238,7 @@ impl Clusters {
         };
         let mark = LivenessMark { incarnation, ..mark };
         let command = entry::Command::NoteLiveness(NoteLiveness { marks: vec![mark] });
-        let write = Write { from: &from, request_id, validate_only, command };
+        let write = Write::new(&from, request_id, validate_only, command);
         let mut cluster = self.shown();
         let marked = self.0.write(write, |state, _| {
             note_of(&mut cluster, state);
@@ -334,7 +327,7 @@ pub fn cluster_of(health: &Health) -> Cluster {
 
 #[tonic::async_trait]
 impl ClusterService for Clusters {
-    async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Result<Response<Cluster>, Status> {
+    async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Reply<Cluster> {
         let mut cluster = self.cluster().await;
         if request.into_inner().digest {
             let replica = self.0.replica.clone();
@@ -349,10 +342,7 @@ impl ClusterService for Clusters {
         Ok(Response::new(cluster))
     }
 
-    async fn initialize_cluster(
-        &self,
-        request: Request<InitializeClusterRequest>,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn initialize_cluster(&self, request: Request<InitializeClusterRequest>) -> Reply<Cluster> {
         let principal = person(&self.0, &request)?;
         let host = &self.0;
         host.accepts_writes()?;
@@ -369,7 +359,7 @@ impl ClusterService for Clusters {
         Ok(Response::new(self.cluster().await))
     }
 
-    async fn join_cluster(&self, request: Request<JoinClusterRequest>) -> Result<Response<Cluster>, Status> {
+    async fn join_cluster(&self, request: Request<JoinClusterRequest>) -> Reply<Cluster> {
         person(&self.0, &request)?;
         self.0.accepts_writes()?;
         let request = request.into_inner();
@@ -383,43 +373,31 @@ impl ClusterService for Clusters {
         Ok(Response::new(self.cluster().await))
     }
 
-    async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Result<Response<Cluster>, Status> {
+    async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Reply<Cluster> {
         let AddLearnerRequest { node, address: at, request_id } = request.get_ref().clone();
         let (node, address) = (number(node, "node")?, address(&at, "address")?);
         let change = Change::Admit(Newcomer { node, incarnation: 0, address });
         self.change(&request, &request_id, change).await
     }
 
-    async fn promote_member(
-        &self,
-        request: Request<PromoteMemberRequest>,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn promote_member(&self, request: Request<PromoteMemberRequest>) -> Reply<Cluster> {
         let PromoteMemberRequest { node, request_id } = request.get_ref().clone();
         self.change(&request, &request_id, Change::Promote(number(node, "node")?)).await
     }
 
-    async fn remove_member(
-        &self,
-        request: Request<RemoveMemberRequest>,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn remove_member(&self, request: Request<RemoveMemberRequest>) -> Reply<Cluster> {
         let RemoveMemberRequest { node, request_id } = request.get_ref().clone();
         self.change(&request, &request_id, Change::Remove(number(node, "node")?)).await
     }
 
-    async fn replace_member(
-        &self,
-        request: Request<ReplaceMemberRequest>,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn replace_member(&self, request: Request<ReplaceMemberRequest>) -> Reply<Cluster> {
         let ReplaceMemberRequest { old_node, new_node, request_id } = request.get_ref().clone();
         let change =
             Change::Replace { old: number(old_node, "old_node")?, new: number(new_node, "new_node")? };
         self.change(&request, &request_id, change).await
     }
 
-    async fn transfer_leadership(
-        &self,
-        request: Request<TransferLeadershipRequest>,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn transfer_leadership(&self, request: Request<TransferLeadershipRequest>) -> Reply<Cluster> {
         let TransferLeadershipRequest { node, request_id } = request.get_ref().clone();
         if self.0.replica.read(|state| state.liveness_of(node).is_some_and(|marked| marked.draining)) {
             return Err(refusal::not_now(format!(
@@ -430,22 +408,17 @@ impl ClusterService for Clusters {
         self.change(&request, &request_id, Change::Transfer(number(node, "node")?)).await
     }
 
-    async fn drain_member(&self, request: Request<DrainMemberRequest>) -> Result<Response<Cluster>, Status> {
+    async fn drain_member(&self, request: Request<DrainMemberRequest>) -> Reply<Cluster> {
         person(&self.0, &request)?;
-        let (from, request) = sent(request);
-        let DrainMemberRequest { node, undo, validate_only, request_id } = request;
+        let (from, DrainMemberRequest { node, undo, validate_only, request_id }) = sent(request);
         let mark =
             LivenessMark { node: number(node, "node")?, draining: Some(!undo), ..LivenessMark::default() };
         self.mark(from, &request_id, validate_only, mark).await
     }
 
-    async fn set_owner_weight(
-        &self,
-        request: Request<SetOwnerWeightRequest>,
-    ) -> Result<Response<Cluster>, Status> {
+    async fn set_owner_weight(&self, request: Request<SetOwnerWeightRequest>) -> Reply<Cluster> {
         person(&self.0, &request)?;
-        let (from, request) = sent(request);
-        let SetOwnerWeightRequest { node, owner_weight, validate_only, request_id } = request;
+        let (from, SetOwnerWeightRequest { node, owner_weight, validate_only, request_id }) = sent(request);
         let mark = LivenessMark {
             node: number(node, "node")?,
             owner_weight: Some(owner_weight),
@@ -457,7 +430,7 @@ impl ClusterService for Clusters {
     async fn rebalance_owners(
         &self,
         request: Request<RebalanceOwnersRequest>,
-    ) -> Result<Response<RebalanceOwnersResponse>, Status> {
+    ) -> Reply<RebalanceOwnersResponse> {
         let principal = person(&self.0, &request)?;
         let RebalanceOwnersRequest { validate_only, request_id } = request.into_inner();
         services::request_id(&request_id)?;

@@ -12,7 +12,7 @@ use featureops_proto::v1::{
     RejectDecisionRequest, ReplayDecisionRequest, ReplayDecisionResponse, RevertDecisionRequest, decision,
     experiment,
 };
-use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
+use featureops_proto::{Collection, ErrorCode, Name, id_of};
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
@@ -20,7 +20,7 @@ use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
-use crate::services::{name, text};
+use crate::services::{Reply, name, text};
 use featureops_api::rpc::decision_service_server::DecisionService;
 
 /// The service.
@@ -65,7 +65,7 @@ impl Decisions {
         from: &Sent,
         resolution: Resolution,
         (decision, note, request_id, validate_only): (String, String, String, bool),
-    ) -> Result<Response<Decision>, Status> {
+    ) -> Reply<Decision> {
         let found = self.find(&decision)?;
         if resolution == Resolution::Approve {
             self.check_promotion(&found)?;
@@ -75,23 +75,20 @@ impl Decisions {
             resolution: resolution.into(),
             note: text(&note, "note")?,
         });
-        let write = Write { from, request_id: &request_id, validate_only, command };
+        let write = Write::new(from, &request_id, validate_only, command);
         self.0.write(write, |state, _| named_decision(state, &decision)).await.map(Response::new)
     }
 }
 
 #[tonic::async_trait]
 impl DecisionService for Decisions {
-    async fn get_decision(&self, request: Request<GetDecisionRequest>) -> Result<Response<Decision>, Status> {
+    async fn get_decision(&self, request: Request<GetDecisionRequest>) -> Reply<Decision> {
         self.find(&request.into_inner().name).map(Response::new)
     }
 
-    async fn list_decisions(
-        &self,
-        request: Request<ListDecisionsRequest>,
-    ) -> Result<Response<ListDecisionsResponse>, Status> {
+    async fn list_decisions(&self, request: Request<ListDecisionsRequest>) -> Reply<ListDecisionsResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let status = decision::Status::try_from(request.status).map_err(|_| {
             refusal::invalid("status", request.status, "is not a decision status; omit it to list all")
         })?;
@@ -113,28 +110,19 @@ impl DecisionService for Decisions {
         Ok(Response::new(ListDecisionsResponse { decisions, next_page_token }))
     }
 
-    async fn approve_decision(
-        &self,
-        request: Request<ApproveDecisionRequest>,
-    ) -> Result<Response<Decision>, Status> {
+    async fn approve_decision(&self, request: Request<ApproveDecisionRequest>) -> Reply<Decision> {
         let (from, request) = sent(request);
         let what = (request.name, request.note, request.request_id, request.validate_only);
         self.resolve(&from, Resolution::Approve, what).await
     }
 
-    async fn reject_decision(
-        &self,
-        request: Request<RejectDecisionRequest>,
-    ) -> Result<Response<Decision>, Status> {
+    async fn reject_decision(&self, request: Request<RejectDecisionRequest>) -> Reply<Decision> {
         let (from, request) = sent(request);
         let what = (request.name, request.note, request.request_id, request.validate_only);
         self.resolve(&from, Resolution::Reject, what).await
     }
 
-    async fn revert_decision(
-        &self,
-        request: Request<RevertDecisionRequest>,
-    ) -> Result<Response<Decision>, Status> {
+    async fn revert_decision(&self, request: Request<RevertDecisionRequest>) -> Reply<Decision> {
         let (from, request) = sent(request);
         let what = (request.name, request.note, request.request_id, request.validate_only);
         self.resolve(&from, Resolution::Revert, what).await
@@ -143,7 +131,7 @@ impl DecisionService for Decisions {
     async fn replay_decision(
         &self,
         request: Request<ReplayDecisionRequest>,
-    ) -> Result<Response<ReplayDecisionResponse>, Status> {
+    ) -> Reply<ReplayDecisionResponse> {
         let recorded = self.find(&request.into_inner().name)?;
         self.0.beside(move || crate::tasks::owners::replay(recorded)).await.map(Response::new)
     }

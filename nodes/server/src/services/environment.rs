@@ -36,7 +36,7 @@ use crate::replication::replica::Replica;
 use crate::services::compiled::settled;
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
-use crate::services::{promotion, required};
+use crate::services::{Reply, promotion, required};
 use featureops_api::rpc::environment_service_server::EnvironmentService;
 
 /// The key of a flagd document's shared rules, which is not a valid rule name.
@@ -47,10 +47,7 @@ pub struct Environments(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl EnvironmentService for Environments {
-    async fn get_environment(
-        &self,
-        request: Request<GetEnvironmentRequest>,
-    ) -> Result<Response<Environment>, Status> {
+    async fn get_environment(&self, request: Request<GetEnvironmentRequest>) -> Reply<Environment> {
         let request = request.into_inner();
         let id = environment_of(&request.name).map_err(refusal::bad_name("name"))?;
         Ok(Response::new(self.0.replica.read(|state| state.environment(id))))
@@ -59,7 +56,7 @@ impl EnvironmentService for Environments {
     async fn list_environments(
         &self,
         request: Request<ListEnvironmentsRequest>,
-    ) -> Result<Response<ListEnvironmentsResponse>, Status> {
+    ) -> Reply<ListEnvironmentsResponse> {
         let (_, extensions, request) = request.into_parts();
         let page = Page::of(request.page_size, &request.page_token, &["environments"])?;
         let read = |after: &str, limit| {
@@ -77,10 +74,7 @@ impl EnvironmentService for Environments {
         Ok(Response::new(ListEnvironmentsResponse { environments, next_page_token }))
     }
 
-    async fn set_environment(
-        &self,
-        request: Request<SetEnvironmentRequest>,
-    ) -> Result<Response<Environment>, Status> {
+    async fn set_environment(&self, request: Request<SetEnvironmentRequest>) -> Reply<Environment> {
         let (from, mut request) = sent(request);
         let environment = required(request.environment.take(), "environment")?;
         let id = environment_of(&environment.name).map_err(refusal::bad_name("environment.name"))?.to_owned();
@@ -93,24 +87,19 @@ impl EnvironmentService for Environments {
     async fn delete_environment(
         &self,
         request: Request<DeleteEnvironmentRequest>,
-    ) -> Result<Response<DeleteEnvironmentResponse>, Status> {
+    ) -> Reply<DeleteEnvironmentResponse> {
         let (from, DeleteEnvironmentRequest { name, request_id, validate_only }) = sent(request);
         environment_of(&name).map_err(refusal::bad_name("name"))?;
         let command = entry::Command::DeleteEnvironment(log::DeleteEnvironment { name });
         let answer =
             |_: &State, done: &Done| Some(DeleteEnvironmentResponse { archived_flags: done.version as u32 });
-        self.0
-            .write(Write { from: &from, request_id: &request_id, validate_only, command }, answer)
-            .await
-            .map(Response::new)
+        let write = Write::new(&from, &request_id, validate_only, command);
+        self.0.write(write, answer).await.map(Response::new)
     }
 
-    async fn import_flags(
-        &self,
-        request: Request<ImportFlagsRequest>,
-    ) -> Result<Response<ImportFlagsResponse>, Status> {
+    async fn import_flags(&self, request: Request<ImportFlagsRequest>) -> Reply<ImportFlagsResponse> {
         let (from, request) = sent(request);
-        let id = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let id = super::parent(&request.parent)?.to_owned();
         if featureops_text::json::has_more_objects_than(request.document.as_bytes(), DOCUMENT_OBJECTS_MAX) {
             let message = format!("has more than {DOCUMENT_OBJECTS_MAX} JSON objects; import it in parts");
             return Err(refusal::invalid("document", "", message));
@@ -118,12 +107,9 @@ impl EnvironmentService for Environments {
         settled(|| self.import(&from, &id, &request)).await
     }
 
-    async fn export_flags(
-        &self,
-        request: Request<ExportFlagsRequest>,
-    ) -> Result<Response<ExportFlagsResponse>, Status> {
+    async fn export_flags(&self, request: Request<ExportFlagsRequest>) -> Reply<ExportFlagsResponse> {
         let request = request.into_inner();
-        let id = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let id = super::parent(&request.parent)?.to_owned();
         let replica = self.0.replica.clone();
         let written = self.0.beside(move || {
             let environment = replica.read(|state| state.environment(&id));
@@ -166,10 +152,7 @@ impl EnvironmentService for Environments {
         }
     }
 
-    async fn promote_flags(
-        &self,
-        request: Request<PromoteFlagsRequest>,
-    ) -> Result<Response<PromoteFlagsResponse>, Status> {
+    async fn promote_flags(&self, request: Request<PromoteFlagsRequest>) -> Reply<PromoteFlagsResponse> {
         let (from, request) = sent(request);
         settled(|| promotion::promote(&self.0, &from, &request)).await
     }
@@ -220,8 +203,7 @@ impl Environments {
             environment: Some(environment),
             etag: request.etag.clone(),
         });
-        let write =
-            Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write::new(from, &request.request_id, request.validate_only, command);
         let read = |state: &State, _: &Done| Some(state.environment(id));
         self.0.write_compiled(write, Some(against), read).await
     }
@@ -273,19 +255,16 @@ impl Environments {
             environment: Some(environment),
             flags: read.flags,
             prune: request.prune,
-            etag: String::new(),
-            promoted_from: String::new(),
-            segments: Vec::new(),
             imported_segments,
             bases,
             archive,
+            ..log::ImportFlags::default()
         };
         if prost::Message::encoded_len(&import) > featureops_state::MAX_IMPORT_BYTES {
             import_merge::compact(&mut import.bases);
         }
         let command = entry::Command::ImportFlags(import);
-        let write =
-            Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write::new(from, &request.request_id, request.validate_only, command);
         let warnings = (read.warnings, read.more);
         let read = |state: &State, done: &Done| Some(imported(done, warnings, state.environment(id)));
         self.0.write_compiled(write, Some(against), read).await

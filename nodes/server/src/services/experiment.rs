@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use featureops_core::definition::experiment as definition;
-use featureops_proto::log::{self, Done, entry};
+use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
-    AutonomyLevel, ChangeAddedMetricsRequest, CloseEnrollmentRequest, CreateExperimentRequest,
-    DiscardExperimentRequest, DiscardExperimentResponse, Experiment, ExperimentStatus, GetExperimentRequest,
+    ChangeAddedMetricsRequest, CloseEnrollmentRequest, CreateExperimentRequest, DiscardExperimentRequest,
+    DiscardExperimentResponse, Experiment, ExperimentStatus, GetExperimentRequest,
     GetExperimentStatusRequest, ListExperimentsRequest, ListExperimentsResponse, PauseExperimentRequest,
     SetAllocationRequest, SetLayerShareRequest, StartExperimentRequest, StopExperimentRequest,
     UpdateExperimentRequest, experiment,
 };
-use featureops_proto::{Collection, Name, environment_of, id_of};
+use featureops_proto::{Collection, Name, id_of};
 use featureops_state::State;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -25,7 +25,7 @@ use crate::insights::{hygiene, status};
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
-use crate::services::{Streamed, name, required, until_drain};
+use crate::services::{Reply, Streamed, get, name, required, until_drain, written};
 use featureops_api::rpc::experiment_service_server::ExperimentService;
 use featureops_automation::internal::{add_to_result, freshen};
 
@@ -38,11 +38,6 @@ const CHANGED_METRICS_MAX: usize = 16;
 
 /// The service.
 pub struct Experiments(pub Arc<Host>);
-
-fn named_experiment(state: &State, done: &Done) -> Option<Experiment> {
-    let name = Name::parse(&done.name, Collection::Experiments).ok()?;
-    state.experiment(name.environment, name.id)
-}
 
 impl Experiments {
     /// Checks what the state machine cannot, and fills in a warm start.
@@ -73,30 +68,24 @@ impl Experiments {
         request_id: &str,
         validate_only: bool,
         command: entry::Command,
-    ) -> Result<Response<Experiment>, Status> {
-        let write = Write { from, request_id, validate_only, command };
-        self.0.write(write, named_experiment).await.map(Response::new)
+    ) -> Reply<Experiment> {
+        let write = Write::new(from, request_id, validate_only, command);
+        self.0.write(write, written(Collection::Experiments, State::experiment)).await.map(Response::new)
     }
 }
 
 #[tonic::async_trait]
 impl ExperimentService for Experiments {
-    async fn get_experiment(
-        &self,
-        request: Request<GetExperimentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
-        let request = request.into_inner();
-        let name = name(&request.name, Collection::Experiments, "name")?;
-        let experiment = self.0.replica.read(|state| state.experiment(name.environment, name.id));
-        experiment.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+    async fn get_experiment(&self, request: Request<GetExperimentRequest>) -> Reply<Experiment> {
+        get(&self.0, &request.get_ref().name, Collection::Experiments, State::experiment)
     }
 
     async fn list_experiments(
         &self,
         request: Request<ListExperimentsRequest>,
-    ) -> Result<Response<ListExperimentsResponse>, Status> {
+    ) -> Reply<ListExperimentsResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["experiments", environment])?;
         let read =
             |after: &str, limit| self.0.replica.read(|state| state.experiments(environment, after, limit));
@@ -108,10 +97,7 @@ impl ExperimentService for Experiments {
         Ok(Response::new(ListExperimentsResponse { experiments, next_page_token }))
     }
 
-    async fn create_experiment(
-        &self,
-        request: Request<CreateExperimentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn create_experiment(&self, request: Request<CreateExperimentRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         let mut experiment = self.prepared(request.experiment).await?;
         if experiment.seed == 0 {
@@ -124,10 +110,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn update_experiment(
-        &self,
-        request: Request<UpdateExperimentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn update_experiment(&self, request: Request<UpdateExperimentRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         let experiment = Some(definition(self.prepared(request.experiment).await?));
         let command =
@@ -138,36 +121,21 @@ impl ExperimentService for Experiments {
     async fn discard_experiment(
         &self,
         request: Request<DiscardExperimentRequest>,
-    ) -> Result<Response<DiscardExperimentResponse>, Status> {
+    ) -> Reply<DiscardExperimentResponse> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
         let command = entry::Command::DiscardExperiment(log::DiscardExperiment {
             name: request.name,
             etag: request.etag,
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(DiscardExperimentResponse {})).await.map(Response::new)
     }
 
-    async fn start_experiment(
-        &self,
-        request: Request<StartExperimentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn start_experiment(&self, request: Request<StartExperimentRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
-        if AutonomyLevel::try_from(request.autonomy).is_err() {
-            let level = request.autonomy;
-            return Err(refusal::invalid(
-                "autonomy",
-                level,
-                "is not an autonomy level; send A0_OFF to A5_AUTOPILOT",
-            ));
-        }
+        super::administration::check_level(request.autonomy, "autonomy")?;
         let command = entry::Command::StartExperiment(log::StartExperiment {
             name: request.name,
             autonomy: request.autonomy,
@@ -176,10 +144,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn pause_experiment(
-        &self,
-        request: Request<PauseExperimentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn pause_experiment(&self, request: Request<PauseExperimentRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
         let command =
@@ -187,10 +152,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn stop_experiment(
-        &self,
-        request: Request<StopExperimentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn stop_experiment(&self, request: Request<StopExperimentRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
         let command = entry::Command::StopExperiment(log::StopExperiment {
@@ -201,10 +163,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn set_allocation(
-        &self,
-        request: Request<SetAllocationRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn set_allocation(&self, request: Request<SetAllocationRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
         let weights = request.weights_basis_points;
@@ -228,10 +187,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn set_layer_share(
-        &self,
-        request: Request<SetLayerShareRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn set_layer_share(&self, request: Request<SetLayerShareRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
         let command = entry::Command::SetLayerShare(log::SetLayerShare {
@@ -242,10 +198,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn change_added_metrics(
-        &self,
-        request: Request<ChangeAddedMetricsRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn change_added_metrics(&self, request: Request<ChangeAddedMetricsRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         let environment = name(&request.name, Collection::Experiments, "name")?.environment;
         for (field, keys) in [("add", &request.add), ("remove", &request.remove)] {
@@ -269,10 +222,7 @@ impl ExperimentService for Experiments {
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 
-    async fn close_enrollment(
-        &self,
-        request: Request<CloseEnrollmentRequest>,
-    ) -> Result<Response<Experiment>, Status> {
+    async fn close_enrollment(&self, request: Request<CloseEnrollmentRequest>) -> Reply<Experiment> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Experiments, "name")?;
         let command =
@@ -283,7 +233,7 @@ impl ExperimentService for Experiments {
     async fn get_experiment_status(
         &self,
         request: Request<GetExperimentStatusRequest>,
-    ) -> Result<Response<ExperimentStatus>, Status> {
+    ) -> Reply<ExperimentStatus> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         Box::pin(freshen(&self.0.automation, name.environment, name.id)).await;
@@ -297,7 +247,7 @@ impl ExperimentService for Experiments {
     async fn watch_experiment_status(
         &self,
         request: Request<GetExperimentStatusRequest>,
-    ) -> Result<Response<Self::WatchExperimentStatusStream>, Status> {
+    ) -> Reply<Self::WatchExperimentStatusStream> {
         let request = request.into_inner();
         let parsed = name(&request.name, Collection::Experiments, "name")?;
         let (environment, id) = (parsed.environment.to_owned(), parsed.id.to_owned());

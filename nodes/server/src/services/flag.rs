@@ -8,7 +8,7 @@ use featureops_proto::v1::{
     ArchiveFlagRequest, Environment, Flag, GetFlagRequest, ListFlagVersionsRequest, ListFlagVersionsResponse,
     ListFlagsRequest, ListFlagsResponse, RevertFlagRequest, SetFlagRequest,
 };
-use featureops_proto::{Collection, Name, environment_of, id_of};
+use featureops_proto::{Collection, Name, id_of};
 use featureops_state::State;
 use tonic::{Request, Response, Status};
 
@@ -18,7 +18,7 @@ use crate::refusal;
 use crate::services::compiled::{compiled_against, settled};
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
-use crate::services::{name, required};
+use crate::services::{Reply, name, required};
 use featureops_api::rpc::flag_service_server::FlagService;
 
 const MAX_DEPENDENTS: usize = 200;
@@ -43,7 +43,7 @@ pub fn with_dependents(state: &State, grant: Option<&Grant>, flag: Flag) -> Flag
 
 #[tonic::async_trait]
 impl FlagService for Flags {
-    async fn get_flag(&self, request: Request<GetFlagRequest>) -> Result<Response<Flag>, Status> {
+    async fn get_flag(&self, request: Request<GetFlagRequest>) -> Reply<Flag> {
         let (_, extensions, request) = request.into_parts();
         let name = name(&request.name, Collection::Flags, "name")?;
         let flag = self.0.replica.read(|state| {
@@ -57,12 +57,9 @@ impl FlagService for Flags {
         flag.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
     }
 
-    async fn list_flags(
-        &self,
-        request: Request<ListFlagsRequest>,
-    ) -> Result<Response<ListFlagsResponse>, Status> {
+    async fn list_flags(&self, request: Request<ListFlagsRequest>) -> Reply<ListFlagsResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let shown = if request.show_archived { "archived" } else { "live" };
         let page = Page::of(request.page_size, &request.page_token, &["flags", environment, shown])?;
         let read = |after: &str, limit| {
@@ -80,26 +77,21 @@ impl FlagService for Flags {
         Ok(Response::new(ListFlagsResponse { flags, next_page_token }))
     }
 
-    async fn set_flag(&self, request: Request<SetFlagRequest>) -> Result<Response<Flag>, Status> {
+    async fn set_flag(&self, request: Request<SetFlagRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         settled(|| self.set(&from, request.clone())).await
     }
 
-    async fn archive_flag(&self, request: Request<ArchiveFlagRequest>) -> Result<Response<Flag>, Status> {
+    async fn archive_flag(&self, request: Request<ArchiveFlagRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         let command =
             entry::Command::ArchiveFlag(log::ArchiveFlag { name: request.name, etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, named_flag).await.map(Response::new)
     }
 
-    async fn revert_flag(&self, request: Request<RevertFlagRequest>) -> Result<Response<Flag>, Status> {
+    async fn revert_flag(&self, request: Request<RevertFlagRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         if request.to_version == 0 {
@@ -111,7 +103,7 @@ impl FlagService for Flags {
     async fn list_flag_versions(
         &self,
         request: Request<ListFlagVersionsRequest>,
-    ) -> Result<Response<ListFlagVersionsResponse>, Status> {
+    ) -> Reply<ListFlagVersionsResponse> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Flags, "name")?;
         let page = Page::of(request.page_size, &request.page_token, &["versions", &request.name])?;
@@ -152,12 +144,9 @@ impl Flags {
         if let Some(held) = self.0.replica.read(|state| state.flag(name.environment, name.id)) {
             flag = featureops_core::definition::keep_buckets(flag, &held);
         }
-        featureops_evaluation::check(&flag, &environment).map_err(|error| {
-            refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message)
-        })?;
+        featureops_evaluation::check(&flag, &environment).map_err(refusal::uncompiled("flag"))?;
         let command = entry::Command::SetFlag(log::SetFlag { flag: Some(flag), etag });
-        let write =
-            Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write::new(from, &request.request_id, request.validate_only, command);
         let against = compiled_against(&environment);
         self.0.write_compiled(write, Some(against), named_flag).await
     }
@@ -169,8 +158,7 @@ impl Flags {
             to_version: request.to_version,
             etag: request.etag,
         });
-        let write =
-            Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write::new(from, &request.request_id, request.validate_only, command);
         self.0.write_compiled(write, Some(against), named_flag).await
     }
 

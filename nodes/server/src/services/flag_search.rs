@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::search;
 use featureops_core::usage::read;
-use featureops_proto::environment_of;
 use featureops_proto::v1::list_flag_matches_request::Order;
 use featureops_proto::v1::list_flag_matches_response::Summary;
 use featureops_proto::v1::{FlagUsage, ListFlagMatchesRequest, ListFlagMatchesResponse};
@@ -29,7 +28,7 @@ pub fn matches(
     grant: Option<&Grant>,
     request: &ListFlagMatchesRequest,
 ) -> Result<ListFlagMatchesResponse, Status> {
-    let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+    let environment = super::parent(&request.parent)?;
     let (prefix, query, order) =
         (grant.map_or("", Grant::flag_prefix), request.query.to_lowercase(), request.order());
     let words: Vec<&str> = query.split_whitespace().collect();

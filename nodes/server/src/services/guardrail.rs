@@ -13,11 +13,10 @@ use featureops_proto::v1::{
     Guard, GuardRule, GuardSettings, ListGuardsRequest, ListGuardsResponse, SetExperimentGuardRequest,
     SetGuardRequest, SetGuardSettingsRequest,
 };
-use featureops_proto::{ErrorCode, environment_of};
-use featureops_state::State;
 use featureops_state::guards::rules::is_extended;
 use featureops_state::guards::{EVIDENCE_LEVEL, settings};
 use featureops_state::store::{ABSENT, delete_record, parse_record_name, put_record};
+use featureops_state::{State, rollouts};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
@@ -26,9 +25,9 @@ use crate::guard::{defaults, health, status};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
-use crate::services::required;
 use crate::services::sent::sent;
 use crate::services::webhook::{HIDDEN, check_url, origin};
+use crate::services::{Reply, required};
 
 /// The service.
 pub struct Guardrails(pub Arc<Host>);
@@ -45,16 +44,6 @@ pub fn set_command(request: &SetGuardRequest) -> Result<Command, Status> {
     let guard = definition(required(request.guard.clone(), "guard")?);
     let (environment, flag) = parse(&guard.name)?;
     Ok(put_record(environment, flag, &guard, &request.etag))
-}
-
-pub(super) fn require_level(host: &Host, what: &str) -> Result<(), Status> {
-    if host.replica.read(State::feature_level) >= featureops_state::rollouts::LEVEL {
-        return Ok(());
-    }
-    Err(refusal::coded(
-        ErrorCode::FeatureLevelTooLow,
-        format!("{what} need feature level 6; see 'featureops upgrade plan'"),
-    ))
 }
 
 /// The rules with the source and direction that they have now.
@@ -74,22 +63,16 @@ fn shown_settings(state: &State, environment: &str) -> GuardSettings {
 
 #[tonic::async_trait]
 impl GuardrailService for Guardrails {
-    async fn get_guard_settings(
-        &self,
-        request: Request<GetGuardSettingsRequest>,
-    ) -> Result<Response<GuardSettings>, Status> {
-        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+    async fn get_guard_settings(&self, request: Request<GetGuardSettingsRequest>) -> Reply<GuardSettings> {
+        let environment = super::parent(&request.get_ref().parent)?;
         Ok(Response::new(self.0.replica.read(|state| shown_settings(state, environment))))
     }
 
-    async fn set_guard_settings(
-        &self,
-        request: Request<SetGuardSettingsRequest>,
-    ) -> Result<Response<GuardSettings>, Status> {
+    async fn set_guard_settings(&self, request: Request<SetGuardSettingsRequest>) -> Reply<GuardSettings> {
         let (from, request) = sent(request);
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let given = required(request.settings, "settings")?;
-        require_level(&self.0, "an environment's guardrail settings")?;
+        self.0.require_level(rollouts::LEVEL, "an environment's guardrail settings need")?;
         Box::pin(freshness::publish(&self.0)).await.ok();
         let stored = self.0.replica.read(|state| state.stored::<GuardSettings>(environment, settings::ID));
         let (mut value, etag) =
@@ -109,10 +92,7 @@ impl GuardrailService for Guardrails {
             value.prometheus = Some(server).filter(|server| !server.url.is_empty());
         }
         if given.on_harm != 0 {
-            if self.0.replica.read(State::feature_level) < featureops_state::rollouts::COURSE_LEVEL {
-                let message = "a default for rollbacks needs feature level 7; see 'featureops upgrade plan'";
-                return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message.to_owned()));
-            }
+            self.0.require_level(rollouts::COURSE_LEVEL, "a default for rollbacks needs")?;
             let known = featureops_proto::v1::OnHarm::try_from(given.on_harm);
             value.on_harm = known
                 .map_err(|_| refusal::invalid("settings.on_harm", given.on_harm, "use TRIP or UNDO"))?
@@ -123,64 +103,46 @@ impl GuardrailService for Guardrails {
             value.defaults = Some(own).filter(|own| !own.rules.is_empty());
         }
         let command = put_record(environment, settings::ID, &value, &etag);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| Some(shown_settings(state, environment))).await.map(Response::new)
     }
 
     async fn set_experiment_guard(
         &self,
         request: Request<SetExperimentGuardRequest>,
-    ) -> Result<Response<ExperimentGuard>, Status> {
+    ) -> Reply<ExperimentGuard> {
         let (from, request) = sent(request);
         let mut guard = required(request.guard, "guard")?;
         let name =
             crate::services::name(&guard.name, featureops_proto::Collection::Experiments, "guard.name")?;
-        require_level(&self.0, "an experiment's guardrails on telemetry")?;
+        self.0.require_level(rollouts::LEVEL, "an experiment's guardrails on telemetry need")?;
         guard.rules = self.0.replica.read(|state| pinned(state, name.environment, guard.rules));
         let command = put_record(name.environment, name.id, &guard, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(())).await.map(|()| Response::new(guard))
     }
 
-    async fn set_guard(&self, request: Request<SetGuardRequest>) -> Result<Response<Guard>, Status> {
+    async fn set_guard(&self, request: Request<SetGuardRequest>) -> Reply<Guard> {
         let (from, mut request) = sent(request);
         let guard = required(request.guard.take(), "guard")?;
         let name = guard.name.clone();
         let (environment, flag) = parse(&name)?;
         check(from.grant.as_ref(), environment, flag)?;
-        if guard.rules.iter().any(is_extended) && self.0.replica.read(State::feature_level) < EVIDENCE_LEVEL {
-            let message = format!(
-                "this guardrail's options need feature level {EVIDENCE_LEVEL}; see 'featureops upgrade plan'"
-            );
-            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        if guard.rules.iter().any(is_extended) {
+            self.0.require_level(EVIDENCE_LEVEL, "this guardrail's options need")?;
         }
         if guard.rules.iter().any(settings::needs_level) {
-            require_level(&self.0, "guardrails by route or on a query")?;
+            self.0.require_level(rollouts::LEVEL, "guardrails by route or on a query need")?;
         }
         // A metric that was just defined on another node decides the source.
         Box::pin(freshness::publish(&self.0)).await.ok();
         request.guard = Some(self.0.replica.read(|state| state.pinned_guard(environment, flag, guard)));
         let command = set_command(&request)?;
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| status::describe(state, environment, flag)).await.map(Response::new)
     }
 
-    async fn get_guard(&self, request: Request<GetGuardRequest>) -> Result<Response<Guard>, Status> {
+    async fn get_guard(&self, request: Request<GetGuardRequest>) -> Reply<Guard> {
         let (_, extensions, GetGuardRequest { name }) = request.into_parts();
         let (environment, flag) = parse(&name)?;
         check(granted(&extensions), environment, flag)?;
@@ -194,12 +156,9 @@ impl GuardrailService for Guardrails {
         measured.await.map(Response::new)
     }
 
-    async fn list_guards(
-        &self,
-        request: Request<ListGuardsRequest>,
-    ) -> Result<Response<ListGuardsResponse>, Status> {
+    async fn list_guards(&self, request: Request<ListGuardsRequest>) -> Reply<ListGuardsResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["guards", environment])?;
         let flags = self.0.replica.read(State::guarded_flags).into_iter().filter(|(own, flag)| {
             own == environment
@@ -224,20 +183,12 @@ impl GuardrailService for Guardrails {
         }))
     }
 
-    async fn delete_guard(
-        &self,
-        request: Request<DeleteGuardRequest>,
-    ) -> Result<Response<DeleteGuardResponse>, Status> {
+    async fn delete_guard(&self, request: Request<DeleteGuardRequest>) -> Reply<DeleteGuardResponse> {
         let (from, request) = sent(request);
         let (environment, flag) = parse(&request.name)?;
         check(from.grant.as_ref(), environment, flag)?;
         let command = delete_record::<Guard>(environment, flag, &request.etag);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(DeleteGuardResponse {})).await.map(Response::new)
     }
 }

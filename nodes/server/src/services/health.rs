@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::HealthService;
 
 use crate::host::Host;
-use crate::services::{Streamed, until_drain};
+use crate::services::{Reply, Streamed, until_drain};
 
 /// The service.
 pub struct Healths {
@@ -21,19 +21,13 @@ pub struct Healths {
 
 #[tonic::async_trait]
 impl Health for Healths {
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Reply<HealthCheckResponse> {
         self.statuses.check(request).await
     }
 
     type WatchStream = Streamed<HealthCheckResponse>;
 
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Reply<Self::WatchStream> {
         let statuses = self.statuses.watch(request).await?.into_inner();
         let last = HealthCheckResponse { status: ServingStatus::NotServing as i32 };
         Ok(Response::new(until_drain(&self.host, statuses, Some(last))))

@@ -19,7 +19,7 @@ use featureops_proto::v1::{
     History, ListEventsRequest, ListEventsResponse, QueryExperimentRequest, QueryResult, QueryUpdate,
     SetHistoryRequest, TailEventsRequest, TailEventsResponse,
 };
-use featureops_proto::{Collection, Name, environment_of};
+use featureops_proto::{Collection, Name};
 use featureops_serving::history::{self, clickhouse};
 use featureops_state::State;
 use featureops_state::history::{CHECK_LEVEL, HISTORY};
@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::sent::sent;
-use crate::services::{Streamed, required, until_drain};
+use crate::services::{Reply, Streamed, required, until_drain};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_HASHED: usize = 10_000;
@@ -141,8 +141,8 @@ async fn make_room_for_evaluations(host: &Host, progress: &Progress) -> std::con
 }
 
 impl Histories {
-    async fn status(&self) -> Result<Response<History>, Status> {
-        offload(&self.0, |host| Ok(history::status(host, &host.replica.copy()))).await.map(Response::new)
+    async fn status(&self) -> Reply<History> {
+        super::report(&self.0, |host| Ok(history::status(host, &host.replica.copy()))).await
     }
 
     async fn add_events(
@@ -185,11 +185,11 @@ fn detail_for(name: &str, verdict: i32) -> &'static str {
 
 #[tonic::async_trait]
 impl HistoryService for Histories {
-    async fn get_history(&self, _: Request<GetHistoryRequest>) -> Result<Response<History>, Status> {
+    async fn get_history(&self, _: Request<GetHistoryRequest>) -> Reply<History> {
         self.status().await
     }
 
-    async fn set_history(&self, request: Request<SetHistoryRequest>) -> Result<Response<History>, Status> {
+    async fn set_history(&self, request: Request<SetHistoryRequest>) -> Reply<History> {
         let (from, request) = sent(request);
         let (host, settings) = (&self.0, required(request.settings, "settings")?);
         if !settings.url.is_empty() {
@@ -218,33 +218,22 @@ impl HistoryService for Histories {
                 .map_err(|fix| refusal::invalid("url", &settings.url, fix))?;
         }
         let command = put_record(CLUSTER, HISTORY, &settings, &request.etag);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let state = host.write(write, |state, _| Some(state.clone())).await?;
-        offload(host, move |host| Ok(history::status(host, &state))).await.map(Response::new)
+        super::report(host, move |host| Ok(history::status(host, &state))).await
     }
 
-    async fn flush_history(&self, _: Request<FlushHistoryRequest>) -> Result<Response<History>, Status> {
+    async fn flush_history(&self, _: Request<FlushHistoryRequest>) -> Reply<History> {
         history::flush(&self.0).await?;
         self.status().await
     }
 
-    async fn check_history(
-        &self,
-        request: Request<CheckHistoryRequest>,
-    ) -> Result<Response<History>, Status> {
+    async fn check_history(&self, request: Request<CheckHistoryRequest>) -> Reply<History> {
         history::internal::check(&self.0, request.get_ref().give_up).await?;
         self.status().await
     }
 
-    async fn query_experiment(
-        &self,
-        request: Request<QueryExperimentRequest>,
-    ) -> Result<Response<QueryResult>, Status> {
+    async fn query_experiment(&self, request: Request<QueryExperimentRequest>) -> Reply<QueryResult> {
         let (_, extensions, mut request) = request.into_parts();
         authorize(&self.0, granted(&extensions), &request)?;
         let (environment, running) = (Question::environment(&request)?.to_owned(), Running(Arc::default()));
@@ -257,7 +246,7 @@ impl HistoryService for Histories {
     async fn stream_query(
         &self,
         request: Request<Streaming<QueryExperimentRequest>>,
-    ) -> Result<Response<Self::StreamQueryStream>, Status> {
+    ) -> Reply<Self::StreamQueryStream> {
         let (_, extensions, mut messages) = request.into_parts();
         let mut request = required(messages.message().await?, "name")?;
         authorize(&self.0, granted(&extensions), &request)?;
@@ -287,11 +276,8 @@ impl HistoryService for Histories {
         Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
     }
 
-    async fn list_events(
-        &self,
-        request: Request<ListEventsRequest>,
-    ) -> Result<Response<ListEventsResponse>, Status> {
-        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+    async fn list_events(&self, request: Request<ListEventsRequest>) -> Reply<ListEventsResponse> {
+        let environment = super::parent(&request.get_ref().parent)?;
         let (mut received, published) =
             (self.0.replica.read(|state| state.received_events(environment)), self.0.publisher.load());
         let definitions = published.registry.intake().definitions(environment);
@@ -320,12 +306,9 @@ impl HistoryService for Histories {
         }))
     }
 
-    async fn tail_events(
-        &self,
-        request: Request<TailEventsRequest>,
-    ) -> Result<Response<TailEventsResponse>, Status> {
+    async fn tail_events(&self, request: Request<TailEventsRequest>) -> Reply<TailEventsResponse> {
         let request = request.get_ref();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let mut events = self.0.replica.read(|state| state.received_events(environment)).recent;
         events.retain(|event| event.sequence > request.after);
         events
@@ -334,10 +317,7 @@ impl HistoryService for Histories {
         Ok(Response::new(TailEventsResponse { events }))
     }
 
-    async fn hash_units(
-        &self,
-        request: Request<HashUnitsRequest>,
-    ) -> Result<Response<HashUnitsResponse>, Status> {
+    async fn hash_units(&self, request: Request<HashUnitsRequest>) -> Reply<HashUnitsResponse> {
         let (HashUnitsRequest { units, attribute }, key) = (request.get_ref(), self.0.unit_key()?);
         if units.len() > MAX_HASHED {
             return Err(refusal::invalid("units", units.len(), "are too many; send at most 10,000 at once"));

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use featureops_api::rpc::impact_service_server::ImpactService;
 use featureops_automation::learning::draft::before_creation;
 use featureops_automation::learning::impact;
-use featureops_core::offload;
 use featureops_evaluation::Context;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
+use featureops_proto::Collection;
 use featureops_proto::v1::{self, ContextSample, ImpactAssessment, TestDraftResponse, test_draft_response};
-use featureops_proto::{Collection, environment_of};
 use featureops_state::store::put_record;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
@@ -18,7 +17,7 @@ use crate::host::{Host, Write};
 use crate::learning::draft::{self, Comparison};
 use crate::services::sent::sent;
 use crate::services::stale::live_flag;
-use crate::services::{name, required};
+use crate::services::{Reply, name, required};
 use crate::{refusal, usage};
 
 const MAX_CONTEXTS: usize = 1_000;
@@ -38,23 +37,18 @@ fn current(host: &Host, flag: &str, draft: Option<&v1::FlagDraft>) -> Result<(St
 
 #[tonic::async_trait]
 impl ImpactService for Impacts {
-    async fn assess_impact(
-        &self,
-        request: Request<v1::AssessImpactRequest>,
-    ) -> Result<Response<ImpactAssessment>, Status> {
+    async fn assess_impact(&self, request: Request<v1::AssessImpactRequest>) -> Reply<ImpactAssessment> {
         let request = request.into_inner();
         let (environment, flag) = current(&self.0, &request.name, request.draft.as_ref())?;
         usage::flush(&self.0).await;
         self.0.compiled().await;
-        offload(&self.0, move |host| impact::assess_with(host, &host.history, &environment, &flag, request))
-            .await
-            .map(Response::new)
+        super::report(&self.0, move |host| {
+            impact::assess_with(host, &host.history, &environment, &flag, request)
+        })
+        .await
     }
 
-    async fn test_draft(
-        &self,
-        request: Request<v1::TestDraftRequest>,
-    ) -> Result<Response<TestDraftResponse>, Status> {
+    async fn test_draft(&self, request: Request<v1::TestDraftRequest>) -> Reply<TestDraftResponse> {
         let v1::TestDraftRequest { name, draft, contexts } = request.into_inner();
         if contexts.len() > MAX_CONTEXTS
             || contexts.iter().any(|context| context.encoded_len() > MAX_CONTEXT_BYTES)
@@ -65,14 +59,14 @@ impl ImpactService for Impacts {
         }
         let (environment, flag) = current(&self.0, &name, draft.as_ref())?;
         self.0.compiled().await;
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let comparison = Comparison::new(host, &environment, &flag, &draft::apply(&flag, draft)?)?;
             let changed = contexts.iter().filter_map(|context| {
                 let [before, after] = comparison.change(context)?.map(str::to_owned);
                 let targeting_key = Context::new(context).unit().unwrap_or_default().to_owned();
                 Some(test_draft_response::User { targeting_key, before, after })
             });
-            Ok(Response::new(TestDraftResponse { tested: contexts.len() as u64, changed: changed.collect() }))
+            Ok(TestDraftResponse { tested: contexts.len() as u64, changed: changed.collect() })
         })
         .await
     }
@@ -80,8 +74,8 @@ impl ImpactService for Impacts {
     async fn get_context_sample(
         &self,
         request: Request<v1::GetContextSampleRequest>,
-    ) -> Result<Response<ContextSample>, Status> {
-        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+    ) -> Reply<ContextSample> {
+        let environment = super::parent(&request.get_ref().parent)?;
         self.0.usage.samples.refresh(&self.0.replica);
         let samples = &self.0.usage.samples;
         Ok(Response::new(ContextSample { seen: samples.seen(environment), ..samples.status(environment) }))
@@ -90,9 +84,9 @@ impl ImpactService for Impacts {
     async fn set_context_sample(
         &self,
         request: Request<v1::SetContextSampleRequest>,
-    ) -> Result<Response<ContextSample>, Status> {
+    ) -> Reply<ContextSample> {
         let (from, v1::SetContextSampleRequest { parent, sample, request_id, validate_only }) = sent(request);
-        let environment = environment_of(&parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&parent)?;
         let sample = ContextSample {
             sampled_users: 0,
             seen: Vec::new(),
@@ -111,9 +105,8 @@ impl ImpactService for Impacts {
             }
         }
         let command = put_record(environment, "contexts", &sample, "");
-        self.0
-            .write(Write { from: &from, request_id: &request_id, validate_only, command }, |_, _| Some(()))
-            .await?;
+        let write = Write::new(&from, &request_id, validate_only, command);
+        self.0.write(write, |_, _| Some(())).await?;
         self.0.usage.samples.refresh(&self.0.replica);
         Ok(Response::new(if validate_only { sample } else { self.0.usage.samples.status(environment) }))
     }

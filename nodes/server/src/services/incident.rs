@@ -8,16 +8,16 @@ use featureops_proto::v1::{
     GetIncidentRequest, Incident, IncidentEvent, ListIncidentsRequest, ListIncidentsResponse,
     RecordIncidentEventRequest, ResolveIncidentRequest,
 };
-use featureops_proto::{environment_of, timestamp, unix_ms};
+use featureops_proto::{timestamp, unix_ms};
 use featureops_state::store::{Stored, put_record};
 use prost::Message as _;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response};
 
 use crate::host::{Host, Write};
 use crate::learning::record_id;
 use crate::services::page::Page;
 use crate::services::sent::sent;
-use crate::services::{required, text};
+use crate::services::{Reply, required, text};
 use crate::{refusal, store};
 
 /// The service.
@@ -25,16 +25,13 @@ pub struct Incidents(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl IncidentService for Incidents {
-    async fn get_incident(&self, request: Request<GetIncidentRequest>) -> Result<Response<Incident>, Status> {
+    async fn get_incident(&self, request: Request<GetIncidentRequest>) -> Reply<Incident> {
         Ok(Response::new(store::get(&self.0.replica, &request.get_ref().name)?.value))
     }
 
-    async fn list_incidents(
-        &self,
-        request: Request<ListIncidentsRequest>,
-    ) -> Result<Response<ListIncidentsResponse>, Status> {
+    async fn list_incidents(&self, request: Request<ListIncidentsRequest>) -> Reply<ListIncidentsResponse> {
         let (replica, request) = (&self.0.replica, request.into_inner());
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["incidents", environment])?;
         let before = page.before()?;
         let numbers = replica.read(|state| state.incident_numbers(environment)).into_iter();
@@ -53,10 +50,7 @@ impl IncidentService for Incidents {
         }))
     }
 
-    async fn resolve_incident(
-        &self,
-        request: Request<ResolveIncidentRequest>,
-    ) -> Result<Response<Incident>, Status> {
+    async fn resolve_incident(&self, request: Request<ResolveIncidentRequest>) -> Reply<Incident> {
         let ((from, request), mut retries) = (sent(request), 0..5);
         loop {
             let Stored { environment, id, value, etag, .. } =
@@ -77,12 +71,7 @@ impl IncidentService for Incidents {
                 ..value
             };
             let command = put_record(&environment, &id, &incident, &etag);
-            let write = Write {
-                from: &from,
-                request_id: &request.request_id,
-                validate_only: request.validate_only,
-                command,
-            };
+            let write = Write::new(&from, &request.request_id, request.validate_only, command);
             match self.0.write(write, |state, _| state.stored::<Incident>(&environment, &id)).await {
                 // The leader updated the analysis meanwhile.
                 Err(status) if status.code() == Code::Aborted && retries.next().is_some() => {}
@@ -94,9 +83,9 @@ impl IncidentService for Incidents {
     async fn record_incident_event(
         &self,
         request: Request<RecordIncidentEventRequest>,
-    ) -> Result<Response<IncidentEvent>, Status> {
+    ) -> Reply<IncidentEvent> {
         let (from, request) = sent(request);
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let mut event = required(request.event, "event")?;
         if !matches!(event.kind.as_str(), "deploy" | "alert") {
             return Err(refusal::invalid("event.kind", &event.kind, "must be deploy or alert"));
@@ -117,12 +106,7 @@ impl IncidentService for Incidents {
             record_id(&request.request_id, 0)
         };
         let command = put_record(environment, &id, &event, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
             .write(write, |state, _| Some(state.stored::<IncidentEvent>(environment, &id)?.value))
             .await

@@ -23,7 +23,7 @@ use crate::insights::{Material, Print, hygiene, inside, obstacles, question};
 use crate::limits::WATCHES_MAX;
 use crate::refusal;
 use crate::replication::freshness;
-use crate::services::{Streamed, name, until_drain};
+use crate::services::{Reply, Streamed, name, until_drain};
 use featureops_analysis::live::Question;
 use featureops_api::rpc::insights_server::Insights;
 use featureops_automation::internal::{freshen, refresh_for_analysis};
@@ -123,7 +123,7 @@ impl Insights for Analyses {
     async fn analyze_experiment(
         &self,
         request: Request<AnalyzeExperimentRequest>,
-    ) -> Result<Response<Self::AnalyzeExperimentStream>, Status> {
+    ) -> Reply<Self::AnalyzeExperimentStream> {
         let request = request.into_inner();
         let parsed = name(&request.name, Collection::Experiments, "name")?;
         let asked = Asked {
@@ -159,10 +159,7 @@ impl Insights for Analyses {
         Ok(Response::new(until_drain(&self.host, ReceiverStream::new(receiver), None)))
     }
 
-    async fn check_experiment(
-        &self,
-        request: Request<CheckExperimentRequest>,
-    ) -> Result<Response<ExperimentCheck>, Status> {
+    async fn check_experiment(&self, request: Request<CheckExperimentRequest>) -> Reply<ExperimentCheck> {
         let request = request.into_inner();
         let parsed = name(&request.name, Collection::Experiments, "name")?;
         let lift = inside("minimum_effect", request.minimum_effect, 0.02, 100.0)?;

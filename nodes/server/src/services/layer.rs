@@ -9,14 +9,14 @@ use featureops_proto::v1::{
     GetLayerRequest, Holdout, Layer, ListHoldoutsRequest, ListHoldoutsResponse, ListLayersRequest,
     ListLayersResponse, SetHoldoutRequest, SetLayerRequest,
 };
-use featureops_proto::{Collection, Name, environment_of, id_of};
-use tonic::{Request, Response, Status};
+use featureops_proto::{Collection, id_of};
+use featureops_state::State;
+use tonic::{Request, Response};
 
 use crate::host::{Host, Write};
-use crate::refusal;
 use crate::services::page::Page;
 use crate::services::sent::sent;
-use crate::services::{name, required};
+use crate::services::{Reply, get, name, required, written};
 use featureops_api::rpc::layer_service_server::LayerService;
 
 /// The service.
@@ -24,19 +24,13 @@ pub struct Layers(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl LayerService for Layers {
-    async fn get_layer(&self, request: Request<GetLayerRequest>) -> Result<Response<Layer>, Status> {
-        let request = request.into_inner();
-        let name = name(&request.name, Collection::Layers, "name")?;
-        let layer = self.0.replica.read(|state| state.layer(name.environment, name.id));
-        layer.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+    async fn get_layer(&self, request: Request<GetLayerRequest>) -> Reply<Layer> {
+        get(&self.0, &request.get_ref().name, Collection::Layers, State::layer)
     }
 
-    async fn list_layers(
-        &self,
-        request: Request<ListLayersRequest>,
-    ) -> Result<Response<ListLayersResponse>, Status> {
+    async fn list_layers(&self, request: Request<ListLayersRequest>) -> Reply<ListLayersResponse> {
         let request = request.into_inner();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["layers", environment])?;
         let read = |after: &str, limit| self.0.replica.read(|state| state.layers(environment, after, limit));
         let (layers, next_page_token) =
@@ -44,55 +38,32 @@ impl LayerService for Layers {
         Ok(Response::new(ListLayersResponse { layers, next_page_token }))
     }
 
-    async fn set_layer(&self, request: Request<SetLayerRequest>) -> Result<Response<Layer>, Status> {
+    async fn set_layer(&self, request: Request<SetLayerRequest>) -> Reply<Layer> {
         let (from, request) = sent(request);
         let layer = required(request.layer, "layer")?;
         name(&layer.name, Collection::Layers, "layer.name")?;
         let layer = definition(layer);
         let command = entry::Command::SetLayer(log::SetLayer { layer: Some(layer), etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
-        let read = self.0.write(write, |state, done| {
-            let name = Name::parse(&done.name, Collection::Layers).ok()?;
-            state.layer(name.environment, name.id)
-        });
-        read.await.map(Response::new)
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        self.0.write(write, written(Collection::Layers, State::layer)).await.map(Response::new)
     }
 
-    async fn delete_layer(
-        &self,
-        request: Request<DeleteLayerRequest>,
-    ) -> Result<Response<DeleteLayerResponse>, Status> {
+    async fn delete_layer(&self, request: Request<DeleteLayerRequest>) -> Reply<DeleteLayerResponse> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Layers, "name")?;
         let command =
             entry::Command::DeleteLayer(log::DeleteLayer { name: request.name, etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(DeleteLayerResponse {})).await.map(Response::new)
     }
 
-    async fn get_holdout(&self, request: Request<GetHoldoutRequest>) -> Result<Response<Holdout>, Status> {
-        let request = request.into_inner();
-        let name = name(&request.name, Collection::Holdouts, "name")?;
-        let holdout = self.0.replica.read(|state| state.holdout(name.environment, name.id));
-        holdout.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+    async fn get_holdout(&self, request: Request<GetHoldoutRequest>) -> Reply<Holdout> {
+        get(&self.0, &request.get_ref().name, Collection::Holdouts, State::holdout)
     }
 
-    async fn list_holdouts(
-        &self,
-        request: Request<ListHoldoutsRequest>,
-    ) -> Result<Response<ListHoldoutsResponse>, Status> {
+    async fn list_holdouts(&self, request: Request<ListHoldoutsRequest>) -> Reply<ListHoldoutsResponse> {
         let request = request.into_inner();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["holdouts", environment])?;
         let read =
             |after: &str, limit| self.0.replica.read(|state| state.holdouts(environment, after, limit));
@@ -101,40 +72,23 @@ impl LayerService for Layers {
         Ok(Response::new(ListHoldoutsResponse { holdouts, next_page_token }))
     }
 
-    async fn set_holdout(&self, request: Request<SetHoldoutRequest>) -> Result<Response<Holdout>, Status> {
+    async fn set_holdout(&self, request: Request<SetHoldoutRequest>) -> Reply<Holdout> {
         let (from, request) = sent(request);
         let holdout = required(request.holdout, "holdout")?;
         name(&holdout.name, Collection::Holdouts, "holdout.name")?;
         let holdout = holdout_definition(holdout);
         let command =
             entry::Command::SetHoldout(log::SetHoldout { holdout: Some(holdout), etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
-        let read = self.0.write(write, |state, done| {
-            let name = Name::parse(&done.name, Collection::Holdouts).ok()?;
-            state.holdout(name.environment, name.id)
-        });
-        read.await.map(Response::new)
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        self.0.write(write, written(Collection::Holdouts, State::holdout)).await.map(Response::new)
     }
 
-    async fn delete_holdout(
-        &self,
-        request: Request<DeleteHoldoutRequest>,
-    ) -> Result<Response<DeleteHoldoutResponse>, Status> {
+    async fn delete_holdout(&self, request: Request<DeleteHoldoutRequest>) -> Reply<DeleteHoldoutResponse> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Holdouts, "name")?;
         let command =
             entry::Command::DeleteHoldout(log::DeleteHoldout { name: request.name, etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(DeleteHoldoutResponse {})).await.map(Response::new)
     }
 }

@@ -11,7 +11,7 @@ use featureops_proto::v1::{
     GetExperimentSeriesRequest, MetricInput, Role, SampleArm, SampleGroup, SeriesArm, SeriesCell,
     SeriesPeriod,
 };
-use featureops_proto::{Collection, environment_of, timestamp, timestamp_if_set};
+use featureops_proto::{Collection, timestamp, timestamp_if_set};
 use featureops_state::{Group, PeriodView, SeriesView, State};
 use tonic::{Request, Response, Status};
 
@@ -19,7 +19,7 @@ use crate::host::{Host, Write};
 use crate::ingest::fixed_point::one;
 use crate::refusal;
 use crate::services::sent::sent;
-use crate::services::{self, name};
+use crate::services::{self, Reply, name};
 use featureops_api::rpc::ledger_service_server::LedgerService;
 
 /// The maximum and default number of groups per response.
@@ -36,7 +36,7 @@ impl LedgerService for Ledgers {
     async fn get_experiment_series(
         &self,
         request: Request<GetExperimentSeriesRequest>,
-    ) -> Result<Response<ExperimentSeries>, Status> {
+    ) -> Reply<ExperimentSeries> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         let Ok(resolution) = Resolution::try_from(request.resolution) else {
@@ -63,7 +63,7 @@ impl LedgerService for Ledgers {
     async fn get_experiment_sample(
         &self,
         request: Request<GetExperimentSampleRequest>,
-    ) -> Result<Response<ExperimentSample>, Status> {
+    ) -> Reply<ExperimentSample> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         if request.groups > GROUPS_MAX {
@@ -91,13 +91,10 @@ impl LedgerService for Ledgers {
         }))
     }
 
-    async fn erase_unit(
-        &self,
-        request: Request<EraseUnitRequest>,
-    ) -> Result<Response<EraseUnitResponse>, Status> {
+    async fn erase_unit(&self, request: Request<EraseUnitRequest>) -> Reply<EraseUnitResponse> {
         let (from, request) = sent(request);
         if request.parent != "environments/-" {
-            environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+            super::parent(&request.parent)?;
         }
         // Do not echo the value, because unit keys are personal data.
         if request.unit.is_empty() || request.unit.len() > MAX_UNIT_BYTES {
@@ -118,12 +115,7 @@ impl LedgerService for Ledgers {
         // Use only eight bits of the unit's hash, as the state machine does.
         let from = from.with(&log::EraseUnit { unit_hash: erase.unit_hash & 0xff, ..erase.clone() });
         let command = entry::Command::EraseUnit(erase);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let unit = &request.unit;
         let answer = |state: &State, done: &Done| Some(answer_of(state, done.erased.as_ref()?, unit));
         self.0.write(write, answer).await.map(Response::new)

@@ -10,7 +10,7 @@ use featureops_automation::internal::load_warnings;
 use featureops_core::ingest::ids::{keyed_content, keyed_id};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::KEY_BYTES_MAX;
-use featureops_core::{offload, store};
+use featureops_core::store;
 use featureops_history::loads::Overlap;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{
@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status};
 
 use crate::host::Host;
 use crate::refusal;
-use crate::services::environment;
+use crate::services::{Reply, environment};
 
 const MAX_IDS: usize = 200_000;
 const MAX_NAMES: usize = 1_000;
@@ -102,10 +102,7 @@ fn external(experiment: Experiment) -> Option<Experiment> {
 
 #[tonic::async_trait]
 impl LoadService for Loads {
-    async fn prepare_load(
-        &self,
-        request: Request<PrepareLoadRequest>,
-    ) -> Result<Response<PrepareLoadResponse>, Status> {
+    async fn prepare_load(&self, request: Request<PrepareLoadRequest>) -> Reply<PrepareLoadResponse> {
         let environment = environment(&request.get_ref().parent, "parent")?;
         self.0.replica.read(|state| {
             check_history(state)?;
@@ -134,10 +131,7 @@ impl LoadService for Loads {
         })
     }
 
-    async fn find_events(
-        &self,
-        request: Request<FindEventsRequest>,
-    ) -> Result<Response<FindEventsResponse>, Status> {
+    async fn find_events(&self, request: Request<FindEventsRequest>) -> Reply<FindEventsResponse> {
         let FindEventsRequest { parent, ids, start_time, contents } = request.into_inner();
         let environment = environment(&parent, "parent")?.to_owned();
         if ids.len() > MAX_IDS {
@@ -154,7 +148,7 @@ impl LoadService for Loads {
         }
         let since_ms = start_time.as_ref().map_or(i64::MIN, |time| unix_ms(time).saturating_sub(MOVED_MS));
         let turn = Arc::clone(&self.0.history.searches).acquire_owned().await;
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let (_turn, key) = (turn, host.unit_key()?);
             let keyed: Vec<u64> = ids.iter().map(|id| keyed_id(key, *id)).collect();
             let known = host.history.known_contents(&host.replica.copy(), &environment, &keyed, since_ms)?;
@@ -170,13 +164,9 @@ impl LoadService for Loads {
             Ok(found)
         })
         .await
-        .map(Response::new)
     }
 
-    async fn get_overlap(
-        &self,
-        request: Request<GetOverlapRequest>,
-    ) -> Result<Response<GetOverlapResponse>, Status> {
+    async fn get_overlap(&self, request: Request<GetOverlapRequest>) -> Reply<GetOverlapResponse> {
         let GetOverlapRequest { parent, events, start_time, end_time, with_loads } = request.into_inner();
         let environment = environment(&parent, "parent")?.to_owned();
         check_names(&events)?;
@@ -184,20 +174,16 @@ impl LoadService for Loads {
         let period =
             start_time.as_ref().map_or(i64::MIN, unix_ms)..=end_time.as_ref().map_or(i64::MAX, unix_ms);
         let turn = Arc::clone(&self.0.history.searches).acquire_owned().await;
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let _turn = turn;
             let asked = Overlap { environment: &environment, names: &events, period, with_loads };
             let (count, first_ms) = host.history.overlap(&host.replica.copy(), &asked)?;
             Ok(GetOverlapResponse { count, first_time: first_ms.map(timestamp) })
         })
         .await
-        .map(Response::new)
     }
 
-    async fn report_load(
-        &self,
-        request: Request<ReportLoadRequest>,
-    ) -> Result<Response<ReportLoadResponse>, Status> {
+    async fn report_load(&self, request: Request<ReportLoadRequest>) -> Reply<ReportLoadResponse> {
         let (host, request) = (&self.0, request.into_inner());
         let environment = environment(&request.parent, "parent")?;
         check_names(&request.events)?;
@@ -228,14 +214,14 @@ impl LoadService for Loads {
     async fn begin_replacement(
         &self,
         request: Request<BeginReplacementRequest>,
-    ) -> Result<Response<BeginReplacementResponse>, Status> {
+    ) -> Reply<BeginReplacementResponse> {
         Box::pin(replacement::begin(&self.0, request.into_inner())).await.map(Response::new)
     }
 
     async fn commit_replacement(
         &self,
         request: Request<CommitReplacementRequest>,
-    ) -> Result<Response<CommitReplacementResponse>, Status> {
+    ) -> Reply<CommitReplacementResponse> {
         Box::pin(replacement::commit(&self.0, request)).await?;
         Ok(Response::new(CommitReplacementResponse {}))
     }

@@ -4,30 +4,25 @@ use std::sync::Arc;
 
 use featureops_api::rpc::memory_service_server::MemoryService;
 use featureops_api::rpc::variation_service_server::VariationService;
-use featureops_core::offload;
 use featureops_memory::entry::check_import;
 use featureops_memory::stats::stats;
-use featureops_proto::environment_of;
 use featureops_proto::v1::{
     DeleteMemoryImportRequest, DesignExperimentRequest, FindSimilarExperimentsRequest,
     GenerateVariationsRequest, GetMemoryStatsRequest, GoalDesign, ImportMemoryRequest, MemoryImport,
     MemoryMatches, MemorySource, MemoryStats, SearchMemoryRequest, VariationSet,
 };
-use featureops_state::store::{CLUSTER, delete_record, parse_record_name, put_record, record_name};
+use featureops_state::store::{delete_record, put_record, record_name};
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
 use crate::memory::{self, design, search, variations};
-use crate::refusal;
 use crate::services::sent::sent;
+use crate::services::{Reply, scoped};
 
 pub struct Memories(pub Arc<Host>);
 
 fn import_name(name: &str) -> Result<(&str, &str), Status> {
-    match parse_record_name::<MemoryImport>(name).map_err(|error| refusal::refused(&error))? {
-        (CLUSTER, _) => Err(refusal::invalid("name", name, "must start with environments/{environment}/")),
-        parsed => Ok(parsed),
-    }
+    scoped::<MemoryImport>(name, "must start with environments/{environment}/")
 }
 
 fn source(environment: &str, id: &str, import: &MemoryImport) -> MemorySource {
@@ -37,26 +32,20 @@ fn source(environment: &str, id: &str, import: &MemoryImport) -> MemorySource {
 
 #[tonic::async_trait]
 impl MemoryService for Memories {
-    async fn search_memory(
-        &self,
-        request: Request<SearchMemoryRequest>,
-    ) -> Result<Response<MemoryMatches>, Status> {
+    async fn search_memory(&self, request: Request<SearchMemoryRequest>) -> Reply<MemoryMatches> {
         search::search(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn find_similar_experiments(
         &self,
         request: Request<FindSimilarExperimentsRequest>,
-    ) -> Result<Response<MemoryMatches>, Status> {
+    ) -> Reply<MemoryMatches> {
         search::similar(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn get_memory_stats(
-        &self,
-        request: Request<GetMemoryStatsRequest>,
-    ) -> Result<Response<MemoryStats>, Status> {
+    async fn get_memory_stats(&self, request: Request<GetMemoryStatsRequest>) -> Reply<MemoryStats> {
         let request = request.into_inner();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let environment = super::parent(&request.parent)?.to_owned();
         let memory = memory::current(&self.0, &environment).await?;
         let run = move |host: &Host| {
             let (state, mut imports, mut benchmarks) = (host.replica.copy(), Vec::new(), Vec::new());
@@ -66,60 +55,38 @@ impl MemoryService for Memories {
             }
             Ok(MemoryStats { imports, ..stats(&memory, &request.metric, benchmarks) })
         };
-        offload(&self.0, run).await.map(Response::new)
+        super::report(&self.0, run).await
     }
 
-    async fn import_memory(
-        &self,
-        request: Request<ImportMemoryRequest>,
-    ) -> Result<Response<MemorySource>, Status> {
+    async fn import_memory(&self, request: Request<ImportMemoryRequest>) -> Reply<MemorySource> {
         let (from, request) = sent(request);
         let (environment, id) = import_name(&request.name)?;
         check_import(&request.entries).map_err(memory::invalid)?;
         let import = MemoryImport { entries: request.entries, benchmark: request.benchmark };
         let command = put_record(environment, id, &import, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(source(environment, id, &import))).await.map(Response::new)
     }
 
-    async fn delete_memory_import(
-        &self,
-        request: Request<DeleteMemoryImportRequest>,
-    ) -> Result<Response<MemorySource>, Status> {
+    async fn delete_memory_import(&self, request: Request<DeleteMemoryImportRequest>) -> Reply<MemorySource> {
         let (from, request) = sent(request);
         let (environment, id) = import_name(&request.name)?;
         let command = delete_record::<MemoryImport>(environment, id, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
             .write(write, |_, _| Some(source(environment, id, &MemoryImport::default())))
             .await
             .map(Response::new)
     }
 
-    async fn design_experiment(
-        &self,
-        request: Request<DesignExperimentRequest>,
-    ) -> Result<Response<GoalDesign>, Status> {
+    async fn design_experiment(&self, request: Request<DesignExperimentRequest>) -> Reply<GoalDesign> {
         design::design(&self.0, request.into_inner()).await.map(Response::new)
     }
 }
 
 #[tonic::async_trait]
 impl VariationService for Memories {
-    async fn generate_variations(
-        &self,
-        request: Request<GenerateVariationsRequest>,
-    ) -> Result<Response<VariationSet>, Status> {
+    async fn generate_variations(&self, request: Request<GenerateVariationsRequest>) -> Reply<VariationSet> {
         variations::generate(&self.0, request.into_inner()).await.map(Response::new)
     }
 }

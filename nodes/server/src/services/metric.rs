@@ -7,7 +7,8 @@ use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     GetMetricRequest, ListMetricsRequest, ListMetricsResponse, Metric, SetMetricRequest,
 };
-use featureops_proto::{Collection, Name, environment_of, id_of};
+use featureops_proto::{Collection, id_of};
+use featureops_state::State;
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
@@ -15,7 +16,7 @@ use crate::ingest::fixed_point::DECIMAL_SCALE_MAX;
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::sent::sent;
-use crate::services::{name, required};
+use crate::services::{Reply, get, name, required, written};
 use featureops_api::rpc::metric_service_server::MetricService;
 
 /// The service.
@@ -23,19 +24,13 @@ pub struct Metrics(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl MetricService for Metrics {
-    async fn get_metric(&self, request: Request<GetMetricRequest>) -> Result<Response<Metric>, Status> {
-        let request = request.into_inner();
-        let name = name(&request.name, Collection::Metrics, "name")?;
-        let metric = self.0.replica.read(|state| state.metric(name.environment, name.id));
-        metric.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+    async fn get_metric(&self, request: Request<GetMetricRequest>) -> Reply<Metric> {
+        get(&self.0, &request.get_ref().name, Collection::Metrics, State::metric)
     }
 
-    async fn list_metrics(
-        &self,
-        request: Request<ListMetricsRequest>,
-    ) -> Result<Response<ListMetricsResponse>, Status> {
+    async fn list_metrics(&self, request: Request<ListMetricsRequest>) -> Reply<ListMetricsResponse> {
         let request = request.into_inner();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["metrics", environment])?;
         let read = |after: &str, limit| self.0.replica.read(|state| state.metrics(environment, after, limit));
         let (metrics, next_page_token) =
@@ -43,7 +38,7 @@ impl MetricService for Metrics {
         Ok(Response::new(ListMetricsResponse { metrics, next_page_token }))
     }
 
-    async fn set_metric(&self, request: Request<SetMetricRequest>) -> Result<Response<Metric>, Status> {
+    async fn set_metric(&self, request: Request<SetMetricRequest>) -> Reply<Metric> {
         let (from, request) = sent(request);
         let metric = required(request.metric, "metric")?;
         name(&metric.name, Collection::Metrics, "metric.name")?;
@@ -52,17 +47,8 @@ impl MetricService for Metrics {
             .map_err(|error| refusal::invalid_fields([("metric.filter".to_owned(), error.to_string())]))?;
         let metric = definition(metric);
         let command = entry::Command::SetMetric(log::SetMetric { metric: Some(metric), etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
-        let read = self.0.write(write, |state, done| {
-            let name = Name::parse(&done.name, Collection::Metrics).ok()?;
-            state.metric(name.environment, name.id)
-        });
-        read.await.map(Response::new)
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        self.0.write(write, written(Collection::Metrics, State::metric)).await.map(Response::new)
     }
 }
 

@@ -52,14 +52,20 @@ pub mod uplift;
 pub mod usage;
 pub mod webhook;
 
+use std::sync::Arc;
+
+use featureops_core::request::Reply;
 pub use featureops_core::request::{environment, name, position, request_id, required, text};
 pub use featureops_core::streaming::{Streamed, until_drain, until_end};
 pub use featureops_core::{page, sent};
+use featureops_proto::log::Done;
 pub use featureops_serving::services::{evaluation, facts, tracking};
+use featureops_state::State;
+use featureops_state::store::{CLUSTER, Resource, parse_record_name};
 
-use featureops_proto::ErrorCode;
 use featureops_proto::v1::{Principal, principal};
-use tonic::{Request, Status};
+use featureops_proto::{Collection, ErrorCode, Name, environment_of};
+use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
 use crate::host::Host;
@@ -76,4 +82,43 @@ pub fn person<T>(host: &Host, from: &Request<T>) -> Result<Principal, Status> {
         return Err(refusal::coded(ErrorCode::NotPermitted, message));
     }
     Ok(principal)
+}
+
+/// How State finds a resource by environment and id.
+type Find<T> = fn(&State, &str, &str) -> Option<T>;
+
+/// Answers a `Get` RPC.
+fn get<T>(host: &Host, text: &str, collection: Collection, find: Find<T>) -> Reply<T> {
+    let name = name(text, collection, "name")?;
+    let found = host.replica.read(|state| find(state, name.environment, name.id));
+    found.map(Response::new).ok_or_else(|| refusal::not_found("name", text))
+}
+
+/// Reads the resource that a write's reply names.
+fn written<T>(collection: Collection, find: Find<T>) -> impl FnOnce(&State, &Done) -> Option<T> {
+    move |state, done| {
+        let name = Name::parse(&done.name, collection).ok()?;
+        find(state, name.environment, name.id)
+    }
+}
+
+/// The environment that a request's `parent` names.
+fn parent(text: &str) -> Result<&str, Status> {
+    environment_of(text).map_err(refusal::bad_name("parent"))
+}
+
+/// The environment and id of a record that must be in an environment. `hint` describes its name.
+fn scoped<'a, R: Resource>(name: &'a str, hint: &str) -> Result<(&'a str, &'a str), Status> {
+    match parse_record_name::<R>(name).map_err(|error| refusal::refused(&error))? {
+        (CLUSTER, _) => Err(refusal::invalid("name", name, hint)),
+        parsed => Ok(parsed),
+    }
+}
+
+/// Answers with a report that is made off the event loop.
+async fn report<T: Send + 'static>(
+    host: &Arc<Host>,
+    work: impl FnOnce(&Host) -> Result<T, Status> + Send + 'static,
+) -> Reply<T> {
+    featureops_core::offload(host, work).await.map(Response::new)
 }

@@ -16,6 +16,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::host::{Host, Write};
 use crate::learning::models;
 use crate::refusal;
+use crate::services::Reply;
 use crate::services::sent::{Sent, sent};
 
 pub struct Models(pub Arc<Host>);
@@ -40,13 +41,13 @@ impl Models {
         name: &str,
         (from, request_id, validate_only): (&Sent, &str, bool),
         edit: impl Fn(&mut Model) -> Result<(), Status>,
-    ) -> Result<Response<Model>, Status> {
+    ) -> Reply<Model> {
         let (kind, mut retries) = (kind_of(name)?, 0..3);
         loop {
             let (mut record, etag) = self.0.replica.read(|state| models::record(state, kind));
             edit(&mut record)?;
             let command = put_record(CLUSTER, kind.as_str(), &record, &etag);
-            let write = Write { from, request_id, validate_only, command };
+            let write = Write::new(from, request_id, validate_only, command);
             match self.0.write(write, |state, _| Some(models::describe(state, kind))).await {
                 Err(status) if status.code() == Code::Aborted && retries.next().is_some() => {}
                 result => return Ok(Response::new(self.placed(kind, result?))),
@@ -57,18 +58,15 @@ impl Models {
 
 #[tonic::async_trait]
 impl ModelService for Models {
-    async fn list_models(
-        &self,
-        _: Request<ListModelsRequest>,
-    ) -> Result<Response<ListModelsResponse>, Status> {
+    async fn list_models(&self, _: Request<ListModelsRequest>) -> Reply<ListModelsResponse> {
         Ok(Response::new(ListModelsResponse { models: Kind::ALL.map(|kind| self.describe(kind)).into() }))
     }
 
-    async fn get_model(&self, request: Request<GetModelRequest>) -> Result<Response<Model>, Status> {
+    async fn get_model(&self, request: Request<GetModelRequest>) -> Reply<Model> {
         Ok(Response::new(self.describe(kind_of(&request.get_ref().name)?)))
     }
 
-    async fn train_model(&self, request: Request<TrainModelRequest>) -> Result<Response<Model>, Status> {
+    async fn train_model(&self, request: Request<TrainModelRequest>) -> Reply<Model> {
         let (from, request) = sent(request);
         let queue = |record: &mut Model| {
             record.schedule_paused = false;
@@ -78,10 +76,7 @@ impl ModelService for Models {
         self.update(&request.name, (&from, &request.request_id, request.validate_only), queue).await
     }
 
-    async fn rollback_model(
-        &self,
-        request: Request<RollbackModelRequest>,
-    ) -> Result<Response<Model>, Status> {
+    async fn rollback_model(&self, request: Request<RollbackModelRequest>) -> Reply<Model> {
         let (from, request) = sent(request);
         let roll_back = |record: &mut Model| {
             if record.versions.is_empty() {

@@ -4,23 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::overview_service_server::OverviewService;
-use featureops_core::offload;
 use featureops_decision::draft::{Draft, units_to_plan};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
-use featureops_proto::{Collection, environment_of, unix_ms};
+use featureops_proto::{Collection, unix_ms};
 use featureops_state::State;
 use featureops_text::format::key_of;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::access::grant::granted;
 use crate::campaigns::awaits_approval;
 use crate::host::Host;
 use crate::refusal;
 use crate::services::page::Page;
-use crate::services::{Streamed, flag_search, inbox, name, until_drain};
+use crate::services::{Reply, Streamed, flag_search, inbox, name, until_drain};
 
 const WEEK_MS: i64 = 7 * 86_400_000;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,10 +34,7 @@ pub struct Overviews(pub Arc<Host>);
 impl OverviewService for Overviews {
     type WatchRevisionStream = Streamed<v1::ClusterRevision>;
 
-    async fn get_caller(
-        &self,
-        request: Request<v1::GetCallerRequest>,
-    ) -> Result<Response<v1::Caller>, Status> {
+    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> Reply<v1::Caller> {
         use Role::{Admin, Approve, Edit, Evaluate, Operate, Track, View};
         let grant = granted(request.extensions());
         let all = [Evaluate, Track, View, Edit, Approve, Operate, Admin];
@@ -62,32 +58,27 @@ impl OverviewService for Overviews {
     async fn list_flag_statuses(
         &self,
         request: Request<v1::ListFlagStatusesRequest>,
-    ) -> Result<Response<v1::ListFlagStatusesResponse>, Status> {
+    ) -> Reply<v1::ListFlagStatusesResponse> {
         let grant = granted(request.extensions()).cloned();
         let page = Page::of(request.get_ref().page_size, &request.get_ref().page_token, &["flag statuses"])?;
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let state = host.replica.copy();
             let (flags, next_page_token) =
                 page.cut(inbox::statuses(&state, grant.as_deref(), &page.after), |row| row.flag.clone());
-            Ok(Response::new(v1::ListFlagStatusesResponse { flags, next_page_token }))
+            Ok(v1::ListFlagStatusesResponse { flags, next_page_token })
         })
         .await
     }
 
-    async fn get_inbox(&self, request: Request<v1::GetInboxRequest>) -> Result<Response<v1::Inbox>, Status> {
+    async fn get_inbox(&self, request: Request<v1::GetInboxRequest>) -> Reply<v1::Inbox> {
         let grant = granted(request.extensions()).cloned();
         let me = self.0.principal_of(grant.as_ref(), request.metadata())?;
-        offload(&self.0, move |host| {
-            Ok(Response::new(inbox::inbox(&host.replica.copy(), grant.as_deref(), &me)))
-        })
-        .await
+        super::report(&self.0, move |host| Ok(inbox::inbox(&host.replica.copy(), grant.as_deref(), &me)))
+            .await
     }
 
-    async fn get_overview(
-        &self,
-        request: Request<v1::GetOverviewRequest>,
-    ) -> Result<Response<v1::Overview>, Status> {
-        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+    async fn get_overview(&self, request: Request<v1::GetOverviewRequest>) -> Reply<v1::Overview> {
+        let environment = super::parent(&request.get_ref().parent)?;
         let prefix = granted(request.extensions()).map_or("", |grant| grant.flag_prefix());
         let since_ms = self.0.log_time_ms().saturating_sub(WEEK_MS);
         Ok(Response::new(self.0.replica.read(|state| overview(state, environment, prefix, since_ms))))
@@ -96,13 +87,13 @@ impl OverviewService for Overviews {
     async fn list_flag_matches(
         &self,
         request: Request<v1::ListFlagMatchesRequest>,
-    ) -> Result<Response<v1::ListFlagMatchesResponse>, Status> {
+    ) -> Reply<v1::ListFlagMatchesResponse> {
         let (grant, request) = (granted(request.extensions()).cloned(), request.into_inner());
         if request.summaries {
             featureops_core::usage::flush(&self.0).await;
         }
-        offload(&self.0, move |host| {
-            flag_search::matches(&host.replica.copy(), grant.as_deref(), &request).map(Response::new)
+        super::report(&self.0, move |host| {
+            flag_search::matches(&host.replica.copy(), grant.as_deref(), &request)
         })
         .await
     }
@@ -110,7 +101,7 @@ impl OverviewService for Overviews {
     async fn get_allocation_history(
         &self,
         request: Request<v1::GetAllocationHistoryRequest>,
-    ) -> Result<Response<v1::AllocationHistory>, Status> {
+    ) -> Reply<v1::AllocationHistory> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         let points = self.0.replica.read(|state| {
@@ -127,7 +118,7 @@ impl OverviewService for Overviews {
     async fn get_sample_size(
         &self,
         request: Request<v1::GetSampleSizeRequest>,
-    ) -> Result<Response<v1::SampleSizeEstimate>, Status> {
+    ) -> Reply<v1::SampleSizeEstimate> {
         let v1::GetSampleSizeRequest {
             baseline, standard_deviation, minimum_effect, arms, new_arm_cap, ..
         } = request.into_inner();
@@ -164,7 +155,7 @@ impl OverviewService for Overviews {
     async fn watch_revision(
         &self,
         _request: Request<v1::WatchRevisionRequest>,
-    ) -> Result<Response<Self::WatchRevisionStream>, Status> {
+    ) -> Reply<Self::WatchRevisionStream> {
         let replica = self.0.replica.clone();
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
@@ -181,7 +172,7 @@ impl OverviewService for Overviews {
     }
 }
 
-fn revision(state: &State) -> u64 {
+pub(super) fn revision(state: &State) -> u64 {
     state.audit(0, 1).first().map_or(0, |record| record.number)
 }
 

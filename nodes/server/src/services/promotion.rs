@@ -19,6 +19,7 @@ use tonic::Status;
 
 use crate::host::{Host, Write};
 use crate::refusal;
+use crate::services::compiled::compiled_against;
 use crate::services::flag::without_log;
 use crate::services::sent::Sent;
 
@@ -26,6 +27,7 @@ use crate::services::sent::Sent;
 const NAMED_MAX: usize = 4_096;
 
 /// A promotion's command and its report.
+#[derive(Default)]
 struct Promotion {
     flags: Vec<Flag>,
     differences: Vec<FlagDifference>,
@@ -83,12 +85,8 @@ pub async fn promote(
         );
         return Err(refusal::invalid("flags", format!("{bytes} bytes"), hint));
     }
-    let write = Write {
-        from: sent,
-        request_id: &request.request_id,
-        validate_only: request.validate_only,
-        command: entry::Command::ImportFlags(command),
-    };
+    let write =
+        Write::new(sent, &request.request_id, request.validate_only, entry::Command::ImportFlags(command));
     let answer = |_: &State, done: &Done| {
         Some(PromoteFlagsResponse { copied_segments, differing_segments, ..told(done, differences) })
     };
@@ -117,20 +115,11 @@ fn plan(
     (replaces, keeps_labels): (bool, bool),
 ) -> Result<Promotion, Status> {
     let environment = state.environment(to);
-    let against = CompiledAgainst {
-        environment: environment.name.clone(),
-        environment_version: Some(environment.environment_version),
-        definitions: Some(state.definitions(to)),
-    };
+    let against =
+        CompiledAgainst { definitions: Some(state.definitions(to)), ..compiled_against(&environment) };
     let held = held(state, from, named)?;
     let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();
-    let mut promotion = Promotion {
-        flags: Vec::new(),
-        differences: Vec::new(),
-        against,
-        segments: Vec::new(),
-        differing_segments: Vec::new(),
-    };
+    let mut promotion = Promotion { against, ..Promotion::default() };
     for segment in state.segments_in_order(from, held.values()) {
         if state.is_same_segment(&segment, [from, to]) {
             continue;

@@ -6,7 +6,6 @@ use featureops_api::rpc::rollout_service_server::RolloutService;
 use featureops_core::access::grant::granted;
 use featureops_core::offload;
 use featureops_core::replication::freshness;
-use featureops_proto::environment_of;
 use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::{
     ChangeRolloutRequest, GetRolloutRequest, ListRolloutsRequest, ListRolloutsResponse, Rollout,
@@ -20,8 +19,8 @@ use crate::changes::rollout::{check_queries, start_command};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
-use crate::services::required;
 use crate::services::sent::sent;
+use crate::services::{Reply, required};
 
 /// The service.
 pub struct Rollouts(pub Arc<Host>);
@@ -37,10 +36,7 @@ pub fn change_command(request: &ChangeRolloutRequest) -> Command {
 
 #[tonic::async_trait]
 impl RolloutService for Rollouts {
-    async fn start_rollout(
-        &self,
-        request: Request<StartRolloutRequest>,
-    ) -> Result<Response<Rollout>, Status> {
+    async fn start_rollout(&self, request: Request<StartRolloutRequest>) -> Reply<Rollout> {
         let (from, request) = sent(request);
         let given = required(request.rollout.as_ref(), "rollout")?;
         let (environment, flag) = parse(&given.name)?;
@@ -48,16 +44,11 @@ impl RolloutService for Rollouts {
         Box::pin(freshness::publish(&self.0)).await.ok();
         let command = start_command(&self.0.replica.copy(), given)?;
         Box::pin(check_queries(&self.0, &command)).await?;
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| state.rollout(environment, flag)).await.map(Response::new)
     }
 
-    async fn get_rollout(&self, request: Request<GetRolloutRequest>) -> Result<Response<Rollout>, Status> {
+    async fn get_rollout(&self, request: Request<GetRolloutRequest>) -> Reply<Rollout> {
         let name = request.into_inner().name;
         let measured = offload(&self.0, move |host| {
             let (environment, flag) = parse(&name)?;
@@ -71,12 +62,9 @@ impl RolloutService for Rollouts {
         measured.await.map(Response::new)
     }
 
-    async fn list_rollouts(
-        &self,
-        request: Request<ListRolloutsRequest>,
-    ) -> Result<Response<ListRolloutsResponse>, Status> {
+    async fn list_rollouts(&self, request: Request<ListRolloutsRequest>) -> Reply<ListRolloutsResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["rollouts", environment])?;
         let (found, next_page_token) = self.0.replica.read(|state| {
             let flags = state.environment_flags(environment).map(|own| &own.flag);
@@ -92,18 +80,10 @@ impl RolloutService for Rollouts {
         Ok(Response::new(ListRolloutsResponse { rollouts: found, next_page_token }))
     }
 
-    async fn change_rollout(
-        &self,
-        request: Request<ChangeRolloutRequest>,
-    ) -> Result<Response<Rollout>, Status> {
+    async fn change_rollout(&self, request: Request<ChangeRolloutRequest>) -> Reply<Rollout> {
         let (from, request) = sent(request);
         let ((environment, flag), command) = (parse(&request.name)?, change_command(&request));
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| state.rollout(environment, flag)).await.map(Response::new)
     }
 }

@@ -3,40 +3,33 @@
 use std::sync::Arc;
 
 pub use featureops_core::definition::changed;
-use featureops_proto::log::{self, Done, Entry, Refusal, entry, reply};
+use featureops_proto::log::{self, Refusal, entry, reply};
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
     CancelScheduleRequest, CreateScheduleRequest, Flag, GetScheduleRequest, ListSchedulesRequest,
     ListSchedulesResponse, Principal, Schedule,
 };
-use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of, unix_ms};
+use featureops_proto::{Collection, ErrorCode, Name, id_of, unix_ms};
 use featureops_state::State;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
+use crate::access::caller;
 use crate::access::grant::granted;
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::flag::definition;
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
-use crate::services::{name, required};
+use crate::services::{Reply, get, name, required, written};
 use featureops_api::rpc::schedule_service_server::ScheduleService;
 
 /// The service.
 pub struct Schedules(pub Arc<Host>);
 
-fn named_schedule(state: &State, done: &Done) -> Option<Schedule> {
-    let name = Name::parse(&done.name, Collection::Schedules).ok()?;
-    state.schedule(name.environment, name.id)
-}
-
 #[tonic::async_trait]
 impl ScheduleService for Schedules {
-    async fn create_schedule(
-        &self,
-        request: Request<CreateScheduleRequest>,
-    ) -> Result<Response<Schedule>, Status> {
+    async fn create_schedule(&self, request: Request<CreateScheduleRequest>) -> Reply<Schedule> {
         let (from, request) = sent(request);
         let mut schedule = required(request.schedule, "schedule")?;
         name(&schedule.name, Collection::Schedules, "schedule.name")?;
@@ -67,28 +60,17 @@ impl ScheduleService for Schedules {
             change.base = change.base.take().map(|base| Flag { rules: base.rules, ..Flag::default() });
         }
         let command = entry::Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
-        self.0.write(write, named_schedule).await.map(Response::new)
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        self.0.write(write, written(Collection::Schedules, State::schedule)).await.map(Response::new)
     }
 
-    async fn get_schedule(&self, request: Request<GetScheduleRequest>) -> Result<Response<Schedule>, Status> {
-        let request = request.into_inner();
-        let name = name(&request.name, Collection::Schedules, "name")?;
-        let schedule = self.0.replica.read(|state| state.schedule(name.environment, name.id));
-        schedule.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+    async fn get_schedule(&self, request: Request<GetScheduleRequest>) -> Reply<Schedule> {
+        get(&self.0, &request.get_ref().name, Collection::Schedules, State::schedule)
     }
 
-    async fn list_schedules(
-        &self,
-        request: Request<ListSchedulesRequest>,
-    ) -> Result<Response<ListSchedulesResponse>, Status> {
+    async fn list_schedules(&self, request: Request<ListSchedulesRequest>) -> Reply<ListSchedulesResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let shown = if request.show_finished { "finished" } else { "pending" };
         let scope = ["schedules", environment, &request.flag, shown];
         let page = Page::of(request.page_size, &request.page_token, &scope)?;
@@ -104,21 +86,13 @@ impl ScheduleService for Schedules {
         Ok(Response::new(ListSchedulesResponse { schedules, next_page_token }))
     }
 
-    async fn cancel_schedule(
-        &self,
-        request: Request<CancelScheduleRequest>,
-    ) -> Result<Response<Schedule>, Status> {
+    async fn cancel_schedule(&self, request: Request<CancelScheduleRequest>) -> Reply<Schedule> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Schedules, "name")?;
         let command =
             entry::Command::CancelSchedule(log::CancelSchedule { name: request.name, etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
-        self.0.write(write, named_schedule).await.map(Response::new)
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        self.0.write(write, written(Collection::Schedules, State::schedule)).await.map(Response::new)
     }
 }
 
@@ -179,15 +153,12 @@ fn write(
     let Some(Action::Change(change)) = &schedule.action else { return Ok(()) };
     let Some(held) = state.flag(environment, &schedule.flag) else { return Ok(()) };
     let flag = changed(held, change)?;
-    featureops_evaluation::check(&flag, &state.environment(environment)).map_err(|error| {
-        let field = format!("schedule.change.flag.{}", error.path);
-        refusal::invalid(&field, &error.value, &error.message)
-    })?;
-    let entry = Entry {
-        principal: Some(author.clone()),
-        command: Some(entry::Command::SetFlag(log::SetFlag { flag: Some(flag), etag: String::new() })),
-        ..Entry::default()
-    };
+    featureops_evaluation::check(&flag, &state.environment(environment))
+        .map_err(refusal::uncompiled("schedule.change.flag"))?;
+    let entry = caller::entry(
+        author.clone(),
+        entry::Command::SetFlag(log::SetFlag { flag: Some(flag), etag: String::new() }),
+    );
     let position = state.position().saturating_add(1);
     let reply = state.apply(position, &entry.encode_to_vec(), &mut Vec::new());
     match reply.map(|reply| reply.result) {

@@ -14,7 +14,7 @@ use featureops_proto::v1::{
     ListSegmentsResponse, Segment, SetSegmentRequest, TestSegmentRequest, TestSegmentResponse,
     UpdateSegmentUnitsRequest, UpdateSegmentUnitsResponse,
 };
-use featureops_proto::{Collection, Name, environment_of, id_of};
+use featureops_proto::{Collection, id_of};
 use featureops_state::{MAX_SEGMENT_UNITS_CHANGED, State};
 use prost::Message as _;
 use prost_types::Struct;
@@ -25,32 +25,21 @@ use crate::publish::view::View;
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::sent::sent;
-use crate::services::{name, required};
+use crate::services::{Reply, get, name, required, written};
 use featureops_api::rpc::segment_service_server::SegmentService;
 
 /// The service.
 pub struct Segments(pub Arc<Host>);
 
-fn named(state: &State, done: &Done) -> Option<Segment> {
-    let name = Name::parse(&done.name, Collection::Segments).ok()?;
-    state.segment(name.environment, name.id)
-}
-
 #[tonic::async_trait]
 impl SegmentService for Segments {
-    async fn get_segment(&self, request: Request<GetSegmentRequest>) -> Result<Response<Segment>, Status> {
-        let request = request.into_inner();
-        let name = name(&request.name, Collection::Segments, "name")?;
-        let segment = self.0.replica.read(|state| state.segment(name.environment, name.id));
-        segment.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+    async fn get_segment(&self, request: Request<GetSegmentRequest>) -> Reply<Segment> {
+        get(&self.0, &request.get_ref().name, Collection::Segments, State::segment)
     }
 
-    async fn list_segments(
-        &self,
-        request: Request<ListSegmentsRequest>,
-    ) -> Result<Response<ListSegmentsResponse>, Status> {
+    async fn list_segments(&self, request: Request<ListSegmentsRequest>) -> Reply<ListSegmentsResponse> {
         let request = request.into_inner();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["segments", environment])?;
         let read =
             |after: &str, limit| self.0.replica.read(|state| state.segments(environment, after, limit));
@@ -59,57 +48,37 @@ impl SegmentService for Segments {
         Ok(Response::new(ListSegmentsResponse { segments, next_page_token }))
     }
 
-    async fn set_segment(&self, request: Request<SetSegmentRequest>) -> Result<Response<Segment>, Status> {
+    async fn set_segment(&self, request: Request<SetSegmentRequest>) -> Reply<Segment> {
         let (from, request) = sent(request);
         let segment = required(request.segment, "segment")?;
         name(&segment.name, Collection::Segments, "segment.name")?;
-        check_segment(&segment).map_err(|error| {
-            refusal::invalid(&format!("segment.{}", error.path), &error.value, &error.message)
-        })?;
+        check_segment(&segment).map_err(refusal::uncompiled("segment"))?;
         let segment = Some(definition(segment));
         let command = entry::Command::SetSegment(log::SetSegment { segment, etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
-        self.0.write(write, named).await.map(Response::new)
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        self.0.write(write, written(Collection::Segments, State::segment)).await.map(Response::new)
     }
 
-    async fn delete_segment(
-        &self,
-        request: Request<DeleteSegmentRequest>,
-    ) -> Result<Response<DeleteSegmentResponse>, Status> {
+    async fn delete_segment(&self, request: Request<DeleteSegmentRequest>) -> Reply<DeleteSegmentResponse> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Segments, "name")?;
         let command =
             entry::Command::DeleteSegment(log::DeleteSegment { name: request.name, etag: request.etag });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(DeleteSegmentResponse {})).await.map(Response::new)
     }
 
     async fn update_segment_units(
         &self,
         request: Request<UpdateSegmentUnitsRequest>,
-    ) -> Result<Response<UpdateSegmentUnitsResponse>, Status> {
+    ) -> Reply<UpdateSegmentUnitsResponse> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Segments, "name")?;
         let key = self.0.unit_key()?;
         let change = hashed(key, &request)?;
         let from = from.with(&change);
         let command = entry::Command::UpdateSegmentUnits(change);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let answer = |_: &State, done: &Done| {
             let told = done.segment_units?;
             let (added, removed, unit_count) = (told.added, told.removed, told.unit_count);
@@ -118,10 +87,7 @@ impl SegmentService for Segments {
         self.0.write(write, answer).await.map(Response::new)
     }
 
-    async fn test_segment(
-        &self,
-        request: Request<TestSegmentRequest>,
-    ) -> Result<Response<TestSegmentResponse>, Status> {
+    async fn test_segment(&self, request: Request<TestSegmentRequest>) -> Reply<TestSegmentResponse> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Segments, "name")?;
         let attributes = request.context.unwrap_or_default();

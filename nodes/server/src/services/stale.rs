@@ -7,9 +7,9 @@ use featureops_automation::learning::scans::stored_form;
 use featureops_core::offload;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::{self, CleanupDecision, CodeScan, Flag, StaleAssessment, StaleReport};
-use featureops_proto::{Collection, ErrorCode, environment_of};
+use featureops_proto::{Collection, ErrorCode};
 use featureops_state::State;
-use featureops_state::store::{delete_record, parse_record_name, put_record};
+use featureops_state::store::{delete_record, put_record};
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
@@ -18,7 +18,7 @@ use crate::learning::{flags, key_of, record_id};
 use crate::services::page::Page;
 use crate::services::sent::sent;
 use crate::services::usage::visible_prefix;
-use crate::services::{name, required};
+use crate::services::{Reply, name, required, scoped};
 use crate::{refusal, usage};
 
 const MAX_REASON_BYTES: usize = 1_024;
@@ -40,25 +40,22 @@ pub(super) fn live_flag(host: &Host, flag: &str) -> Result<(String, Flag), Statu
 
 #[tonic::async_trait]
 impl StaleFlagService for StaleFlags {
-    async fn get_stale_report(
-        &self,
-        request: Request<v1::GetStaleReportRequest>,
-    ) -> Result<Response<StaleReport>, Status> {
+    async fn get_stale_report(&self, request: Request<v1::GetStaleReportRequest>) -> Reply<StaleReport> {
         let (prefix, request) = (visible_prefix(&request), request.into_inner());
         if request.page_token.is_empty() {
             usage::flush(&self.0).await;
         }
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let replica = &host.replica;
-            let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+            let environment = super::parent(&request.parent)?;
             let page = Page::of(request.page_size, &request.page_token, &["stale", environment])?;
             let visible = flags(replica, environment, &page.after)
                 .filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix));
             let (flags, next_page_token) = page.cut(visible, |flag| key_of(flag).to_owned());
-            Ok(Response::new(StaleReport {
+            Ok(StaleReport {
                 next_page_token,
                 ..Evidence::load(replica, environment).report(flags, &prefix)?
-            }))
+            })
         })
         .await
     }
@@ -66,8 +63,8 @@ impl StaleFlagService for StaleFlags {
     async fn get_weekly_stale_report(
         &self,
         request: Request<v1::GetWeeklyStaleReportRequest>,
-    ) -> Result<Response<StaleReport>, Status> {
-        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+    ) -> Reply<StaleReport> {
+        let environment = super::parent(&request.get_ref().parent)?;
         let saved = self.0.replica.read(|state| state.stored(environment, WEEKLY));
         let message =
             "no weekly report yet: one is saved every Monday (UTC); 'featureops stale report' makes one now";
@@ -79,18 +76,13 @@ impl StaleFlagService for StaleFlags {
     async fn explain_stale_flag(
         &self,
         request: Request<v1::ExplainStaleFlagRequest>,
-    ) -> Result<Response<StaleAssessment>, Status> {
+    ) -> Reply<StaleAssessment> {
         let (environment, flag) = live_flag(&self.0, &request.get_ref().name)?;
         usage::flush(&self.0).await;
-        offload(&self.0, move |host| Evidence::load(&host.replica, &environment).explain(&flag))
-            .await
-            .map(Response::new)
+        super::report(&self.0, move |host| Evidence::load(&host.replica, &environment).explain(&flag)).await
     }
 
-    async fn keep_flag(
-        &self,
-        request: Request<v1::KeepFlagRequest>,
-    ) -> Result<Response<CleanupDecision>, Status> {
+    async fn keep_flag(&self, request: Request<v1::KeepFlagRequest>) -> Reply<CleanupDecision> {
         let (from, v1::KeepFlagRequest { name, reason, request_id, validate_only }) = sent(request);
         if reason.len() > MAX_REASON_BYTES {
             return Err(refusal::invalid("reason", reason, format!("use at most {MAX_REASON_BYTES} bytes")));
@@ -107,14 +99,14 @@ impl StaleFlagService for StaleFlags {
             Ok((put_record(&environment, &record_id(key_of(&flag), "keep"), &decision, ""), decision))
         })
         .await?;
-        let write = Write { from: &from, request_id: &request_id, validate_only, command };
+        let write = Write::new(&from, &request_id, validate_only, command);
         self.0.write(write, |_, _| Some(Response::new(decision))).await
     }
 
     async fn upload_code_scan(
         &self,
         request: Request<v1::UploadCodeScanRequest>,
-    ) -> Result<Response<v1::UploadCodeScanResponse>, Status> {
+    ) -> Reply<v1::UploadCodeScanResponse> {
         let (from, v1::UploadCodeScanRequest { name, scan, request_id, validate_only }) = sent(request);
         let (environment, repository) = scan_name(&name)?;
         let (scan, (environment, repository)) =
@@ -125,27 +117,22 @@ impl StaleFlagService for StaleFlags {
             Ok(put_record(&environment, &repository, &stored_form(scan, previous, now_ms), ""))
         })
         .await?;
-        let write = Write { from: &from, request_id: &request_id, validate_only, command };
+        let write = Write::new(&from, &request_id, validate_only, command);
         self.0.write(write, |_, _| Some(Response::new(v1::UploadCodeScanResponse {}))).await
     }
 
     async fn delete_code_scan(
         &self,
         request: Request<v1::DeleteCodeScanRequest>,
-    ) -> Result<Response<v1::DeleteCodeScanResponse>, Status> {
+    ) -> Reply<v1::DeleteCodeScanResponse> {
         let (from, v1::DeleteCodeScanRequest { name, request_id, validate_only }) = sent(request);
         let (environment, repository) = scan_name(&name)?;
         let command = delete_record::<CodeScan>(environment, repository, "");
-        let write = Write { from: &from, request_id: &request_id, validate_only, command };
+        let write = Write::new(&from, &request_id, validate_only, command);
         self.0.write(write, |_, _| Some(Response::new(v1::DeleteCodeScanResponse {}))).await
     }
 }
 
 fn scan_name(name: &str) -> Result<(&str, &str), Status> {
-    match parse_record_name::<CodeScan>(name).map_err(|error| refusal::refused(&error))? {
-        ("", _) => {
-            Err(refusal::invalid("name", name, "must be environments/{environment}/scans/{repository}"))
-        }
-        parts => Ok(parts),
-    }
+    scoped::<CodeScan>(name, "must be environments/{environment}/scans/{repository}")
 }

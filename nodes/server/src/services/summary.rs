@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::summary_service_server::SummaryService;
-use featureops_proto::environment_of;
 use featureops_proto::v1::{
     ExperimentSummary, GetExperimentSummaryRequest, ListExperimentSummariesRequest,
     ListExperimentSummariesResponse,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::access::grant::{check, granted};
 use crate::host::Host;
-use crate::{refusal, store};
+use crate::services::Reply;
+use crate::store;
 
 /// The service.
 pub struct Summaries(pub Arc<Host>);
@@ -22,7 +22,7 @@ impl SummaryService for Summaries {
     async fn get_experiment_summary(
         &self,
         request: Request<GetExperimentSummaryRequest>,
-    ) -> Result<Response<ExperimentSummary>, Status> {
+    ) -> Reply<ExperimentSummary> {
         let summary = store::get(&self.0.replica, &request.get_ref().name)?;
         check(granted(request.extensions()), &summary.environment, flag_of(&summary.value))?;
         Ok(Response::new(summary.value))
@@ -31,9 +31,9 @@ impl SummaryService for Summaries {
     async fn list_experiment_summaries(
         &self,
         request: Request<ListExperimentSummariesRequest>,
-    ) -> Result<Response<ListExperimentSummariesResponse>, Status> {
+    ) -> Reply<ListExperimentSummariesResponse> {
         let (_, extensions, request) = request.into_parts();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let keep = |summary: &ExperimentSummary| {
             let flag = flag_of(summary);
             (request.flag.is_empty() || request.flag == flag)

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_api::rpc::team_service_server::TeamService;
-use featureops_core::offload;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{AssignTeam, Done};
 use featureops_proto::v1::{self, Team};
@@ -14,8 +13,8 @@ use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
 use crate::refusal;
-use crate::services::required;
 use crate::services::sent::sent;
+use crate::services::{Reply, required};
 
 pub(crate) struct Teams(pub Arc<Host>);
 
@@ -45,50 +44,34 @@ fn teams(state: &State) -> Vec<Team> {
 
 #[tonic::async_trait]
 impl TeamService for Teams {
-    async fn list_teams(
-        &self,
-        _: Request<v1::ListTeamsRequest>,
-    ) -> Result<Response<v1::ListTeamsResponse>, Status> {
-        offload(&self.0, |host| {
-            Ok(Response::new(v1::ListTeamsResponse { teams: teams(&host.replica.copy()) }))
-        })
-        .await
+    async fn list_teams(&self, _: Request<v1::ListTeamsRequest>) -> Reply<v1::ListTeamsResponse> {
+        super::report(&self.0, |host| Ok(v1::ListTeamsResponse { teams: teams(&host.replica.copy()) })).await
     }
 
-    async fn set_team(&self, request: Request<v1::SetTeamRequest>) -> Result<Response<Team>, Status> {
+    async fn set_team(&self, request: Request<v1::SetTeamRequest>) -> Reply<Team> {
         let (from, v1::SetTeamRequest { team, etag, request_id, validate_only }) = sent(request);
         let team = Team { etag: String::new(), flags: 0, ..required(team, "team")? };
         let command = put_record(CLUSTER, id_of(&team.name, "team.name")?, &team, &etag);
         let answer = |state: &State, done: &Done| teams(state).into_iter().find(|own| own.name == done.name);
-        self.0
-            .write(Write { from: &from, request_id: &request_id, validate_only, command }, answer)
-            .await
-            .map(Response::new)
+        let write = Write::new(&from, &request_id, validate_only, command);
+        self.0.write(write, answer).await.map(Response::new)
     }
 
-    async fn delete_team(
-        &self,
-        request: Request<v1::DeleteTeamRequest>,
-    ) -> Result<Response<v1::DeleteTeamResponse>, Status> {
+    async fn delete_team(&self, request: Request<v1::DeleteTeamRequest>) -> Reply<v1::DeleteTeamResponse> {
         let (from, v1::DeleteTeamRequest { name, request_id, validate_only }) = sent(request);
         let command = delete_record::<Team>(CLUSTER, id_of(&name, "name")?, "");
-        let write = Write { from: &from, request_id: &request_id, validate_only, command };
+        let write = Write::new(&from, &request_id, validate_only, command);
         self.0.write(write, |_, _| Some(v1::DeleteTeamResponse {})).await.map(Response::new)
     }
 
-    async fn assign_team(
-        &self,
-        request: Request<v1::AssignTeamRequest>,
-    ) -> Result<Response<v1::AssignTeamResponse>, Status> {
+    async fn assign_team(&self, request: Request<v1::AssignTeamRequest>) -> Reply<v1::AssignTeamResponse> {
         let (from, v1::AssignTeamRequest { team, flags, owner, request_id, validate_only }) = sent(request);
         if !team.is_empty() {
             featureops_proto::check_id(&team).map_err(refusal::bad_name("team"))?;
         }
         let command = Command::AssignTeam(AssignTeam { team, flags, owner });
         let answer = |_: &State, done: &Done| Some(v1::AssignTeamResponse { changed: done.version as u32 });
-        self.0
-            .write(Write { from: &from, request_id: &request_id, validate_only, command }, answer)
-            .await
-            .map(Response::new)
+        let write = Write::new(&from, &request_id, validate_only, command);
+        self.0.write(write, answer).await.map(Response::new)
     }
 }

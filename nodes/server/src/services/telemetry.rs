@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::telemetry_service_server::TelemetryService;
-use featureops_core::offload;
-use featureops_proto::environment_of;
 use featureops_proto::v1::{
     GetTelemetryRequest, GetTelemetrySettingsRequest, SetTelemetrySettingsRequest, TelemetryReport,
     TelemetrySettings,
@@ -12,9 +10,10 @@ use featureops_proto::v1::{
 use featureops_state::State;
 use featureops_state::store::{CLUSTER, put_record};
 use featureops_state::telemetry::SETTINGS_ID;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::host::{Host, Write};
+use crate::services::Reply;
 use crate::services::sent::sent;
 use crate::telemetry::report::report;
 use crate::{refusal, services, telemetry};
@@ -23,14 +22,11 @@ pub struct Telemetries(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl TelemetryService for Telemetries {
-    async fn get_telemetry(
-        &self,
-        request: Request<GetTelemetryRequest>,
-    ) -> Result<Response<TelemetryReport>, Status> {
+    async fn get_telemetry(&self, request: Request<GetTelemetryRequest>) -> Reply<TelemetryReport> {
         let request = request.into_inner();
         telemetry::flush(&self.0).await;
         let work = move |host: &Host| {
-            let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+            let environment = super::parent(&request.parent)?;
             // A copy, so that a long report does not delay writes.
             let state = host.replica.copy();
             if !request.flag.is_empty() && state.flag(environment, &request.flag).is_none() {
@@ -38,20 +34,20 @@ impl TelemetryService for Telemetries {
             }
             Ok(report(&state, environment, &request))
         };
-        offload(&self.0, work).await.map(Response::new)
+        super::report(&self.0, work).await
     }
 
     async fn get_telemetry_settings(
         &self,
         _: Request<GetTelemetrySettingsRequest>,
-    ) -> Result<Response<TelemetrySettings>, Status> {
+    ) -> Reply<TelemetrySettings> {
         Ok(Response::new(self.0.replica.read(State::telemetry_settings)))
     }
 
     async fn set_telemetry_settings(
         &self,
         request: Request<SetTelemetrySettingsRequest>,
-    ) -> Result<Response<TelemetrySettings>, Status> {
+    ) -> Reply<TelemetrySettings> {
         let (from, request) = sent(request);
         let mut settings = services::required(request.settings, "settings")?;
         let current = self.0.replica.read(State::telemetry_settings);
@@ -64,12 +60,7 @@ impl TelemetryService for Telemetries {
         settings.segment_attributes.sort();
         settings.segment_attributes.dedup();
         let command = put_record(CLUSTER, SETTINGS_ID, &settings, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| Some(state.telemetry_settings())).await.map(Response::new)
     }
 }

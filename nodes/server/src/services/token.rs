@@ -15,8 +15,8 @@ use crate::access::secret;
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
-use crate::services::required;
 use crate::services::sent::sent;
+use crate::services::{Reply, required};
 use featureops_api::rpc::token_service_server::TokenService;
 
 /// The service.
@@ -45,10 +45,7 @@ impl Tokens {
 
 #[tonic::async_trait]
 impl TokenService for Tokens {
-    async fn create_token(
-        &self,
-        request: Request<CreateTokenRequest>,
-    ) -> Result<Response<CreateTokenResponse>, Status> {
+    async fn create_token(&self, request: Request<CreateTokenRequest>) -> Reply<CreateTokenResponse> {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
@@ -60,12 +57,7 @@ impl TokenService for Tokens {
             secret_hash: made.hash,
             key_id: made.key_id.clone(),
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let token = self.0.write(write, |state, _| state.token(&id)).await?;
         // A repeated request got its first reply: the token has the secret of that answer, not this one.
         let is_shown = !request.validate_only && token.key_id == made.key_id;
@@ -74,7 +66,7 @@ impl TokenService for Tokens {
         Ok(Response::new(CreateTokenResponse { token: Some(Token { key_id, ..token }), secret }))
     }
 
-    async fn update_token(&self, request: Request<UpdateTokenRequest>) -> Result<Response<Token>, Status> {
+    async fn update_token(&self, request: Request<UpdateTokenRequest>) -> Reply<Token> {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
@@ -89,16 +81,11 @@ impl TokenService for Tokens {
             token: Some(token),
             ..log::CreateToken::default()
         });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| state.token(&id)).await.map(Response::new)
     }
 
-    async fn get_token(&self, request: Request<GetTokenRequest>) -> Result<Response<Token>, Status> {
+    async fn get_token(&self, request: Request<GetTokenRequest>) -> Reply<Token> {
         let request = request.into_inner();
         let id = id_of(&request.name)?;
         let token = self.0.replica.read(|state| state.token(id));
@@ -106,10 +93,7 @@ impl TokenService for Tokens {
         Ok(Response::new(self.used(token)))
     }
 
-    async fn list_tokens(
-        &self,
-        request: Request<ListTokensRequest>,
-    ) -> Result<Response<ListTokensResponse>, Status> {
+    async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Reply<ListTokensResponse> {
         let request = request.into_inner();
         let page = Page::of(request.page_size, &request.page_token, &["tokens"])?;
         let read = |after: &str, limit| self.0.replica.read(|state| state.tokens(after, limit));
@@ -119,10 +103,7 @@ impl TokenService for Tokens {
         Ok(Response::new(ListTokensResponse { tokens, next_page_token }))
     }
 
-    async fn revoke_token(
-        &self,
-        request: Request<RevokeTokenRequest>,
-    ) -> Result<Response<RevokeTokenResponse>, Status> {
+    async fn revoke_token(&self, request: Request<RevokeTokenRequest>) -> Reply<RevokeTokenResponse> {
         let (from, request) = sent(request);
         id_of(&request.name)?;
         let revoke = log::RevokeToken { name: request.name };
@@ -136,12 +117,7 @@ impl TokenService for Tokens {
             }
         });
         let command = command.map_err(|error| refusal::refused(&error))?;
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(RevokeTokenResponse {})).await.map(Response::new)
     }
 }

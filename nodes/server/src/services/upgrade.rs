@@ -13,8 +13,8 @@ use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
 use crate::refusal;
-use crate::services::person;
 use crate::services::sent::sent;
+use crate::services::{Reply, person};
 use featureops_api::rpc::upgrade_service_server::UpgradeService;
 
 /// The service.
@@ -167,10 +167,7 @@ fn check(level: u32, members: &[Surveyed]) -> Result<(), Status> {
 
 #[tonic::async_trait]
 impl UpgradeService for Upgrades {
-    async fn get_upgrade_plan(
-        &self,
-        _: Request<GetUpgradePlanRequest>,
-    ) -> Result<Response<UpgradePlan>, Status> {
+    async fn get_upgrade_plan(&self, _: Request<GetUpgradePlanRequest>) -> Reply<UpgradePlan> {
         let health = self.0.replica.health();
         if let Some(why) = health.excluded.or(health.joins.filter(|_| health.cluster == 0)) {
             return Err(refusal::not_now(format!(
@@ -182,10 +179,7 @@ impl UpgradeService for Upgrades {
         Ok(Response::new(plan(self.0.replica.read(State::feature_level), members, is_led)))
     }
 
-    async fn raise_level(
-        &self,
-        request: Request<RaiseLevelRequest>,
-    ) -> Result<Response<UpgradePlan>, Status> {
+    async fn raise_level(&self, request: Request<RaiseLevelRequest>) -> Reply<UpgradePlan> {
         person(&self.0, &request)?;
         let (from, request) = sent(request);
         let level = request.feature_level;
@@ -206,12 +200,7 @@ impl UpgradeService for Upgrades {
         });
         let command =
             entry::Command::RaiseLevel(log::RaiseLevel { feature_level: level, members: said.collect() });
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let raised = self.0.write(write, |state, _| Some(state.feature_level())).await?;
         Ok(Response::new(plan(raised, members, true)))
     }

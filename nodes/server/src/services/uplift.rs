@@ -9,19 +9,19 @@ use featureops_proto::v1::{GetUpliftRequest, TrainUpliftRequest, TrainingRun, Up
 use featureops_proto::{Collection, ErrorCode};
 use featureops_state::State;
 use featureops_state::store::put_record;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::host::{Host, Write};
 use crate::learning::uplift::Plan;
 use crate::refusal;
-use crate::services::name;
 use crate::services::sent::sent;
+use crate::services::{Reply, name};
 
 pub struct Uplifts(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl UpliftService for Uplifts {
-    async fn train_uplift(&self, request: Request<TrainUpliftRequest>) -> Result<Response<Uplift>, Status> {
+    async fn train_uplift(&self, request: Request<TrainUpliftRequest>) -> Reply<Uplift> {
         let (from, request) = sent(request);
         let name = name(&request.name, Collection::Experiments, "name")?;
         let options = request.options.unwrap_or_default();
@@ -36,19 +36,14 @@ impl UpliftService for Uplifts {
             flag: plan.experiment.flag,
         };
         let command = put_record(name.environment, name.id, &record, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
             .write(write, |state, _| advice::stored(state, name.environment, name.id))
             .await
             .map(Response::new)
     }
 
-    async fn get_uplift(&self, request: Request<GetUpliftRequest>) -> Result<Response<Uplift>, Status> {
+    async fn get_uplift(&self, request: Request<GetUpliftRequest>) -> Reply<Uplift> {
         let name = name(&request.get_ref().name, Collection::Experiments, "name")?;
         let stored = self.0.replica.read(|state| advice::stored(state, name.environment, name.id));
         stored.map(Response::new).ok_or_else(|| {

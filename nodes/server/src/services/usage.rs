@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::usage_service_server::UsageService;
-use featureops_core::offload;
+use featureops_proto::Collection;
 use featureops_proto::v1::{FlagUsage, GetFlagUsageRequest, ListFlagUsageRequest, ListFlagUsageResponse};
-use featureops_proto::{Collection, environment_of};
 use featureops_state::learning::USAGE;
 use tonic::{Request, Response, Status};
 
@@ -13,8 +12,8 @@ use crate::access::grant::granted;
 use crate::host::Host;
 use crate::learning::{flags, key_of};
 use crate::refusal;
-use crate::services::name;
 use crate::services::page::Page;
+use crate::services::{Reply, name};
 use crate::usage::{self, read};
 
 pub struct Usages(pub Arc<Host>);
@@ -27,11 +26,7 @@ pub(super) fn visible_prefix<T>(request: &Request<T>) -> String {
 impl Usages {
     /// The number of days to report. Below the feature level, zeros would be mistaken for counts.
     fn days(&self, days: u32) -> Result<i64, Status> {
-        if self.0.replica.read(|state| state.feature_level() < USAGE.level) {
-            let message =
-                format!("usage is counted from feature level {}; see 'featureops upgrade plan'", USAGE.level);
-            return Err(refusal::coded(featureops_proto::ErrorCode::FeatureLevelTooLow, message));
-        }
+        self.0.require_level(USAGE.level, "usage is counted from")?;
         match i64::from(days) {
             0 => Ok(read::DEFAULT_DAYS),
             days if days <= USAGE.periods => Ok(days),
@@ -42,10 +37,7 @@ impl Usages {
 
 #[tonic::async_trait]
 impl UsageService for Usages {
-    async fn get_flag_usage(
-        &self,
-        request: Request<GetFlagUsageRequest>,
-    ) -> Result<Response<FlagUsage>, Status> {
+    async fn get_flag_usage(&self, request: Request<GetFlagUsageRequest>) -> Reply<FlagUsage> {
         let request = request.into_inner();
         let (name, days) = (name(&request.name, Collection::Flags, "name")?, self.days(request.days)?);
         usage::flush(&self.0).await;
@@ -59,18 +51,15 @@ impl UsageService for Usages {
         })
     }
 
-    async fn list_flag_usage(
-        &self,
-        request: Request<ListFlagUsageRequest>,
-    ) -> Result<Response<ListFlagUsageResponse>, Status> {
+    async fn list_flag_usage(&self, request: Request<ListFlagUsageRequest>) -> Reply<ListFlagUsageResponse> {
         let (prefix, request) = (visible_prefix(&request), request.into_inner());
         let (days, is_first) = (self.days(request.days)?, request.page_token.is_empty());
         if is_first {
             usage::flush(&self.0).await;
         }
-        offload(&self.0, move |host| {
+        super::report(&self.0, move |host| {
             let replica = &host.replica;
-            let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+            let environment = super::parent(&request.parent)?;
             let page = Page::of(request.page_size, &request.page_token, &["usage", environment])?;
             let hidden_clients = replica.read(|state| read::hidden_clients(state, environment));
             let visible = flags(replica, environment, &page.after)
@@ -86,7 +75,7 @@ impl UsageService for Usages {
             } else {
                 Vec::new()
             };
-            Ok(Response::new(ListFlagUsageResponse { flags, next_page_token, unknown_keys }))
+            Ok(ListFlagUsageResponse { flags, next_page_token, unknown_keys })
         })
         .await
     }

@@ -12,15 +12,16 @@ use featureops_proto::v1::{
     CreateWebhookRequest, DeleteWebhookRequest, ListWebhooksRequest, ListWebhooksResponse,
     PingWebhookRequest, Webhook, WebhookDelivery, WebhookEvent,
 };
-use featureops_proto::{ErrorCode, check_id, environment_of};
+use featureops_proto::{ErrorCode, check_id};
 use featureops_state::State;
-use featureops_state::store::{ABSENT, delete_record, parse_record_name, put_record};
+use featureops_state::store::{ABSENT, delete_record, put_record};
 use prost::Message as _;
 use tonic::{Code, Request, Response, Status};
 use url::Url;
 
 use crate::host::{Host, Write};
 use crate::services::sent::sent;
+use crate::services::{Reply, scoped};
 use crate::webhooks::template::{check_headers, check_template};
 use crate::webhooks::{CHANGE_TYPES, GUARDRAIL_TYPES, SECRET_PREFIX, TYPES, selects};
 use crate::{refusal, services, store};
@@ -34,10 +35,7 @@ pub(super) const HIDDEN: &str = "(hidden)";
 pub struct Webhooks(pub Arc<Host>);
 
 fn parse(name: &str) -> Result<(&str, &str), Status> {
-    match parse_record_name::<Webhook>(name).map_err(|error| refusal::refused(&error))? {
-        ("", _) => Err(refusal::invalid("name", name, "must be environments/{environment}/webhooks/{id}")),
-        parsed => Ok(parsed),
-    }
+    scoped::<Webhook>(name, "must be environments/{environment}/webhooks/{id}")
 }
 
 /// Errors do not repeat the URL, because its path can be a credential.
@@ -80,7 +78,7 @@ fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
                 "must be an address such as https://flags.example.com",
             ));
         }
-        super::guardrail::require_level(host, "links to the console")?;
+        host.require_level(featureops_state::rollouts::LEVEL, "links to the console need")?;
     }
     if has_template && given.format() == Format::Slack {
         return Err(refusal::invalid(
@@ -162,19 +160,11 @@ pub(super) fn origin(url: &str) -> String {
 
 #[tonic::async_trait]
 impl WebhookService for Webhooks {
-    async fn create_webhook(
-        &self,
-        request: Request<CreateWebhookRequest>,
-    ) -> Result<Response<Webhook>, Status> {
+    async fn create_webhook(&self, request: Request<CreateWebhookRequest>) -> Reply<Webhook> {
         let (from, request) = sent(request);
         let given = services::required(request.webhook, "webhook")?;
         let ((environment, id), command) = (parse(&given.name)?, create_command(&self.0, &given)?);
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let created = match self.0.write(write, |state, _| state.stored::<Webhook>(environment, id)).await {
             Err(status) if status.code() == Code::Aborted => {
                 return Err(refusal::coded(
@@ -188,12 +178,9 @@ impl WebhookService for Webhooks {
         Ok(Response::new(Webhook { secret, ..redacted(created) }))
     }
 
-    async fn list_webhooks(
-        &self,
-        request: Request<ListWebhooksRequest>,
-    ) -> Result<Response<ListWebhooksResponse>, Status> {
+    async fn list_webhooks(&self, request: Request<ListWebhooksRequest>) -> Reply<ListWebhooksResponse> {
         let request = request.into_inner();
-        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let environment = super::parent(&request.parent)?;
         let (webhooks, next_page_token) = store::list::<Webhook>(
             &self.0.replica,
             environment,
@@ -207,24 +194,16 @@ impl WebhookService for Webhooks {
         }))
     }
 
-    async fn delete_webhook(
-        &self,
-        request: Request<DeleteWebhookRequest>,
-    ) -> Result<Response<Webhook>, Status> {
+    async fn delete_webhook(&self, request: Request<DeleteWebhookRequest>) -> Reply<Webhook> {
         let (from, request) = sent(request);
         let (environment, id) = parse(&request.name)?;
         let command = delete_record::<Webhook>(environment, id, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let name = self.0.write(write, |_, done| Some(done.name.clone())).await?;
         Ok(Response::new(Webhook { name, ..Webhook::default() }))
     }
 
-    async fn ping_webhook(&self, request: Request<PingWebhookRequest>) -> Result<Response<Webhook>, Status> {
+    async fn ping_webhook(&self, request: Request<PingWebhookRequest>) -> Reply<Webhook> {
         let (from, request) = sent(request);
         let webhook = store::get::<Webhook>(&self.0.replica, &request.name)?;
         let nonce = match request.request_id.as_str() {
@@ -234,20 +213,13 @@ impl WebhookService for Webhooks {
         let event = WebhookEvent {
             id: format!("ping-{nonce:016x}"),
             r#type: "ping".to_owned(),
-            flag: String::new(),
             resource: request.name,
             summary: format!("This is a test of webhook {}.", webhook.id),
             webhooks: vec![webhook.id],
-            result: None,
             ..Default::default()
         };
         let command = put_record(&webhook.environment, &event.id, &event, "");
-        let write = Write {
-            from: &from,
-            request_id: &request.request_id,
-            validate_only: request.validate_only,
-            command,
-        };
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |_, _| Some(())).await?;
         Ok(Response::new(redacted(webhook.value)))
     }

@@ -160,12 +160,7 @@ pub(super) async fn begin(
 
 /// Fails unless the history has the rows that were sent, and none of them at another time. An erasure since the beginning
 /// may have taken some.
-fn check_rows(
-    host: &featureops_serving::host::Host,
-    target: &Target,
-    load: ReplacingLoad,
-    sent: u64,
-) -> Result<(), Status> {
+fn check_rows(host: &Host, target: &Target, load: ReplacingLoad, sent: u64) -> Result<(), Status> {
     let state = host.replica.copy();
     let found = host.history.rows_sent(&state, &target.rows(), load.id, load.time_ms)?;
     let gaps = featureops_automation::history::gaps(&state, load.time_ms + 1, i64::MAX);
@@ -254,10 +249,7 @@ pub(super) async fn commit(
         };
         let command = put_record(&target.environment, &target.record().0, &record, &etag);
         attempts += 1;
-        match host
-            .write(Write { from: &from, request_id: "", validate_only: false, command }, |_, _| Some(()))
-            .await
-        {
+        match host.write(Write::new(&from, "", false, command), |_, _| Some(())).await {
             Err(status) if status.code() == Code::Aborted && attempts < COMMIT_ATTEMPTS => {}
             done => return done,
         }
