@@ -13,9 +13,9 @@ fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
             else {
                 continue;
             };
-            let mut messages = files().flat_map(|file| &file.message_type).filter(|own| own.name() == input);
-            let has_id = messages.any(|own| own.field.iter().any(|field| field.name() == "request_id"));
-            let setter = if has_id {
+            let message = files().flat_map(|file| &file.message_type).find(|own| own.name() == input);
+            let has = |name| message.is_some_and(|own| own.field.iter().any(|field| field.name() == name));
+            let setter = if has("request_id") {
                 "fn set_request_id(&mut self, id: String) { self.request_id = id; }"
             } else {
                 ""
@@ -24,7 +24,12 @@ fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
                 let path = format!("{}/{}", service.name(), method.name());
                 let items =
                     format!("const METHOD: &'static str = {path:?}; type Response = v1::{output}; {setter}");
-                code.insert(input, format!("impl Rpc for v1::{input} {{ {items} }}\n"));
+                let mut impls = format!("impl Rpc for v1::{input} {{ {items} }}\n");
+                if has("request_id") && has("validate_only") {
+                    let setter = "fn set_validate_only(&mut self, only: bool) { self.validate_only = only; }";
+                    impls += &format!("impl WriteRpc for v1::{input} {{ {setter} }}\n");
+                }
+                code.insert(input, impls);
             }
         }
     }

@@ -9,7 +9,6 @@ use super::failure::Failure;
 use super::page::Tone;
 use super::render::key_of;
 use super::session::{Session, WriteArgs};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 pub struct AlarmArgs {
@@ -26,15 +25,14 @@ pub struct AlarmArgs {
 }
 
 pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
-    let id = args.write.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::RaiseAlarmRequest {
         name: session.name(Flags, &args.key)?,
         source: args.source,
         reason: args.reason,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let answer = session.client.write(&id, request, unary).await?;
+    let answer = writer.write(request).await?;
     session.show(&answer, |page| {
         let number = key_of(&answer.decision);
         if args.write.dry_run {

@@ -71,7 +71,7 @@ async fn turn(
         no_model: args.no_model,
         history: history.clone(),
     };
-    let response = session.client.read(request, unary).await?;
+    let response = session.read(request).await?;
     history.push(v1::AskTurn { request: text, response: response.text.clone() });
     history.drain(..history.len().saturating_sub(REMEMBERED_TURNS));
     session.say(|page| describe(page, &response))?;

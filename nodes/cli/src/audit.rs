@@ -11,11 +11,10 @@ use featureops_text::stored;
 use prost_types::Timestamp;
 
 use super::failure::{Exit, Failure};
-use super::listing::{listed, parse_limit};
+use super::listing::{parse_limit, read_pages};
 use super::page::{Cell, Tone};
 use super::render::count_text;
 use super::session::{Session, principal_text};
-use featureops_api::internal::unary;
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_text::span::{moment_text, parse_moment};
 
@@ -179,9 +178,10 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
     };
     let empty =
         if filters == v1::ListAuditRequest::default() { "no records yet" } else { "no record matches" };
-    let all = listed(args.limit, 500, async |page_size, page_token| {
-        let request = v1::ListAuditRequest { page_size, page_token, ..filters.clone() };
-        session.client.read(request, unary).await
+    let all = read_pages(session, args.limit, 500, |page_size, page_token| v1::ListAuditRequest {
+        page_size,
+        page_token,
+        ..filters.clone()
     })
     .await?;
     if args.csv {
@@ -197,7 +197,7 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
 }
 
 async fn verify(session: &Session) -> Result<(), Failure> {
-    let answer = session.client.read(v1::VerifyAuditRequest {}, unary).await?;
+    let answer = session.read(v1::VerifyAuditRequest {}).await?;
     let head = hex::encode(&answer.head);
     session.show(&answer, |page| {
         if answer.intact {

@@ -243,7 +243,7 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
 
 async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {
     let request = v1::GetOversightRequest { name: format!("{}/oversight", session.parent()) };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn write(
@@ -251,15 +251,9 @@ async fn write(
     oversight: v1::Oversight,
     request: &WriteArgs,
 ) -> Result<v1::Oversight, Failure> {
-    let id = request.id()?;
     let etag = oversight.etag.clone();
-    let request = v1::SetOversightRequest {
-        oversight: Some(oversight),
-        request_id: id.clone(),
-        etag,
-        validate_only: request.dry_run,
-    };
-    session.client.write(&id, request, unary).await
+    let request = v1::SetOversightRequest { oversight: Some(oversight), etag, ..Default::default() };
+    session.writer(request)?.write(request).await
 }
 
 fn action_limit(text: &str) -> Result<(String, Level), Failure> {

@@ -7,7 +7,6 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::{count_text, share_text};
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum BudgetCommand {
@@ -96,15 +95,13 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
             }
             // Read, changed and written back under its etag: two people at once get a conflict and not a lost change.
             let now = fetch(session).await?;
-            let id = request.id()?;
             let message = v1::SetBudgetsRequest {
                 budgets: Some(budgets.over(now.set.unwrap_or_default())),
-                request_id: id.clone(),
                 etag: now.etag,
-                validate_only: request.dry_run,
                 thin,
+                ..Default::default()
             };
-            let written = session.client.write(&id, message, unary).await?;
+            let written = session.writer(&request)?.write(message).await?;
             session.show(&written, |page| {
                 describe(page, &written);
                 thinned(page, &written);
@@ -115,7 +112,7 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
 }
 
 async fn fetch(session: &Session) -> Result<v1::BudgetsStatus, Failure> {
-    session.client.read(v1::GetBudgetsRequest {}, unary).await
+    session.read(v1::GetBudgetsRequest {}).await
 }
 
 fn describe(page: &mut Page, status: &v1::BudgetsStatus) {

@@ -117,7 +117,7 @@ pub fn name(session: &Session, id: &str) -> String {
 }
 
 pub async fn get(session: &Session, id: &str) -> Result<ChangeRequest, Failure> {
-    session.client.read(v1::GetChangeRequest { name: name(session, id) }, unary).await
+    session.read(v1::GetChangeRequest { name: name(session, id) }).await
 }
 
 pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failure> {
@@ -157,7 +157,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
             let (parent, flag) = (session.parent(), flag.unwrap_or_default());
             let request =
                 v1::ListChangesRequest { parent, flag, state, page_size: limit, page_token: String::new() };
-            let all = session.client.read(request, unary).await?;
+            let all = session.read(request).await?;
             return session.show(&all, |page| list(page, &all.changes));
         }
         ChangeCommand::Policy { require_approval, write } => {
@@ -243,7 +243,7 @@ pub async fn pending(session: &Session, flag: &str) -> Result<Vec<ChangeRequest>
         page_token: String::new(),
     };
     let mut changes = Vec::new();
-    for listed in session.client.read(request, unary).await?.changes {
+    for listed in session.read(request).await?.changes {
         changes.push(get(session, &listed.name).await?);
     }
     Ok(changes)
@@ -264,18 +264,13 @@ fn review_request(
 }
 
 async fn policy(session: &Session, require_approval: Option<bool>, write: &WriteArgs) -> Result<(), Failure> {
-    let (parent, id) = (session.parent(), write.id()?);
+    let (parent, writer) = (session.parent(), session.writer(write)?);
     let policy = match require_approval {
-        None => session.client.read(v1::GetChangePolicyRequest { parent }, unary).await?,
+        None => session.read(v1::GetChangePolicyRequest { parent }).await?,
         Some(require_approval) => {
             let policy = Some(v1::ChangePolicy { require_approval });
-            let request = v1::SetChangePolicyRequest {
-                parent,
-                policy,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            session.client.write(&id, request, unary).await?
+            let request = v1::SetChangePolicyRequest { parent, policy, ..Default::default() };
+            writer.write(request).await?
         }
     };
     session.show(&policy, |page| {

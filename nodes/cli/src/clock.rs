@@ -1,7 +1,6 @@
 //! `clock status|confirm`: show cluster time, and accept a clock jump.
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::{moment_text, parse_moment};
 use prost_types::Timestamp;
@@ -27,17 +26,12 @@ pub enum ClockCommand {
 pub async fn run(session: &Session, command: ClockCommand) -> Result<(), Failure> {
     match command {
         ClockCommand::Status => {
-            let status = session.client.read(v1::GetClockRequest {}, unary).await?;
+            let status = session.read(v1::GetClockRequest {}).await?;
             session.show(&status, |page| describe(page, &status))
         }
         ClockCommand::Confirm { date, write } => {
-            let id = write.id()?;
-            let request = v1::ConfirmTimeRequest {
-                time: Some(date),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let status = session.client.write(&id, request, unary).await?;
+            let request = v1::ConfirmTimeRequest { time: Some(date), ..Default::default() };
+            let status = session.writer(&write)?.write(request).await?;
             session.show(&status, |page| {
                 page.line(
                     Tone::Good,

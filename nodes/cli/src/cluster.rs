@@ -240,7 +240,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
 }
 
 async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {
-    session.client.read(v1::GetClusterRequest { digest }, unary).await
+    session.read(v1::GetClusterRequest { digest }).await
 }
 
 /// Why a voter must not be stopped although it has nothing to do: the others that are up are no majority.

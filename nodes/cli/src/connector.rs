@@ -1,7 +1,6 @@
 //! `connector list|reset`: the Kafka, Redis and warehouse connectors.
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
 
@@ -29,17 +28,13 @@ pub enum ConnectorCommand {
 pub async fn run(session: &Session, command: ConnectorCommand) -> Result<(), Failure> {
     match command {
         ConnectorCommand::List => {
-            let all = session.client.read(v1::ListConnectorsRequest {}, unary).await?;
+            let all = session.read(v1::ListConnectorsRequest {}).await?;
             session.show(&all, |page| describe(page, &all.connectors))
         }
         ConnectorCommand::Reset { id, write } => {
-            let request_id = write.id()?;
-            let request = v1::ResetConnectorRequest {
-                name: format!("connectors/{id}"),
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
-            };
-            let done = session.client.write(&request_id, request, unary).await?;
+            let request =
+                v1::ResetConnectorRequest { name: format!("connectors/{id}"), ..Default::default() };
+            let done = session.writer(&write)?.write(request).await?;
             session.show(&done, |page| {
                 page.line(Tone::Good, format!("{} {id}", verb(write.dry_run, "reset", "would reset")))
             })

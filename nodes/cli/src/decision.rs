@@ -13,11 +13,10 @@ use featureops_proto::v1;
 use super::autonomy::level_text;
 use super::experiment::{self, phases, results};
 use super::failure::{Exit, Failure};
-use super::listing::{listed, parse_limit};
+use super::listing::{parse_limit, read_pages};
 use super::page::{Cell, Tone};
 use super::render::key_of;
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::moment_text;
 use show::{describe, explain, headline, status_of};
 
@@ -93,19 +92,14 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
             session.show(&decision, |page| explain(page, &decision))
         }
         DecisionCommand::Approve(args) => {
-            let (name, id) = (session.name(Decisions, &args.number)?, args.write.id()?);
+            let (name, writer) = (session.name(Decisions, &args.number)?, session.writer(&args.write)?);
             // Read first, because a promotion closes the windows that are still open.
             let before = match fetch(session, &args.number).await {
                 Ok(proposal) => promoted_status(session, &proposal).await,
                 Err(_) => None,
             };
-            let request = v1::ApproveDecisionRequest {
-                name,
-                note: args.note,
-                request_id: id.clone(),
-                validate_only: args.write.dry_run,
-            };
-            let decision = session.client.write(&id, request, unary).await?;
+            let request = v1::ApproveDecisionRequest { name, note: args.note, ..Default::default() };
+            let decision = writer.write(request).await?;
             resolved(session, &decision, args.write.dry_run)?;
             if let Some(status) = &before {
                 results::warn_of_shipping(&results::of_status(status), &decision.variant);
@@ -118,14 +112,9 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
             Ok(())
         }
         DecisionCommand::Reject(args) => {
-            let (name, id) = (session.name(Decisions, &args.number)?, args.write.id()?);
-            let request = v1::RejectDecisionRequest {
-                name,
-                note: args.note,
-                request_id: id.clone(),
-                validate_only: args.write.dry_run,
-            };
-            let decision = session.client.write(&id, request, unary).await?;
+            let (name, writer) = (session.name(Decisions, &args.number)?, session.writer(&args.write)?);
+            let request = v1::RejectDecisionRequest { name, note: args.note, ..Default::default() };
+            let decision = writer.write(request).await?;
             resolved(session, &decision, args.write.dry_run)
         }
         DecisionCommand::Revert(args) => {
@@ -133,14 +122,9 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
             let stored = fetch(session, &args.number).await?;
             let (flag, running) = (flag_of(&stored), experiment_of(session, &stored).await);
             let before = growth(session, &flag).await;
-            let (name, id) = (session.name(Decisions, &args.number)?, args.write.id()?);
-            let request = v1::RevertDecisionRequest {
-                name,
-                note: args.note,
-                request_id: id.clone(),
-                validate_only: args.write.dry_run,
-            };
-            let decision = session.client.change(&id, request, unary).await?;
+            let (name, writer) = (session.name(Decisions, &args.number)?, session.writer(&args.write)?);
+            let request = v1::RevertDecisionRequest { name, note: args.note, ..Default::default() };
+            let decision = writer.change(request).await?;
             resolved(session, &decision, args.write.dry_run)?;
             if let Some(running) = &running
                 && starts_phase(session, &stored, running, args.write.dry_run).await
@@ -165,7 +149,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
 
 async fn fetch(session: &Session, number: &str) -> Result<v1::Decision, Failure> {
     let request = v1::GetDecisionRequest { name: session.name(Decisions, number)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// The full name of a decision's flag, which need not be of the session's environment.
@@ -251,15 +235,12 @@ async fn list(
         Some(Status::Reverted) => S::Reverted,
         Some(Status::Superseded) => S::Superseded,
     };
-    let all = listed(limit, 100, async |page_size, page_token| {
-        let request = v1::ListDecisionsRequest {
-            parent: session.parent(),
-            flag: flag.as_deref().map(key_of).unwrap_or_default().to_owned(),
-            page_size,
-            page_token,
-            status: status.into(),
-        };
-        session.client.read(request, unary).await
+    let all = read_pages(session, limit, 100, |page_size, page_token| v1::ListDecisionsRequest {
+        parent: session.parent(),
+        flag: flag.as_deref().map(key_of).unwrap_or_default().to_owned(),
+        page_size,
+        page_token,
+        status: status.into(),
     })
     .await?;
     session.show(&all, |page| {
@@ -291,7 +272,7 @@ fn resolved(session: &Session, decision: &v1::Decision, dry_run: bool) -> Result
 
 async fn replay(session: &Session, number: &str) -> Result<(), Failure> {
     let request = v1::ReplayDecisionRequest { name: session.name(Decisions, number)? };
-    let answer = session.client.read(request, unary).await?;
+    let answer = session.read(request).await?;
     session.show(&answer, |page| {
         if !answer.unavailable.is_empty() {
             page.line(Tone::Warn, format!("cannot be replayed: {}", answer.unavailable));

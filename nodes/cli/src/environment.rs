@@ -10,11 +10,10 @@ use featureops_proto::{environment_of, v1};
 
 use super::failure::Failure;
 use super::flag::{metadata, metadata_text};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::moment_text;
 
 #[derive(Debug, Subcommand)]
@@ -111,13 +110,9 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
         EnvironmentCommand::Set(args) => set(session, *args).await,
         EnvironmentCommand::Promote(args) => promote::promote(session, args).await,
         EnvironmentCommand::Delete { id, write } => {
-            let (name, request_id) = (name(session, Some(&id))?, write.id()?);
-            let request = v1::DeleteEnvironmentRequest {
-                name,
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
-            };
-            let answer = session.client.write(&request_id, request, unary).await?;
+            let (name, writer) = (name(session, Some(&id))?, session.writer(&write)?);
+            let request = v1::DeleteEnvironmentRequest { name, ..Default::default() };
+            let answer = writer.write(request).await?;
             let flags = featureops_text::format::plural(answer.archived_flags.into(), "flag");
             let text = match write.dry_run {
                 true => format!("would delete {id}, and archive {flags}"),
@@ -142,13 +137,13 @@ fn name(session: &Session, id: Option<&str>) -> Result<String, Failure> {
 /// Reads one environment by its name.
 pub async fn fetch(session: &Session, name: &str) -> Result<v1::Environment, Failure> {
     let request = v1::GetEnvironmentRequest { name: name.to_owned() };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let request = v1::ListEnvironmentsRequest { page_size, page_token };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListEnvironmentsRequest {
+        page_size,
+        page_token,
     })
     .await?;
     session.show(&all, |page| {
@@ -221,14 +216,8 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     // What was read, from the node or from the file, is what is changed: nobody else's change is lost in between.
     let etag = args.etag.unwrap_or_else(|| environment.etag.clone());
-    let id = args.write.request.id()?;
-    let request = v1::SetEnvironmentRequest {
-        environment: Some(environment),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-        etag,
-    };
-    let environment = session.client.change(&id, request, unary).await?;
+    let request = v1::SetEnvironmentRequest { environment: Some(environment), etag, ..Default::default() };
+    let environment = session.writer(&args.write)?.change(request).await?;
     session.show(&environment, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         let key = key_of(&environment.name);

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
 use featureops_tools::facts::load;
@@ -44,7 +43,7 @@ pub async fn run(session: &Session, command: EventCommand) -> Result<(), Failure
 
 /// The event names that have arrived.
 pub async fn received(session: &Session) -> Result<v1::ListEventsResponse, Failure> {
-    session.client.read(v1::ListEventsRequest { parent: session.parent() }, unary).await
+    session.read(v1::ListEventsRequest { parent: session.parent() }).await
 }
 
 fn verdict_text(verdict: v1::Verdict) -> String {
@@ -111,8 +110,7 @@ fn event_line(page: &mut Page, event: &v1::RecentEvent) {
 async fn tail(session: &Session, name: Option<&str>, follow: bool) -> Result<(), Failure> {
     let mut after = 0;
     loop {
-        let mut recent =
-            session.client.read(v1::TailEventsRequest { parent: session.parent(), after }, unary).await?;
+        let mut recent = session.read(v1::TailEventsRequest { parent: session.parent(), after }).await?;
         let last = recent.events.last().map_or(after, |event| event.sequence);
         let skipped = (last - after).saturating_sub(recent.events.len() as u64);
         if after > 0 && skipped > 0 {

@@ -28,11 +28,10 @@ pub use self::definition::guardrail;
 use super::autonomy::Level;
 use super::failure::Failure;
 use super::layer::{self, parse_share};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, share_text, word_of};
 use super::session::{Session, WriteArgs, progress, verb};
-use featureops_api::internal::unary;
 use featureops_text::internal::result::planned_users;
 use featureops_text::span::{moment_text, span_text};
 
@@ -184,14 +183,13 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             Ok(())
         }
         ExperimentCommand::Pause { key, change } => {
-            let id = change.write.request.id()?;
+            let writer = session.writer(&change.write)?;
             let request = v1::PauseExperimentRequest {
                 name: session.name(Experiments, &key)?,
-                request_id: id.clone(),
-                validate_only: change.write.dry_run,
                 etag: change.etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let paused = session.client.change(&id, request, unary).await?;
+            let paused = writer.change(request).await?;
             show_written(session, &paused, verb(change.write.dry_run, "paused", "would pause"))
         }
         ExperimentCommand::Close { key, change } => close::run(session, &key, change).await,
@@ -216,9 +214,10 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
 }
 
 async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
-    listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListExperimentsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListExperimentsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await
 }

@@ -22,11 +22,10 @@ use featureops_tools::context_table as table;
 pub use definition::{Fields, metadata, named, read_flag};
 
 use super::failure::Failure;
-use super::listing::{MAX_LISTED, listed, parse_limit};
+use super::listing::{MAX_LISTED, listed, parse_limit, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::internal::unary;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
@@ -138,14 +137,13 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive { key, etag, yes, write } => {
             consequences::confirm_archive(session, &key, yes || write.dry_run).await?;
-            let id = write.request.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::ArchiveFlagRequest {
                 name: session.name(Flags, &key)?,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let flag = session.client.change(&id, request, unary).await?;
+            let flag = writer.change(request).await?;
             show_written(session, &flag, verb(write.dry_run, "archived", "would archive"))
         }
         FlagCommand::Explain(args) => explain(session, args).await,
@@ -157,15 +155,14 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Lint(args) => lint::run(session, args).await,
         FlagCommand::History { key, limit } => history(session, &key, limit).await,
         FlagCommand::Revert { key, to, etag, write } => {
-            let id = write.request.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::RevertFlagRequest {
                 name: session.name(Flags, &key)?,
                 to_version: to,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let flag = session.client.change(&id, request, unary).await?;
+            let flag = writer.change(request).await?;
             show_written(session, &flag, verb(write.dry_run, "reverted", "would revert"))
         }
     }
@@ -173,10 +170,11 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
 
 /// Reads all flags of the environment.
 pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsResponse, Failure> {
-    listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request =
-            v1::ListFlagsRequest { parent: session.parent(), page_size, page_token, show_archived: archived };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListFlagsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
+        show_archived: archived,
     })
     .await
 }
@@ -413,7 +411,7 @@ async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
         flag: key_of(&args.key).to_owned(),
         context: Some(args.context.context()?),
     };
-    let explained = session.client.read(request, unary).await?;
+    let explained = session.read(request).await?;
     session.show(&explained, |page| {
         if let Some(answer) = &explained.evaluation {
             let served = match (&answer.variant, &answer.value) {
@@ -467,7 +465,7 @@ fn served_text(flag: &v1::Flag) -> String {
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {
     let all = listed(limit, 100, async |page_size, page_token| {
         let request = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, page_size, page_token };
-        session.client.read(request, unary).await
+        session.read(request).await
     })
     .await?;
     let request = v1::ListChangesRequest {
@@ -477,7 +475,7 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
         ..Default::default()
     };
     // A node of an earlier release has no change requests.
-    let requests = session.client.read(request, unary).await.map_or(Vec::new(), |own| own.changes);
+    let requests = session.read(request).await.map_or(Vec::new(), |own| own.changes);
     session.show(&all, |page| {
         let rows = all
             .versions

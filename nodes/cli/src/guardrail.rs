@@ -6,7 +6,6 @@ mod settings;
 mod show;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_guard::text;
 use featureops_proto::{Collection, v1};
 use featureops_text::format::key_of;
@@ -18,7 +17,7 @@ use self::show::describe;
 pub use self::show::readings;
 use crate::autonomy::level_text;
 use crate::failure::Failure;
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::{Cell, Page, Tone};
 use crate::session::{Session, WriteArgs, verb};
 
@@ -125,7 +124,7 @@ fn name(session: &Session, flag: &str) -> Result<String, Failure> {
 }
 
 async fn get(session: &Session, flag: &str) -> Result<v1::Guard, Failure> {
-    session.client.read(v1::GetGuardRequest { name: name(session, flag)? }, unary).await
+    session.read(v1::GetGuardRequest { name: name(session, flag)? }).await
 }
 
 async fn store(
@@ -134,14 +133,12 @@ async fn store(
     write: &WriteArgs,
     more: impl Fn(&mut Page),
 ) -> Result<(), Failure> {
-    let id = write.id()?;
     let request = v1::SetGuardRequest {
         etag: guard.etag.clone(),
         guard: Some(v1::Guard { status: None, ..guard }),
-        request_id: id.clone(),
-        validate_only: write.dry_run,
+        ..Default::default()
     };
-    let guard = session.client.change(&id, request, unary).await?;
+    let guard = session.writer(write)?.change(request).await?;
     session.show(&guard, |page| {
         page.line(
             Tone::Good,
@@ -169,14 +166,9 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
         }
         etag = guard.etag;
     }
-    let id = write.id()?;
-    let request = v1::DeleteGuardRequest {
-        name: name(session, flag)?,
-        etag,
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    let response = session.client.change(&id, request, unary).await?;
+    let writer = session.writer(write)?;
+    let request = v1::DeleteGuardRequest { name: name(session, flag)?, etag, ..Default::default() };
+    let response = writer.change(request).await?;
     session.show(&response, |page| {
         page.line(
             Tone::Good,
@@ -186,11 +178,10 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        session
-            .client
-            .read(v1::ListGuardsRequest { parent: session.parent(), page_size, page_token }, unary)
-            .await
+    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListGuardsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await?;
     let row = |guard: &v1::Guard| {

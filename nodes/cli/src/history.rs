@@ -117,7 +117,7 @@ async fn check(session: &Session, give_up: bool) -> Result<v1::History, Failure>
 }
 
 async fn fetch(session: &Session) -> Result<v1::History, Failure> {
-    session.client.read(v1::GetHistoryRequest {}, unary).await
+    session.read(v1::GetHistoryRequest {}).await
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
@@ -144,14 +144,9 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
         clickhouse_url: args.clickhouse.unwrap_or(old.clickhouse_url),
         clickhouse_path: args.clickhouse_path.unwrap_or(old.clickhouse_path),
     };
-    let id = args.write.id()?;
-    let request = v1::SetHistoryRequest {
-        settings: Some(settings),
-        etag: current.etag,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-    };
-    let history = session.client.write(&id, request, unary).await?;
+    let request =
+        v1::SetHistoryRequest { settings: Some(settings), etag: current.etag, ..Default::default() };
+    let history = session.writer(&args.write)?.write(request).await?;
     if moves && history.files > 0 { check(session, false).await } else { Ok(history) }
 }
 

@@ -1,14 +1,13 @@
 //! `incident list|show|resolve|event`: what went wrong, and why.
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_guard::text;
 use featureops_proto::v1;
 use featureops_text::format::{key_of, word_of};
 use featureops_text::span::moment_text;
 
 use crate::failure::Failure;
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::{Cell, Page, Tone};
 use crate::session::{Session, WriteArgs, verb};
 
@@ -63,32 +62,23 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
     match command {
         IncidentCommand::List { flag, open } => list(session, flag.unwrap_or_default(), open).await,
         IncidentCommand::Show { number } => {
-            let incident = session.client.read(v1::GetIncidentRequest { name: name(number) }, unary).await?;
+            let incident = session.read(v1::GetIncidentRequest { name: name(number) }).await?;
             session.show(&incident, |page| describe(page, &incident))
         }
         IncidentCommand::Resolve { number, resolution, write } => {
-            let id = write.id()?;
-            let request = v1::ResolveIncidentRequest {
-                name: name(number),
-                resolution,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let incident = session.client.write(&id, request, unary).await?;
+            let request = v1::ResolveIncidentRequest { name: name(number), resolution, ..Default::default() };
+            let incident = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "resolved", "would resolve");
             session.show(&incident, |page| {
                 page.line(Tone::Good, format!("{verb} incident {}", key_of(&incident.name)))
             })
         }
         IncidentCommand::Event { kind, description, write } => {
-            let (id, event) = (write.id()?, Some(v1::IncidentEvent { kind, description, time: None }));
-            let request = v1::RecordIncidentEventRequest {
-                parent: session.parent(),
-                event,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let event = session.client.write(&id, request, unary).await?;
+            let (writer, event) =
+                (session.writer(&write)?, Some(v1::IncidentEvent { kind, description, time: None }));
+            let request =
+                v1::RecordIncidentEventRequest { parent: session.parent(), event, ..Default::default() };
+            let event = writer.write(request).await?;
             let verb = verb(write.dry_run, "recorded", "would record");
             session.show(&event, |page| page.line(Tone::Good, format!("{verb} the {}", event.kind)))
         }
@@ -101,15 +91,12 @@ fn blamed(incident: &v1::Incident) -> &str {
 
 async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure> {
     let state = i32::from(if open { v1::incident::State::Open } else { v1::incident::State::Unspecified });
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListIncidentsRequest {
-            parent: session.parent(),
-            page_size,
-            page_token,
-            flag: flag.clone(),
-            state,
-        };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListIncidentsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
+        flag: flag.clone(),
+        state,
     })
     .await?;
     let row = |incident: &v1::Incident| {

@@ -6,11 +6,10 @@ use featureops_proto::v1;
 
 use super::experiment::{self, ChangeArgs, phases};
 use super::failure::{Failure, present};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, share_text};
 use super::session::{Session, verb};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum LayerCommand {
@@ -155,15 +154,11 @@ pub async fn run(session: &Session, command: LayerCommand) -> Result<(), Failure
         LayerCommand::List => list(session).await,
         LayerCommand::Set { key, description, change } => set(session, &key, description, change).await,
         LayerCommand::Delete { key, change } => {
-            let (name, id) = (session.name(Layers, &key)?, change.write.request.id()?);
+            let (name, writer) = (session.name(Layers, &key)?, session.writer(&change.write)?);
             let dry_run = change.write.dry_run;
-            let request = v1::DeleteLayerRequest {
-                name,
-                request_id: id.clone(),
-                validate_only: dry_run,
-                etag: change.etag.unwrap_or_default(),
-            };
-            let deleted = session.client.change(&id, request, unary).await?;
+            let request =
+                v1::DeleteLayerRequest { name, etag: change.etag.unwrap_or_default(), ..Default::default() };
+            let deleted = writer.change(request).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} layer {key}", verb(dry_run, "deleted", "would delete")));
             })
@@ -174,13 +169,14 @@ pub async fn run(session: &Session, command: LayerCommand) -> Result<(), Failure
 /// Reads one layer.
 async fn fetch(session: &Session, key: &str) -> Result<v1::Layer, Failure> {
     let request = v1::GetLayerRequest { name: session.name(Layers, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListLayersRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListLayersRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await?;
     session.show(&all, |page| {
@@ -235,10 +231,9 @@ async fn set(
         description: description.unwrap_or_else(|| held.unwrap_or_default().description),
         ..v1::Layer::default()
     };
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
-    let request =
-        v1::SetLayerRequest { layer: Some(layer), request_id: id.clone(), validate_only: dry_run, etag };
-    let layer = session.client.change(&id, request, unary).await?;
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
+    let request = v1::SetLayerRequest { layer: Some(layer), etag, ..Default::default() };
+    let layer = writer.change(request).await?;
     session.show(&layer, |page| {
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&layer.name));
         let free = share_text(layer.free_basis_points);
@@ -273,16 +268,15 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
             set_holdout(session, holdout, change).await
         }
         HoldoutCommand::Delete { key, change } => {
-            let (name, id) = (session.name(Holdouts, &key)?, change.write.request.id()?);
+            let (name, writer) = (session.name(Holdouts, &key)?, session.writer(&change.write)?);
             let dry_run = change.write.dry_run;
             let request = v1::DeleteHoldoutRequest {
                 name,
-                request_id: id.clone(),
-                validate_only: dry_run,
                 etag: change.etag.unwrap_or_default(),
+                ..Default::default()
             };
             let before = fetch_holdout(session, &key).await.unwrap_or_default();
-            let deleted = session.client.change(&id, request, unary).await?;
+            let deleted = writer.change(request).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} holdout {key}", verb(dry_run, "deleted", "would delete")));
                 describe_released(page, &before, dry_run);
@@ -294,13 +288,14 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
 /// Reads one holdout.
 async fn fetch_holdout(session: &Session, key: &str) -> Result<v1::Holdout, Failure> {
     let request = v1::GetHoldoutRequest { name: session.name(Holdouts, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn list_holdouts(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListHoldoutsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListHoldoutsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await?;
     session.show(&all, |page| {
@@ -351,14 +346,9 @@ fn describe_holdout(page: &mut Page, holdout: &v1::Holdout) {
 async fn set_holdout(session: &Session, holdout: v1::Holdout, change: ChangeArgs) -> Result<(), Failure> {
     let etag = change.etag.unwrap_or_else(|| holdout.etag.clone());
     let before = holdout.clone();
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
-    let request = v1::SetHoldoutRequest {
-        holdout: Some(holdout),
-        request_id: id.clone(),
-        validate_only: dry_run,
-        etag,
-    };
-    let holdout = session.client.change(&id, request, unary).await?;
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
+    let request = v1::SetHoldoutRequest { holdout: Some(holdout), etag, ..Default::default() };
+    let holdout = writer.change(request).await?;
     session.show(&holdout, |page| {
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&holdout.name));
         let (share, place) = (share_text(holdout.basis_points), where_text(&holdout));
@@ -379,16 +369,15 @@ pub async fn set_share(
     basis_points: u32,
     change: ChangeArgs,
 ) -> Result<(), Failure> {
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
     let request = v1::SetLayerShareRequest {
         name: session.name(Experiments, key)?,
         basis_points,
-        request_id: id.clone(),
-        validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
+        ..Default::default()
     };
     let before = experiment::fetch(session, key).await.unwrap_or_default();
-    let set = session.client.change(&id, request, unary).await?;
+    let set = writer.change(request).await?;
     session.show(&set, |page| {
         let (verb, key) = (verb(dry_run, "gave", "would give"), key_of(&set.name));
         page.line(Tone::Good, format!("{verb} experiment {key} {}", layer_text(&set)));

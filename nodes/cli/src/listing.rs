@@ -1,8 +1,10 @@
 //! Lists that the server hands out page by page.
 
+use featureops_proto::internal::Rpc;
 use featureops_proto::v1;
 
 use super::failure::Failure;
+use super::session::Session;
 
 /// Most items a listing fetches: beyond it one asks for less, or pages over the API.
 pub const MAX_LISTED: usize = 100_000;
@@ -82,6 +84,16 @@ pub async fn listed<L: Listing>(
             return Ok(all);
         }
     }
+}
+
+/// As [`listed`], where a page is the answer to one request.
+pub async fn read_pages<R: Rpc<Response: Listing> + Default>(
+    session: &Session,
+    limit: usize,
+    page_max: i32,
+    request: impl Fn(i32, String) -> R,
+) -> Result<R::Response, Failure> {
+    listed(limit, page_max, async |size, token| session.read(request(size, token)).await).await
 }
 
 #[cfg(test)]

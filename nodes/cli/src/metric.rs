@@ -12,11 +12,10 @@ pub use featureops_terminal::calls::set_metric as write;
 use featureops_text::rule::describe_clause;
 
 use super::failure::Failure;
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, word_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{window_seconds, window_text};
 
@@ -250,9 +249,10 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
 }
 
 pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> {
-    listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListMetricsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListMetricsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await
 }

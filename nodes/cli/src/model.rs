@@ -5,7 +5,6 @@ mod download;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_proto::v1::{self, training_run::State};
 use featureops_text::span::moment_text;
 use tokio::time::Instant;
@@ -72,14 +71,9 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
             train(session, &name, !no_wait && !write.dry_run, &write).await
         }
         ModelCommand::Rollback { name, to, write } => {
-            let id = write.id()?;
-            let request = v1::RollbackModelRequest {
-                name: name.full(),
-                to_version: to,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let model = session.client.write(&id, request, unary).await?;
+            let request =
+                v1::RollbackModelRequest { name: name.full(), to_version: to, ..Default::default() };
+            let model = session.writer(&write)?.write(request).await?;
             session.show(&model, |page| {
                 summarize(page, &model);
                 rehearsed(page, &write);
@@ -89,7 +83,7 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
 }
 
 async fn fetch(session: &Session, name: &Name) -> Result<v1::Model, Failure> {
-    session.client.read(v1::GetModelRequest { name: name.full() }, unary).await
+    session.read(v1::GetModelRequest { name: name.full() }).await
 }
 
 fn state(model: &v1::Model) -> Option<State> {
@@ -97,10 +91,9 @@ fn state(model: &v1::Model) -> Option<State> {
 }
 
 async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) -> Result<(), Failure> {
-    let (id, deadline) = (write.id()?, Instant::now() + MAX_WAIT);
-    let request =
-        v1::TrainModelRequest { name: name.full(), request_id: id.clone(), validate_only: write.dry_run };
-    let mut model = session.client.write(&id, request, unary).await?;
+    let (writer, deadline) = (session.writer(write)?, Instant::now() + MAX_WAIT);
+    let request = v1::TrainModelRequest { name: name.full(), ..Default::default() };
+    let mut model = writer.write(request).await?;
     while wait && matches!(state(&model), Some(State::Queued | State::Running)) {
         if Instant::now() > deadline {
             return Err(Failure::found("training has not finished")
@@ -121,7 +114,7 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = session.client.read(v1::ListModelsRequest {}, unary).await?;
+    let all = session.read(v1::ListModelsRequest {}).await?;
     session.show(&all, |page| {
         let rows = all.models.iter().map(|model| {
             vec![

@@ -17,7 +17,7 @@ use self::show::{describe, guardrails, on_harm, served};
 use crate::change;
 use crate::failure::{Exit, Failure, present};
 use crate::guardrail::{self, RuleArg, parse_rule};
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::Tone;
 use crate::render::key_of;
 use crate::session::{Session, WriteArgs, progress, rehearsed};
@@ -193,8 +193,7 @@ fn name(session: &Session, flag: &str) -> Result<String, Failure> {
 }
 
 async fn fetch(session: &Session, flag: &str) -> Result<Rollout, Failure> {
-    let found =
-        present(session.client.read(v1::GetRolloutRequest { name: name(session, flag)? }, unary).await)?;
+    let found = present(session.read(v1::GetRolloutRequest { name: name(session, flag)? }).await)?;
     if found.is_none() {
         crate::flag::fetch(session, flag).await?;
     }
@@ -210,14 +209,8 @@ async fn status(session: &Session, flag: &str) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, show_ended: bool) -> Result<(), Failure> {
-    let all: v1::ListRolloutsResponse = listed(MAX_LISTED, 500, async |page_size, page_token| {
-        session
-            .client
-            .read(
-                v1::ListRolloutsRequest { parent: session.parent(), page_size, page_token, show_ended },
-                unary,
-            )
-            .await
+    let all: v1::ListRolloutsResponse = read_pages(session, MAX_LISTED, 500, |page_size, page_token| {
+        v1::ListRolloutsRequest { parent: session.parent(), page_size, page_token, show_ended }
     })
     .await?;
     session.show(&all, |page| show::list(page, &all.rollouts))

@@ -10,11 +10,10 @@ use prost_types::{FieldMask, Timestamp};
 
 use super::failure::Failure;
 use super::flag::{Fields, named};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::{moment_text, parse_moment_from};
 
 #[derive(Debug, Subcommand)]
@@ -84,18 +83,17 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
         ScheduleCommand::List { flag, finished } => list(session, flag.unwrap_or_default(), finished).await,
         ScheduleCommand::Get { id } => {
             let request = v1::GetScheduleRequest { name: session.name(Schedules, &id)? };
-            let schedule = session.client.read(request, unary).await?;
+            let schedule = session.read(request).await?;
             session.show(&schedule, |page| describe(page, &schedule))
         }
         ScheduleCommand::Cancel { id, etag, write } => {
-            let request_id = write.request.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::CancelScheduleRequest {
                 name: session.name(Schedules, &id)?,
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let schedule = session.client.change(&request_id, request, unary).await?;
+            let schedule = writer.change(request).await?;
             session.show(&schedule, |page| {
                 let verb = verb(write.dry_run, "cancelled", "would cancel");
                 page.line(Tone::Good, format!("{verb} {}: {}", key_of(&schedule.name), what(&schedule)));
@@ -121,7 +119,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         }
     };
     let id = args.id.unwrap_or_else(|| format!("{}-{}", args.flag, args.at.seconds));
-    let request_id = args.write.request.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::CreateScheduleRequest {
         schedule: Some(v1::Schedule {
             name: session.name(Schedules, &id)?,
@@ -131,10 +129,9 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
             action: Some(action),
             ..v1::Schedule::default()
         }),
-        request_id: request_id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let schedule = session.client.change(&request_id, request, unary).await?;
+    let schedule = writer.change(request).await?;
     session.show(&schedule, |page| {
         let verb = verb(args.write.dry_run, "scheduled", "would schedule");
         let (id, when) = (key_of(&schedule.name), moment_text(schedule.time.as_ref()));
@@ -143,15 +140,12 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, flag: String, show_finished: bool) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListSchedulesRequest {
-            parent: session.parent(),
-            page_size,
-            page_token,
-            flag: flag.clone(),
-            show_finished,
-        };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListSchedulesRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
+        flag: flag.clone(),
+        show_finished,
     })
     .await?;
     session.show(&all, |page| {

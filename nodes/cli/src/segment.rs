@@ -9,11 +9,10 @@ use featureops_tools::segment_units as units;
 
 use super::failure::{Failure, present};
 use super::flag::{ContextArgs, show_steps};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, count_text, key_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::rule::{describe_clause, parse_clause};
 use featureops_text::span::moment_text;
 
@@ -100,14 +99,15 @@ pub async fn run(session: &Session, command: SegmentCommand) -> Result<(), Failu
 
 async fn fetch(session: &Session, key: &str) -> Result<v1::Segment, Failure> {
     let request = v1::GetSegmentRequest { name: session.name(Segments, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// All of the environment.
 pub async fn fetch_all(session: &Session) -> Result<v1::ListSegmentsResponse, Failure> {
-    listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let request = v1::ListSegmentsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListSegmentsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await
 }
@@ -173,14 +173,8 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     // What was read, from the node or from the file, is what is changed: nobody else's change is lost in between.
     let etag = args.etag.unwrap_or_else(|| segment.etag.clone());
-    let id = args.write.request.id()?;
-    let request = v1::SetSegmentRequest {
-        segment: Some(segment),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-        etag,
-    };
-    let segment = session.client.change(&id, request, unary).await?;
+    let request = v1::SetSegmentRequest { segment: Some(segment), etag, ..Default::default() };
+    let segment = session.writer(&args.write)?.change(request).await?;
     session.show(&segment, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         let (version, etag) = (segment.segment_version, &segment.etag);
@@ -219,14 +213,9 @@ async fn delete(
     etag: Option<String>,
     write: &WriteArgs,
 ) -> Result<(), Failure> {
-    let (name, id) = (session.name(Segments, key)?, write.request.id()?);
-    let request = v1::DeleteSegmentRequest {
-        name,
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-        etag: etag.unwrap_or_default(),
-    };
-    let deleted = session.client.change(&id, request, unary).await?;
+    let (name, writer) = (session.name(Segments, key)?, session.writer(write)?);
+    let request = v1::DeleteSegmentRequest { name, etag: etag.unwrap_or_default(), ..Default::default() };
+    let deleted = writer.change(request).await?;
     session.show(&deleted, |page| {
         let verb = verb(write.dry_run, "deleted", "would delete");
         page.line(Tone::Good, format!("{verb} segment {} and its list", key_of(key)));
@@ -236,7 +225,7 @@ async fn delete(
 async fn test(session: &Session, key: &str, context: &ContextArgs) -> Result<(), Failure> {
     let request =
         v1::TestSegmentRequest { name: session.name(Segments, key)?, context: Some(context.context()?) };
-    let tested = session.client.read(request, unary).await?;
+    let tested = session.read(request).await?;
     session.show(&tested, |page| {
         let (word, tone) = if tested.contained { ("is in", Tone::Good) } else { ("is not in", Tone::Plain) };
         page.line(tone, format!("the unit {word} {}", key_of(key)));

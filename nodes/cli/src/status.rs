@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::internal::unary;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::inbox::{Item, item};
 use featureops_proto::v1::{self, FlagStatus};
@@ -29,8 +28,7 @@ pub async fn rows(
 ) -> Result<BTreeMap<String, v1::list_flag_statuses_response::Row>, Failure> {
     let (mut all, mut page_token) = (BTreeMap::new(), String::new());
     loop {
-        let page =
-            session.client.read(v1::ListFlagStatusesRequest { page_size: 1_000, page_token }, unary).await?;
+        let page = session.read(v1::ListFlagStatusesRequest { page_size: 1_000, page_token }).await?;
         all.extend(page.flags.into_iter().map(|row| (row.flag.clone(), row)));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -80,8 +78,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
 }
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
-    let (flags, inbox) =
-        (statuses(session).await?, session.client.read(v1::GetInboxRequest {}, unary).await?);
+    let (flags, inbox) = (statuses(session).await?, session.read(v1::GetInboxRequest {}).await?);
     let each = flags
         .iter()
         .flat_map(|(flag, own)| own.iter().map(move |(environment, status)| (flag, environment, status)));

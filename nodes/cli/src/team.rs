@@ -1,7 +1,6 @@
 //! `team list|set|assign|delete`.
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::format::plural;
 
@@ -68,7 +67,7 @@ pub struct SetArgs {
 pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure> {
     match command {
         TeamCommand::List => {
-            let all = session.client.read(v1::ListTeamsRequest {}, unary).await?;
+            let all = session.read(v1::ListTeamsRequest {}).await?;
             session.show(&all, |page| table(page, &all.teams))
         }
         TeamCommand::Set(args) => set(session, args).await,
@@ -80,13 +79,8 @@ pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure>
             session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {flags} to {to}")))
         }
         TeamCommand::Delete { team, write } => {
-            let id = write.id()?;
-            let request = v1::DeleteTeamRequest {
-                name: format!("teams/{team}"),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let answer = session.client.write(&id, request, unary).await?;
+            let request = v1::DeleteTeamRequest { name: format!("teams/{team}"), ..Default::default() };
+            let answer = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
             session.show(&answer, |page| page.line(Tone::Good, format!("{verb} the team {team}")))
         }
@@ -99,26 +93,13 @@ pub async fn assign(
     (flags, owner): (Vec<String>, String),
     write: &WriteArgs,
 ) -> Result<v1::AssignTeamResponse, Failure> {
-    let id = write.id()?;
-    let request = v1::AssignTeamRequest {
-        team: team.to_owned(),
-        flags,
-        owner,
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    session.client.write(&id, request, unary).await
+    let request = v1::AssignTeamRequest { team: team.to_owned(), flags, owner, ..Default::default() };
+    session.writer(write)?.write(request).await
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
-    let (name, id) = (format!("teams/{}", args.team), args.write.id()?);
-    let held = session
-        .client
-        .read(v1::ListTeamsRequest {}, unary)
-        .await?
-        .teams
-        .into_iter()
-        .find(|own| own.name == name);
+    let (name, writer) = (format!("teams/{}", args.team), session.writer(&args.write)?);
+    let held = session.read(v1::ListTeamsRequest {}).await?.teams.into_iter().find(|own| own.name == name);
     let mut team = v1::Team { name, ..held.unwrap_or_default() };
     if let Some(unknown) =
         args.remove.iter().find(|own| !team.members.contains(own) && !team.reviewers.contains(own))
@@ -137,13 +118,8 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     team.require_reviewer = args.require_reviewer.unwrap_or(team.require_reviewer);
     team.description = args.description.unwrap_or(team.description);
     let etag = std::mem::take(&mut team.etag);
-    let request = v1::SetTeamRequest {
-        team: Some(team),
-        etag,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-    };
-    let team = session.client.write(&id, request, unary).await?;
+    let request = v1::SetTeamRequest { team: Some(team), etag, ..Default::default() };
+    let team = writer.write(request).await?;
     session.show(&team, |page| {
         table(page, std::slice::from_ref(&team));
         rehearsed(page, &args.write);

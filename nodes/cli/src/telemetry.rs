@@ -1,7 +1,6 @@
 //! `telemetry show|configure`.
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::{moment_text, parse_span, span_text};
 
@@ -60,7 +59,7 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
                 window_seconds: last,
                 by_segment: segments,
             };
-            let report = session.client.read(request, unary).await?;
+            let report = session.read(request).await?;
             session.show(&report, |page| describe(page, &report))
         }
         TelemetryCommand::Configure { period, segments, write } => {
@@ -84,15 +83,10 @@ async fn configure(
     write: &WriteArgs,
 ) -> Result<v1::TelemetrySettings, Failure> {
     if given == v1::TelemetrySettings::default() {
-        return session.client.read(v1::GetTelemetrySettingsRequest {}, unary).await;
+        return session.read(v1::GetTelemetrySettingsRequest {}).await;
     }
-    let id = write.id()?;
-    let request = v1::SetTelemetrySettingsRequest {
-        settings: Some(given),
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    session.client.write(&id, request, unary).await
+    let request = v1::SetTelemetrySettingsRequest { settings: Some(given), ..Default::default() };
+    session.writer(write)?.write(request).await
 }
 
 fn traffic(flag: &str, variant: &str, segment: &str) -> Cell {

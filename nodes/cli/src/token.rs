@@ -11,10 +11,9 @@ use featureops_proto::v1::token::Role;
 use prost_types::Timestamp;
 
 use super::failure::{Exit, Failure};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::internal::unary;
 use featureops_server::access::role_text;
 use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 
@@ -193,14 +192,10 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
     match command {
         TokenCommand::Create(args) => create(session, args).await,
         TokenCommand::Update { name_or_secret, rights, write } => {
-            let (token, request_id) =
-                (Some(rights.token(&resolve(session, name_or_secret).await?)?), write.id()?);
-            let request = v1::UpdateTokenRequest {
-                token,
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
-            };
-            let token = session.client.write(&request_id, request, unary).await?;
+            let (token, writer) =
+                (Some(rights.token(&resolve(session, name_or_secret).await?)?), session.writer(&write)?);
+            let request = v1::UpdateTokenRequest { token, ..Default::default() };
+            let token = writer.write(request).await?;
             session.show(&token, |page| {
                 describe(page, &token);
                 crate::session::rehearsed(page, &write);
@@ -210,19 +205,17 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
         TokenCommand::Get { name_or_secret } => {
             let id = resolve(session, name_or_secret).await?;
             let request = v1::GetTokenRequest { name: name_of(&id) };
-            let token = session.client.read(request, unary).await?;
+            let token = session.read(request).await?;
             session.show(&token, |page| describe(page, &token))
         }
         TokenCommand::Revoke { name_or_secret, disable_auth, write } => {
             let id = resolve(session, name_or_secret).await?;
-            let request_id = write.id()?;
             let request = v1::RevokeTokenRequest {
                 name: name_of(&id),
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
                 disable_authentication: disable_auth,
+                ..Default::default()
             };
-            let answer = session.client.write(&request_id, request, unary).await?;
+            let answer = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "revoked", "would revoke");
             let effect = if disable_auth { ", turning authentication off" } else { "" };
             session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {id}{effect}")))
@@ -231,7 +224,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
 }
 
 async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
-    let request_id = args.write.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::CreateTokenRequest {
         token: Some(v1::Token {
             flag_prefix: args.flag_prefix,
@@ -240,10 +233,9 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
             description: args.note,
             ..args.rights.token(&args.id)?
         }),
-        request_id: request_id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let answer = session.client.write(&request_id, request, unary).await?;
+    let answer = writer.write(request).await?;
     let token = answer.token.clone().unwrap_or_default();
     if token.roles().any(|role| role == Role::Browser)
         && !token.client_flags_only
@@ -286,9 +278,9 @@ async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Fa
 }
 
 async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure> {
-    listed(MAX_LISTED, 500, async |page_size, page_token| {
-        let request = v1::ListTokensRequest { page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 500, |page_size, page_token| v1::ListTokensRequest {
+        page_size,
+        page_token,
     })
     .await
 }

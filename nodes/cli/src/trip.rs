@@ -10,7 +10,6 @@ use super::page::{Page, Tone};
 use super::render::key_of;
 use super::session::{Session, WriteArgs, verb};
 use super::settings::Output;
-use featureops_api::internal::unary;
 use featureops_text::reach;
 
 #[derive(Debug, Args)]
@@ -25,22 +24,19 @@ pub struct TripArgs {
 }
 
 pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
-    let id = args.write.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::TripFlagRequest {
         name: session.name(Flags, &args.key)?,
         reason: args.reason,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let flag = session.client.change(&id, request, unary).await?;
+    let flag = writer.change(request).await?;
     // The trip stands, whatever this finds.
     let is_shown = !args.write.dry_run
         && session.settings.output == Output::Table
         && session.client.recording().is_none();
     let reach = match flag.trip.as_ref().filter(|_| is_shown) {
-        Some(_) => {
-            Some(session.client.read(v1::GetTripReachRequest { name: flag.name.clone() }, unary).await)
-        }
+        Some(_) => Some(session.read(v1::GetTripReachRequest { name: flag.name.clone() }).await),
         None => None,
     };
     session.show(&flag, |page| {
@@ -74,8 +70,7 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
 
 /// `flag get --reach`.
 pub async fn show_reach(session: &Session, key: &str) -> Result<(), Failure> {
-    let reach =
-        session.client.read(v1::GetTripReachRequest { name: session.name(Flags, key)? }, unary).await?;
+    let reach = session.read(v1::GetTripReachRequest { name: session.name(Flags, key)? }).await?;
     session.show(&reach, |page| describe_reach(page, &reach))
 }
 
@@ -86,14 +81,13 @@ fn describe_reach(page: &mut Page, reach: &v1::TripReach) {
 }
 
 pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {
-    let id = args.write.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::ResumeFlagRequest {
         name: session.name(Flags, &args.key)?,
         reason: args.reason,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let flag = session.client.change(&id, request, unary).await?;
+    let flag = writer.change(request).await?;
     session.show(&flag, |page| {
         let verb = verb(args.write.dry_run, "resumed", "would resume");
         page.line(Tone::Good, format!("{verb} flag {}, version {}", key_of(&flag.name), flag.flag_version));

@@ -94,7 +94,7 @@ async fn hash(session: &Session, keys: &[String], attribute: &str) -> Result<(),
     let mut hashes = Vec::with_capacity(keys.len());
     for units in keys.chunks(2_000) {
         let request = v1::HashUnitsRequest { units: units.to_vec(), attribute: attribute.to_owned() };
-        hashes.extend(session.client.read(request, unary).await?.hashes.iter().map(i64::to_string));
+        hashes.extend(session.read(request).await?.hashes.iter().map(i64::to_string));
     }
     let pairs = keys.iter().zip(&hashes);
     if session.settings.output != Output::Table {

@@ -7,7 +7,6 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::word_of;
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -36,13 +35,8 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
             session.show(&plan, |page| describe(page, &plan))
         }
         UpgradeCommand::Raise { to, request } => {
-            let request_id = request.id()?;
-            let message = v1::RaiseLevelRequest {
-                feature_level: to,
-                request_id: request_id.clone(),
-                validate_only: request.dry_run,
-            };
-            let plan = session.client.write(&request_id, message, unary).await?;
+            let message = v1::RaiseLevelRequest { feature_level: to, ..Default::default() };
+            let plan = session.writer(&request)?.write(message).await?;
             session.show(&plan, |page| {
                 describe(page, &plan);
                 rehearsed(page, &request);
@@ -53,7 +47,7 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
 
 /// The plan, for which the node asks every member now.
 pub(super) async fn fetch_plan(session: &Session) -> Result<v1::UpgradePlan, Failure> {
-    session.client.read(v1::GetUpgradePlanRequest {}, unary).await
+    session.read(v1::GetUpgradePlanRequest {}).await
 }
 
 fn describe(page: &mut Page, plan: &v1::UpgradePlan) {

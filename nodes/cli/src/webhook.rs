@@ -1,7 +1,6 @@
 //! `webhook create|list|ping|delete`.
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_proto::v1::{self, webhook::Format};
 
 use crate::failure::Failure;
@@ -82,7 +81,8 @@ pub enum WebhookCommand {
 pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failure> {
     match command {
         WebhookCommand::Create { target, url, slack, event, flag, team, header, template, console_url } => {
-            let (id, format) = (target.write.id()?, if slack { Format::Slack } else { Format::Generic });
+            let (writer, format) =
+                (session.writer(&target.write)?, if slack { Format::Slack } else { Format::Generic });
             let webhook = v1::Webhook {
                 name: target.name(session),
                 url,
@@ -95,36 +95,22 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 body_template: template.as_deref().map(read_template).transpose()?.unwrap_or_default(),
                 ..Default::default()
             };
-            let request = v1::CreateWebhookRequest {
-                webhook: Some(webhook),
-                request_id: id.clone(),
-                validate_only: target.write.dry_run,
-            };
-            target.confirm(session, &session.client.write(&id, request, unary).await?, "created")
+            let request = v1::CreateWebhookRequest { webhook: Some(webhook), ..Default::default() };
+            target.confirm(session, &writer.write(request).await?, "created")
         }
         WebhookCommand::Ping(target) => {
-            let id = target.write.id()?;
-            let request = v1::PingWebhookRequest {
-                name: target.name(session),
-                request_id: id.clone(),
-                validate_only: target.write.dry_run,
-            };
+            let request = v1::PingWebhookRequest { name: target.name(session), ..Default::default() };
             let text = "test event queued; 'featureops webhook list' shows the result";
-            target.confirm(session, &session.client.write(&id, request, unary).await?, text)
+            target.confirm(session, &session.writer(&target.write)?.write(request).await?, text)
         }
         WebhookCommand::Delete(target) => {
-            let id = target.write.id()?;
-            let request = v1::DeleteWebhookRequest {
-                name: target.name(session),
-                request_id: id.clone(),
-                validate_only: target.write.dry_run,
-            };
-            target.confirm(session, &session.client.write(&id, request, unary).await?, "deleted")
+            let request = v1::DeleteWebhookRequest { name: target.name(session), ..Default::default() };
+            target.confirm(session, &session.writer(&target.write)?.write(request).await?, "deleted")
         }
         WebhookCommand::List => {
             // A cluster's webhooks fit on one page.
             let request = v1::ListWebhooksRequest { parent: session.parent(), ..Default::default() };
-            let all = session.client.read(request, unary).await?;
+            let all = session.read(request).await?;
             let headings =
                 ["WEBHOOK", "HOST", "FORMAT", "EVENTS", "FLAGS", "DELIVERED", "FAILED", "LAST ERROR"];
             session.show(&all, |page| {

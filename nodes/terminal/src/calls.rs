@@ -12,7 +12,7 @@ use crate::session::{Session, progress};
 /// Reads one experiment.
 pub async fn experiment(session: &Session, key: &str) -> Result<v1::Experiment, Failure> {
     let request = v1::GetExperimentRequest { name: session.name(Experiments, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// Starts one experiment.
@@ -39,13 +39,13 @@ pub async fn create_experiment(
 /// Reads the committed status.
 pub async fn experiment_status(session: &Session, key: &str) -> Result<v1::ExperimentStatus, Failure> {
     let request = v1::GetExperimentStatusRequest { name: session.name(Experiments, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// Reads one metric.
 pub async fn metric(session: &Session, key: &str) -> Result<v1::Metric, Failure> {
     let request = v1::GetMetricRequest { name: session.name(Metrics, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// Writes one metric.
@@ -60,12 +60,12 @@ pub async fn set_metric(
 /// Reads one flag.
 pub async fn flag(session: &Session, key: &str) -> Result<v1::Flag, Failure> {
     let request = v1::GetFlagRequest { name: session.name(Flags, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// Reads the node's health.
 pub async fn health(session: &Session) -> Result<v1::NodeHealth, Failure> {
-    session.client.read(v1::GetNodeHealthRequest {}, unary).await
+    session.read(v1::GetNodeHealthRequest {}).await
 }
 
 /// Writes a flag, unless it has changed since it was read.

@@ -3,6 +3,8 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
+use featureops_api::internal::unary;
+use featureops_proto::internal::{Rpc, WriteRpc};
 use featureops_proto::{Collection, Name, v1};
 use tonic::Streaming;
 
@@ -58,6 +60,32 @@ impl RequestArgs {
     }
 }
 
+/// Sends a write with the request id and the dry run of a command's options.
+#[doc(hidden)]
+pub struct Writer<'a> {
+    client: &'a Client,
+    id: String,
+    dry_run: bool,
+}
+
+impl Writer<'_> {
+    /// As [`Client::write`].
+    pub async fn write<R: WriteRpc + Default>(self, request: R) -> Result<R::Response, Failure> {
+        self.client.write(&self.id, self.completed(request), unary).await
+    }
+
+    /// As [`Client::change`].
+    pub async fn change<R: WriteRpc + Default>(self, request: R) -> Result<R::Response, Failure> {
+        self.client.change(&self.id, self.completed(request), unary).await
+    }
+
+    fn completed<R: WriteRpc>(&self, mut request: R) -> R {
+        request.set_request_id(self.id.clone());
+        request.set_validate_only(self.dry_run);
+        request
+    }
+}
+
 impl Session {
     pub fn new(settings: Settings) -> Result<Self, Failure> {
         let client = Client::new(&settings)?;
@@ -89,6 +117,24 @@ impl Session {
         };
         Name::parse(&name, collection).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(name)
+    }
+
+    /// Reads by the method that takes this request.
+    #[doc(hidden)]
+    pub async fn read<R: Rpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
+        self.client.read(request, unary).await
+    }
+
+    /// Prepares the write that these options are for. Fails if their request id is not valid.
+    #[doc(hidden)]
+    pub fn writer(&self, args: &WriteArgs) -> Result<Writer<'_>, Failure> {
+        Ok(Writer { client: &self.client, id: args.id()?, dry_run: args.dry_run })
+    }
+
+    /// Writes under a new request id, for a command that has no options for it.
+    #[doc(hidden)]
+    pub async fn write<R: WriteRpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
+        Writer { client: &self.client, id: new_request_id()?, dry_run: false }.write(request).await
     }
 
     /// Prints a message in the form asked for; `table` writes the one for people.

@@ -20,6 +20,11 @@ pub trait Rpc: prost::Message + Clone + 'static {
     fn set_request_id(&mut self, _id: String) {}
 }
 
+/// A write that has a request id and can be a dry run.
+pub trait WriteRpc: Rpc {
+    fn set_validate_only(&mut self, only: bool);
+}
+
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
 /// The event under which the history keeps the traits of an `identify` call.

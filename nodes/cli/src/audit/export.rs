@@ -14,7 +14,6 @@ use super::super::failure::{Exit, Failure};
 use super::super::page::Tone;
 use super::super::render::{count_text, json_line, parse_message, word_of};
 use super::super::session::{Session, progress};
-use featureops_api::internal::unary;
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_datafile::reading::{open, shown};
 use featureops_server::backup::hex;
@@ -209,7 +208,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
 }
 
 async fn written(session: &Session, to: impl Write, format: Format) -> Result<Chain, Failure> {
-    let kept = session.client.read(v1::VerifyAuditRequest {}, unary).await?;
+    let kept = session.read(v1::VerifyAuditRequest {}).await?;
     let broken = |why: String| Failure::new(Exit::Refused, format!("the audit chain is broken: {why}"));
     if !kept.intact {
         return Err(broken(kept.fault));

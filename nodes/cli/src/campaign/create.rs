@@ -1,7 +1,6 @@
 //! `campaign create`.
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 
 use super::{Target, name};
@@ -94,13 +93,8 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
         max_rounds: args.max_rounds.unwrap_or(0),
         ..Default::default()
     };
-    let id = write.id()?;
-    let request = v1::CreateCampaignRequest {
-        campaign: Some(campaign),
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    let created = session.client.change(&id, request, unary).await?;
+    let request = v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() };
+    let created = session.writer(write)?.change(request).await?;
     crate::metric::state_goal(session, &args.primary_metric).await;
     Ok(created)
 }

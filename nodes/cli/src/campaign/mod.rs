@@ -4,12 +4,11 @@ mod create;
 mod show;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
 use featureops_proto::v1;
 
 use crate::failure::Failure;
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::session::{Session, WriteArgs, rehearsed};
 
 #[derive(Debug, Args)]
@@ -65,8 +64,7 @@ pub async fn run(session: &Session, command: CampaignCommand) -> Result<(), Fail
     let (campaign, target) = match command {
         CampaignCommand::List => return list(session).await,
         CampaignCommand::Status { key } => {
-            let campaign =
-                session.client.read(v1::GetCampaignRequest { name: name(session, &key) }, unary).await?;
+            let campaign = session.read(v1::GetCampaignRequest { name: name(session, &key) }).await?;
             return session.show(&campaign, |page| show::status(page, &campaign));
         }
         CampaignCommand::Create(args) => (create::run(session, &args).await?, args.target),
@@ -105,32 +103,26 @@ async fn review(
     target: &Target,
     rejected_variants: Vec<String>,
 ) -> Result<v1::Campaign, Failure> {
-    let id = target.write.id()?;
     let request = v1::ReviewCampaignRequest {
         name: name(session, &target.key),
-        request_id: id.clone(),
-        validate_only: target.write.dry_run,
-        etag: String::new(),
         rejected_variants,
+        ..Default::default()
     };
-    session.client.write(&id, request, unary).await
+    session.writer(&target.write)?.write(request).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        session
-            .client
-            .read(v1::ListCampaignsRequest { parent: session.parent(), page_size, page_token }, unary)
-            .await
+    let all = read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListCampaignsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await?;
     session.show(&all, |page| show::list(page, &all.campaigns))
 }
 
 pub async fn digest(session: &Session, window_seconds: u32) -> Result<(), Failure> {
-    let digest = session
-        .client
-        .read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }, unary)
-        .await?;
+    let digest =
+        session.read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }).await?;
     session.show(&digest, |page| show::digest(page, &digest))
 }

@@ -8,7 +8,6 @@ use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{key_of, plural};
 use crate::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 #[command(
@@ -44,7 +43,7 @@ pub struct PromoteArgs {
 }
 
 pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), Failure> {
-    let id = args.write.request.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::PromoteFlagsRequest {
         from: name(session, Some(&args.from))?,
         to: name(session, Some(&args.to))?,
@@ -52,11 +51,10 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         prune: args.prune,
         replace_segments: args.replace_segments,
         keep_labels: args.keep_labels,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
     let to = request.to.clone();
-    let done = session.client.change(&id, request, unary).await?;
+    let done = writer.change(request).await?;
     session.show(&done, |page| describe(page, &done, key_of(&to), args.write.dry_run))
 }
 

@@ -1,6 +1,5 @@
 //! `experiment set-allocation`: weights set by hand.
 
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 
 use super::{ChangeArgs, fetch, phases, show_written};
@@ -20,16 +19,14 @@ pub async fn run(
     let experiment = fetch(session, key).await?;
     let arms: Vec<&str> = experiment.arms.iter().map(|arm| arm.variant.as_str()).collect();
     let weights = weights(&arms, shares)?;
-    let id = change.write.request.id()?;
     let request = v1::SetAllocationRequest {
         name: experiment.name.clone(),
         weights_basis_points: weights,
         new_users_only,
-        request_id: id.clone(),
-        validate_only: change.write.dry_run,
         etag: change.etag.unwrap_or_default(),
+        ..Default::default()
     };
-    let set = session.client.change(&id, request, unary).await?;
+    let set = session.writer(&change.write)?.change(request).await?;
     show_written(session, &set, verb(change.write.dry_run, "allocated", "would allocate"))?;
     session.say(|page| {
         if phases::has_begun(&experiment, &set) {

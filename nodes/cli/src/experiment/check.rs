@@ -8,7 +8,6 @@ use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, key_of, parse_fraction};
 use crate::session::{Session, progress};
-use featureops_api::internal::unary;
 use featureops_server::insights::message::days_text;
 use featureops_text::check::{is_ship_point, ship_point};
 
@@ -35,7 +34,7 @@ pub async fn run(session: &Session, args: CheckArgs) -> Result<(), Failure> {
 
 async fn fetch(session: &Session, key: &str, minimum_effect: f64) -> Result<v1::ExperimentCheck, Failure> {
     let request = v1::CheckExperimentRequest { name: session.name(Experiments, key)?, minimum_effect };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// Warns of what keeps users from an experiment. The start has succeeded even if this read fails.

@@ -1,6 +1,5 @@
 //! `experiment close`.
 
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
@@ -10,14 +9,13 @@ use crate::page::Tone;
 use crate::session::{Session, verb};
 
 pub async fn run(session: &Session, key: &str, change: ChangeArgs) -> Result<(), Failure> {
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
     let request = v1::CloseEnrollmentRequest {
         name: session.name(Experiments, key)?,
-        request_id: id.clone(),
-        validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
+        ..Default::default()
     };
-    let closed = session.client.change(&id, request, unary).await?;
+    let closed = writer.change(request).await?;
     session.show(&closed, |page| {
         let verb = verb(dry_run, "closed", "would close");
         page.line(Tone::Good, format!("{verb} the enrollment of experiment {key}"));

@@ -145,14 +145,13 @@ pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
 }
 
 pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result<(), Failure> {
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
     let request = v1::DiscardExperimentRequest {
         name: session.name(Experiments, key)?,
-        request_id: id.clone(),
-        validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
+        ..Default::default()
     };
-    let discarded = session.client.change(&id, request, unary).await?;
+    let discarded = writer.change(request).await?;
     session.show(&discarded, |page| {
         page.line(Tone::Good, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")));
     })

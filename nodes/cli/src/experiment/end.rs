@@ -1,6 +1,5 @@
 //! `experiment stop`: ends an experiment and says what its users get from now on.
 
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::{PERSONALIZED_ARM, v1};
@@ -18,17 +17,16 @@ pub async fn run(
     ship: Option<String>,
     change: ChangeArgs,
 ) -> Result<(), Failure> {
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
     let request = v1::StopExperimentRequest {
         name: session.name(Experiments, key)?,
         serve: ship.clone(),
-        request_id: id.clone(),
-        validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
+        ..Default::default()
     };
     // Read first, because a stop closes the windows that are still open.
     let before = if ship.is_some() { status::fetch(session, key).await.ok() } else { None };
-    let stopped = session.client.change(&id, request, unary).await?;
+    let stopped = writer.change(request).await?;
     // The stop has succeeded even if these reads fail. A draft never held its flag.
     let flag = crate::flag::fetch(session, &stopped.flag).await.ok().filter(|_| stopped.start_time.is_some());
     let current = status::fetch(session, key).await.unwrap_or_default();

@@ -9,7 +9,6 @@ use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, key_of, number_text};
 use crate::session::Session;
-use featureops_api::internal::unary;
 use featureops_text::span::moment_text;
 
 #[derive(Debug, Args)]
@@ -37,7 +36,7 @@ pub async fn series(session: &Session, args: SeriesArgs) -> Result<(), Failure> 
         metric: args.metric.unwrap_or_default(),
         resolution: if args.hours { Resolution::Hours } else { Resolution::Minutes }.into(),
     };
-    let series = session.client.read(request, unary).await?;
+    let series = session.read(request).await?;
     session.show(&series, |page| describe(page, &series))
 }
 
@@ -85,7 +84,7 @@ fn is_late(arm: &v1::SeriesArm) -> bool {
 pub async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
     let request =
         v1::GetExperimentSampleRequest { name: session.name(Experiments, &args.key)?, groups: args.groups };
-    let sample = session.client.read(request, unary).await?;
+    let sample = session.read(request).await?;
     session.show(&sample, |page| describe_sample(page, &sample))
 }
 

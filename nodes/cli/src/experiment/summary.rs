@@ -1,14 +1,13 @@
 //! `experiment summary get|list`: the stored results of ended experiments.
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::internal::result::reading_text;
 use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
 
 use crate::failure::{Exit, Failure};
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, key_of, word_of};
 use crate::session::Session;
@@ -46,21 +45,19 @@ async fn get(session: &Session, key: String) -> Result<(), Failure> {
             failure
         }
     };
-    let summary = session.client.read(v1::GetExperimentSummaryRequest { name }, unary).await.map_err(hint)?;
+    let summary = session.read(v1::GetExperimentSummaryRequest { name }).await.map_err(hint)?;
     session.show(&summary, |page| describe(page, &summary))
 }
 
 async fn list(session: &Session, flag: String) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListExperimentSummariesRequest {
+    let all =
+        read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListExperimentSummariesRequest {
             parent: session.parent(),
             page_size,
             page_token,
             flag: flag.clone(),
-        };
-        session.client.read(request, unary).await
-    })
-    .await?;
+        })
+        .await?;
     session.show(&all, |page| {
         let headings = ["EXPERIMENT", "FLAG", "ENDED", "USERS", "RESULTS", "SERVED", "SUMMARY"];
         page.table(&headings, all.summaries.iter().map(row).collect(), "no summaries yet");

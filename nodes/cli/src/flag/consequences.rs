@@ -4,7 +4,6 @@ use std::io::IsTerminal as _;
 
 use crate::failure::{Exit, Failure};
 use crate::session::{Session, progress};
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::format::plural;
 
@@ -41,8 +40,7 @@ pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
 pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -> Result<(), Failure> {
     let name = session.name(featureops_proto::Collection::Flags, key)?;
     // The archive itself reports a missing flag or right.
-    let usage =
-        session.client.read(v1::GetFlagUsageRequest { name, days: 7 }, unary).await.unwrap_or_default();
+    let usage = session.read(v1::GetFlagUsageRequest { name, days: 7 }).await.unwrap_or_default();
     let references = crate::stale::references(session, key).await;
     let uses = [
         (usage.evaluations, "evaluation", "in the last 7 days"),

@@ -11,7 +11,6 @@ use super::show_written;
 use crate::failure::{Exit, Failure};
 use crate::render::{self, value_of_json};
 use crate::session::{Session, WriteArgs, progress, verb};
-use featureops_api::internal::unary;
 use featureops_text::rule::parse_named_rule;
 use featureops_text::span::parse_span;
 
@@ -165,7 +164,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     let guarded = args.file.is_some() && args.etag.is_none() && !read_etag.is_empty();
     let etag = args.etag.clone().unwrap_or(read_etag);
-    let id = args.write.request.id()?;
+    let writer = session.writer(&args.write)?;
     let before = match super::fetch(session, &args.key).await {
         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
         fetched => fetched.ok(),
@@ -202,7 +201,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         mask.retain(|path| path != "rules");
         mask.extend(["rules", "default_variant"].map(str::to_owned));
     }
-    let seen = session.client.read(v1::GetContextSampleRequest { parent: session.parent() }, unary);
+    let seen = session.read(v1::GetContextSampleRequest { parent: session.parent() });
     let seen = if flag.rules.is_empty() { Vec::new() } else { seen.await.unwrap_or_default().seen };
     for doubt in
         featureops_text::internal::review::type_doubts(&before.clone().unwrap_or_default(), &flag, &seen)
@@ -213,11 +212,10 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let request = v1::SetFlagRequest {
         flag: Some(flag),
         update_mask: args.update.then_some(prost_types::FieldMask { paths: mask }),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
         etag,
+        ..Default::default()
     };
-    let flag = session.client.change(&id, request, unary).await.map_err(|failure| match failure.exit {
+    let flag = writer.change(request).await.map_err(|failure| match failure.exit {
         Exit::Conflict if guarded => failure
             .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
         _ if replaces_variants && failure.message.contains("no such variant") => failure

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_flagfile::internal::{Import, Target, prepare};
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
@@ -103,7 +102,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     // A fault in the file shows without a server.
     read(&args, &text, &target)?;
     let live = super::fetch_all(session, false).await?.flags;
-    let level = session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level;
+    let level = session.read(v1::GetCallerRequest {}).await?.feature_level;
     let file = read(
         &args,
         &text,

@@ -1,7 +1,6 @@
 //! `flag create|on|off`: small edits, which the server works out and reviews as a change request.
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Flags;
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -215,7 +214,7 @@ async fn editable(session: &Session, is_local: bool) -> Result<Vec<String>, Fail
     if is_local {
         return Ok(vec![current]);
     }
-    let caller = session.client.read(v1::GetCallerRequest {}, unary).await?;
+    let caller = session.read(v1::GetCallerRequest {}).await?;
     let may_edit = |id: &String| {
         caller.roles().any(|role| role == Role::Edit) || adds(&caller.environment_roles, Role::Edit, id)
     };

@@ -1,7 +1,6 @@
 //! The filters of `flag list`, which are those of the console's list.
 
 use clap::{Args, ValueEnum};
-use featureops_api::internal::unary;
 use featureops_proto::v1::list_flag_matches_request::Filter;
 use featureops_proto::v1::{ListFlagMatchesRequest, ListFlagsResponse};
 
@@ -70,7 +69,7 @@ impl ListArgs {
         listed(MAX_LISTED, 200, async |page_size, page_token| {
             let request =
                 ListFlagMatchesRequest { parent: session.parent(), page_size, page_token, ..self.filters() };
-            let found = session.client.read(request, unary).await?;
+            let found = session.read(request).await?;
             Ok(ListFlagsResponse { flags: found.flags, next_page_token: found.next_page_token })
         })
         .await

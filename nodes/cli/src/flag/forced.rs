@@ -12,7 +12,6 @@ use featureops_proto::v1;
 use super::{fetch, show_written};
 use crate::failure::Failure;
 use crate::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Args)]
 pub struct ForceArgs {
@@ -76,16 +75,15 @@ async fn write(
     args: &WriteArgs,
     done: &str,
 ) -> Result<(), Failure> {
-    let id = args.request.id()?;
+    let writer = session.writer(args)?;
     let name = session.name(Flags, &flag.name)?;
     let request = v1::SetFlagRequest {
         flag: Some(v1::Flag { name, forced, ..v1::Flag::default() }),
         update_mask: Some(prost_types::FieldMask { paths: vec!["forced".to_owned()] }),
-        request_id: id.clone(),
-        validate_only: args.dry_run,
         etag: flag.etag,
+        ..Default::default()
     };
-    let flag = session.client.change(&id, request, unary).await?;
+    let flag = writer.change(request).await?;
     show_written(session, &flag, done)
 }
 

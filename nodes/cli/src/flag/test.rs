@@ -17,7 +17,6 @@ use crate::failure::Failure;
 use crate::page::{Page, Tone};
 use crate::render::{key_of, value_text};
 use crate::session::Session;
-use featureops_api::internal::unary;
 
 /// Failures that a table shows; `-o json` has all.
 const SHOWN: usize = 50;
@@ -79,7 +78,7 @@ async fn answers_of_server(session: &Session, cases: &[Case]) -> Result<Vec<v1::
             no_exposure: true,
             ..v1::EvaluateRequest::default()
         };
-        let answer = session.client.read(request, unary);
+        let answer = session.read(request);
         answers.push(answer.await.map_err(|failure| failure.note(format!("at {}", case.name)))?);
     }
     Ok(answers)

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
@@ -56,7 +55,7 @@ pub async fn run(session: &Session, UsageArgs { key, days }: UsageArgs) -> Resul
 
 async fn fetch(session: &Session, key: &str, days: u32) -> Result<v1::FlagUsage, Failure> {
     let request = v1::GetFlagUsageRequest { name: session.name(Flags, key)?, days };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn fetch_all(session: &Session, days: u32) -> Result<v1::ListFlagUsageResponse, Failure> {
@@ -64,7 +63,7 @@ async fn fetch_all(session: &Session, days: u32) -> Result<v1::ListFlagUsageResp
     loop {
         let request =
             v1::ListFlagUsageRequest { parent: session.parent(), page_size: 1_000, page_token, days };
-        let page = session.client.read(request, unary).await?;
+        let page = session.read(request).await?;
         all.flags.extend(page.flags);
         all.unknown_keys.extend(page.unknown_keys);
         page_token = page.next_page_token;

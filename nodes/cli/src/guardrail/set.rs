@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::internal::unary;
 use featureops_guard::{quantile_of, suggest, text};
 use featureops_proto::v1;
 use featureops_proto::v1::guard_rule::Source;
@@ -26,7 +25,7 @@ async fn tagged_series(session: &Session, flag: &str) -> Result<Vec<(String, f64
         window_seconds: 3_600,
         ..Default::default()
     };
-    let report: v1::TelemetryReport = session.client.read(request, unary).await?;
+    let report: v1::TelemetryReport = session.read(request).await?;
     let mut events = BTreeMap::<String, f64>::new();
     for series in report.series {
         *events.entry(series.metric).or_default() += series.count;
@@ -141,9 +140,7 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
             // Before the flag has traffic, the environment's shows what it will report.
             proposed = super::settings(session).await?.effective_rules;
         }
-        if session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level
-            < featureops_state::rollouts::LEVEL
-        {
+        if session.read(v1::GetCallerRequest {}).await?.feature_level < featureops_state::rollouts::LEVEL {
             proposed.iter_mut().for_each(|rule| rule.by_route = false);
         }
         if (series.is_empty() && (proposed.is_empty() || !args.suggested))

@@ -1,7 +1,6 @@
 //! `guardrail defaults|prometheus`: an environment's default guardrails, and the server that queries go to.
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::v1::guard_settings::{Defaults, Prometheus};
 use featureops_proto::v1::{self, GuardSettings};
 use featureops_state::guards::rules::option_text;
@@ -52,12 +51,10 @@ pub struct PrometheusArgs {
 
 /// Empty if the node predates them.
 pub async fn get(session: &Session) -> Result<GuardSettings, Failure> {
-    if session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level
-        < featureops_state::rollouts::LEVEL
-    {
+    if session.read(v1::GetCallerRequest {}).await?.feature_level < featureops_state::rollouts::LEVEL {
         return Ok(GuardSettings::default());
     }
-    session.client.read(v1::GetGuardSettingsRequest { parent: session.parent() }, unary).await
+    session.read(v1::GetGuardSettingsRequest { parent: session.parent() }).await
 }
 
 async fn set(
@@ -68,14 +65,12 @@ async fn set(
     if settings == GuardSettings::default() {
         return get(session).await;
     }
-    let id = write.id()?;
     let request = v1::SetGuardSettingsRequest {
         parent: session.parent(),
         settings: Some(settings),
-        request_id: id.clone(),
-        validate_only: write.dry_run,
+        ..Default::default()
     };
-    session.client.write(&id, request, unary).await
+    session.writer(write)?.write(request).await
 }
 
 pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failure> {

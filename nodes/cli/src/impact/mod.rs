@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use featureops_api::rpc::impact_service_client::ImpactServiceClient as Client;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1::{self, impact_assessment::Interval};
 use featureops_text::span::parse_moment;
@@ -122,8 +121,7 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
     for contexts in users.chunks(500) {
         let request =
             v1::TestDraftRequest { name: name.clone(), draft: draft.clone(), contexts: contexts.to_vec() };
-        let call = |channel, request| async move { Client::new(channel).test_draft(request).await };
-        let (batch, all) = (session.client.read(request, call).await?, tested.get_or_insert_default());
+        let (batch, all) = (session.read(request).await?, tested.get_or_insert_default());
         all.tested += batch.tested;
         all.changed.extend(batch.changed);
     }
@@ -141,8 +139,7 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         }),
         revenue_metric: args.revenue_metric.unwrap_or_default(),
     };
-    let call = |channel, request| async move { Client::new(channel).assess_impact(request).await };
-    let assessed = v1::ImpactAssessment { users: tested, ..session.client.read(request, call).await? };
+    let assessed = v1::ImpactAssessment { users: tested, ..session.read(request).await? };
     if let Some(user) = users.first().filter(|_| assessed.users.iter().all(|all| all.changed.is_empty())) {
         let names: Vec<&str> = user.fields.keys().map(String::as_str).take(MAX_ROWS).collect();
         crate::session::progress(&format!(
@@ -350,8 +347,7 @@ fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
 }
 
 async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
-    let call = |channel, request| async move { Client::new(channel).get_context_sample(request).await };
-    let current = session.client.read(v1::GetContextSampleRequest { parent: session.parent() }, call).await?;
+    let current = session.read(v1::GetContextSampleRequest { parent: session.parent() }).await?;
     let mut sample = current.clone();
     sample.excluded_attributes.retain(|name| !args.add.contains(name) && !args.remove.contains(name));
     sample.excluded_attributes.extend(args.remove.iter().cloned().collect::<BTreeSet<_>>());
@@ -364,15 +360,12 @@ async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
     sample.attributes.retain(|name| !args.remove.contains(name));
     sample.disabled = args.disable || (sample.disabled && !args.enable);
     if sample != current {
-        let id = args.write.id()?;
         let request = v1::SetContextSampleRequest {
             parent: session.parent(),
             sample: Some(sample),
-            request_id: id.clone(),
-            validate_only: args.write.dry_run,
+            ..Default::default()
         };
-        let call = |channel, request| async move { Client::new(channel).set_context_sample(request).await };
-        sample = session.client.write(&id, request, call).await?;
+        sample = session.writer(&args.write)?.write(request).await?;
     }
     session.show(&sample, |page| {
         page.facts([

@@ -1,12 +1,10 @@
 //! `design goal`: experiments for a goal, optionally started at once.
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_server::memory::text;
 pub use featureops_terminal::calls::save_flag;
 
-use crate::client::new_request_id;
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::key_of;
@@ -59,7 +57,7 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
         funnel: args.funnel,
         limit: args.limit,
     };
-    let design = session.client.read(request, unary).await?;
+    let design = session.read(request).await?;
     let Some(number) = args.start.or(args.create) else {
         return session.show(&design, |page| {
             super::write_text(page, &text::design(&design));
@@ -72,15 +70,9 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
     })?;
     let mut experiment = Box::pin(create(session, design.new_metric, chosen)).await?;
     if args.start.is_some() {
-        let id = new_request_id()?;
-        let request = v1::StartExperimentRequest {
-            name: experiment.name,
-            request_id: id.clone(),
-            ..Default::default()
-        };
+        let request = v1::StartExperimentRequest { name: experiment.name, ..Default::default() };
         experiment = session
-            .client
-            .write(&id, request, unary)
+            .write(request)
             .await
             .map_err(|failure| failure.note("the experiment was created as a draft"))?;
     }
@@ -100,17 +92,12 @@ async fn create(
     chosen: v1::GoalHypothesis,
 ) -> Result<v1::Experiment, Failure> {
     if metric.is_some() {
-        let id = new_request_id()?;
-        let request = v1::SetMetricRequest { metric, request_id: id.clone(), ..Default::default() };
-        let created = session.client.write(&id, request, unary).await?;
+        let request = v1::SetMetricRequest { metric, ..Default::default() };
+        let created = session.write(request).await?;
         progress(&format!("created metric {}", key_of(&created.name)));
     }
     save_flag(session, chosen.flag.unwrap_or_default()).await?;
-    let id = new_request_id()?;
-    let request = v1::CreateExperimentRequest {
-        experiment: chosen.experiment,
-        request_id: id.clone(),
-        ..Default::default()
-    };
-    session.client.write(&id, request, unary).await
+
+    let request = v1::CreateExperimentRequest { experiment: chosen.experiment, ..Default::default() };
+    session.write(request).await
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_datafile::{Options, Row, Table};
 use featureops_memory::entry::is_usable;
 use featureops_memory::variations::flag_key;
@@ -161,8 +160,7 @@ fn read(args: &ImportArgs, source: &str, costs: &[String]) -> Result<Vec<MemoryE
 async fn costs(session: &Session) -> Result<Vec<String>, Failure> {
     use featureops_proto::v1::{ListMetricsRequest, metric::Direction};
     let listed = session
-        .client
-        .read(ListMetricsRequest { parent: session.parent(), page_size: 1_000, ..Default::default() }, unary)
+        .read(ListMetricsRequest { parent: session.parent(), page_size: 1_000, ..Default::default() })
         .await?;
     let costs = listed.metrics.iter().filter(|metric| metric.direction() == Direction::LowerIsBetter);
     Ok(costs.map(|metric| crate::render::key_of(&metric.name).to_owned()).collect())
@@ -179,15 +177,14 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
         .clone()
         .or_else(|| stem.map(flag_key))
         .ok_or_else(|| Failure::usage("name the import with --source"))?;
-    let id = args.write.id()?;
+    let writer = session.writer(&args.write)?;
     let request = ImportMemoryRequest {
         name: super::import_name(session, &source),
         entries: read(args, &source, &costs(session).await?)?,
         benchmark: args.benchmark,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let stored = session.client.write(&id, request, unary).await?;
+    let stored = writer.write(request).await?;
     let done = verb(args.write.dry_run, "Imported", "Would import");
     session.show(&stored, |page| {
         page.line(Tone::Good, format!("{done} {} experiments as {source}", stored.experiments))

@@ -7,7 +7,6 @@ mod sheet;
 pub mod variation;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_server::memory::text;
 
@@ -80,7 +79,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Search { words, pattern, options: MatchArgs { metric, limit } } => {
             let (metric, pattern) = (metric.unwrap_or_default(), pattern.unwrap_or_default());
             let request = v1::SearchMemoryRequest { parent, query: words.join(" "), limit, metric, pattern };
-            session.client.read(request, unary).await?
+            session.read(request).await?
         }
         MemoryCommand::Similar { subject, options: MatchArgs { metric, limit } } => {
             let request = v1::FindSimilarExperimentsRequest {
@@ -89,11 +88,11 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
                 limit,
                 metric: metric.unwrap_or_default(),
             };
-            session.client.read(request, unary).await?
+            session.read(request).await?
         }
         MemoryCommand::Stats { metric, dot } => {
             let request = v1::GetMemoryStatsRequest { parent, metric: metric.unwrap_or_default() };
-            let stats = session.client.read(request, unary).await?;
+            let stats = session.read(request).await?;
             return session
                 .show(&stats, |page| if dot { graph(page, &stats) } else { describe(page, &stats) });
         }
@@ -105,13 +104,8 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
 }
 
 async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<(), Failure> {
-    let id = write.id()?;
-    let request = v1::DeleteMemoryImportRequest {
-        name: import_name(session, source),
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    let removed = session.client.write(&id, request, unary).await?;
+    let request = v1::DeleteMemoryImportRequest { name: import_name(session, source), ..Default::default() };
+    let removed = session.writer(write)?.write(request).await?;
     session.show(&removed, |page| {
         page.line(Tone::Good, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
     })

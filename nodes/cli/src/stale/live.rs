@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient as Client;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1::{self, stale_assessment::Category};
 
@@ -59,29 +58,22 @@ pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure>
             session.show(&assessed, |page| describe(page, &assessed))
         }
         LiveCommand::Keep { key, reason, write } => {
-            let id = write.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::KeepFlagRequest {
                 name: session.name(Flags, &key)?,
                 reason: reason.unwrap_or_default(),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
+                ..Default::default()
             };
-            let call = |channel, request| async move { Client::new(channel).keep_flag(request).await };
-            let kept = session.client.write(&id, request, call).await?;
+            let kept = writer.write(request).await?;
             let verb = verb(write.dry_run, "marked", "would mark");
             session.show(&kept, |page| {
                 page.line(Tone::Good, format!("{verb} {} as needed for 90 days", kept.flag))
             })
         }
         LiveCommand::DeleteScan { repository, write } => {
-            let id = write.id()?;
-            let request = v1::DeleteCodeScanRequest {
-                name: scan_name(session, &repository),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let call = |channel, request| async move { Client::new(channel).delete_code_scan(request).await };
-            let deleted = session.client.write(&id, request, call).await?;
+            let request =
+                v1::DeleteCodeScanRequest { name: scan_name(session, &repository), ..Default::default() };
+            let deleted = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
             session.show(&deleted, |page| page.line(Tone::Good, format!("{verb} the scan of {repository}")))
         }
@@ -93,13 +85,11 @@ pub fn scan_name(session: &Session, repository: &str) -> String {
 }
 
 async fn explain(session: &Session, key: &str) -> Result<v1::StaleAssessment, Failure> {
-    let call = |channel, request| async move { Client::new(channel).explain_stale_flag(request).await };
-    session.client.read(v1::ExplainStaleFlagRequest { name: session.name(Flags, key)? }, call).await
+    session.read(v1::ExplainStaleFlagRequest { name: session.name(Flags, key)? }).await
 }
 
 async fn weekly_report(session: &Session) -> Result<v1::StaleReport, Failure> {
-    let call = |channel, request| async move { Client::new(channel).get_weekly_stale_report(request).await };
-    session.client.read(v1::GetWeeklyStaleReportRequest { parent: session.parent() }, call).await
+    session.read(v1::GetWeeklyStaleReportRequest { parent: session.parent() }).await
 }
 
 async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
@@ -110,8 +100,7 @@ async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
             page_size: 500,
             page_token: all.next_page_token,
         };
-        let call = |channel, request| async move { Client::new(channel).get_stale_report(request).await };
-        let page = session.client.read(request, call).await?;
+        let page = session.read(request).await?;
         all.flags.extend(page.flags);
         for (category, count) in page.totals {
             *all.totals.entry(category).or_default() += count;

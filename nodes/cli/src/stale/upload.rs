@@ -1,12 +1,10 @@
 //! `stale scan --upload`: sends a summary of the code references to the server.
 
-use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient as Client;
 use featureops_proto::v1;
 
 use super::code::{self, ScanArgs};
 use super::live::scan_name;
 use super::project::Project;
-use crate::client::new_request_id;
 use crate::failure::Failure;
 use crate::render::key_of;
 use crate::session::{Session, progress};
@@ -40,11 +38,8 @@ pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
             all.locations.push(format!("{}:{}", reference.path, reference.line));
         }
     }
-    let (id, name) = (new_request_id()?, scan_name(session, &repository));
-    let request =
-        v1::UploadCodeScanRequest { name, scan: Some(scan), request_id: id.clone(), validate_only: false };
-    let call = |channel, request| async move { Client::new(channel).upload_code_scan(request).await };
-    session.client.write(&id, request, call).await?;
+    let name = scan_name(session, &repository);
+    session.write(v1::UploadCodeScanRequest { name, scan: Some(scan), ..Default::default() }).await?;
     progress(&format!("Uploaded the scan of {repository} to {}", session.parent()));
     Ok(())
 }

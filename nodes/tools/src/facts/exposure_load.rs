@@ -366,7 +366,7 @@ pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
 
 async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let (name, key) = (session.name(Collection::Experiments, &args.experiment)?, &args.experiment);
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: session.parent() }, unary).await?;
+    let terms = session.read(v1::PrepareLoadRequest { parent: session.parent() }).await?;
     let (known, mut times) =
         (terms.experiments.iter().find(|own| own.name == name), args.period.times(&args.file, &terms)?);
     let stated_end_ms = args.ended.as_ref().map(|text| args.period.time_ms("--ended", text)).transpose()?;

@@ -339,7 +339,7 @@ async fn check_overlap(
                 end_time: Some(timestamp(last_ms + margin_ms)),
                 with_loads,
             };
-            let found = session.client.read(request, unary).await?;
+            let found = session.read(request).await?;
             count += found.count;
             earliest_ms = earliest_ms.min(found.first_time.as_ref().map_or(i64::MAX, unix_ms));
         }
@@ -460,7 +460,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     if args.period.replace && replaced.is_none() {
         return Err(Failure::usage("--replace needs --event, the name of the event whose rows it replaces"));
     }
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, unary).await?;
+    let terms = session.read(v1::PrepareLoadRequest { parent: parent.clone() }).await?;
     let mut times = args.period.times(&args.file, &terms)?;
     let complete_time = complete_ms(&args, &times)?.map(timestamp);
     let (spool, mut report) = read(&args, &terms, &mut times)?;

@@ -34,7 +34,7 @@ pub(super) async fn find(
     request: v1::FindEventsRequest,
 ) -> Result<v1::FindEventsResponse, Failure> {
     for _ in 0..BUSY_PAUSES {
-        let found = session.client.read(request.clone(), unary).await?;
+        let found = session.read(request.clone()).await?;
         if !found.busy {
             return Ok(found);
         }
@@ -159,7 +159,7 @@ pub(super) async fn rows_between(
         allow_overlap: true,
         ..Default::default()
     };
-    Ok(session.client.read(request, unary).await?.earlier_rows)
+    Ok(session.read(request).await?.earlier_rows)
 }
 
 /// Sends rows that only the history takes. If `times` has a period, they replace its loaded rows.
@@ -186,7 +186,7 @@ pub(super) async fn send<T: Message + Default>(
             allow_removal: options.allow_removal,
             allow_overlap: options.allow_overlap,
         };
-        sent.replaced = Some(session.client.read(request, unary).await?);
+        sent.replaced = Some(session.read(request).await?);
         sent.removed = sent.replaced.filter(|_| !options.allow_removal).map_or(0, |own| own.removed_rows);
     }
     if options.dry_run {

@@ -10,7 +10,6 @@ use crate::client::new_request_id;
 use crate::failure::{Exit, Failure};
 use crate::render::{key_of, value_of_json};
 use crate::session::{Session, progress};
-use featureops_api::internal::unary;
 
 /// The running experiment. Metrics that exist say what kind their column is.
 pub async fn prepare(
@@ -145,7 +144,6 @@ async fn create_flag(
     key: &str,
     arms: &[String],
 ) -> Result<(), Failure> {
-    let id = new_request_id()?;
     let flag = v1::Flag {
         name: session.name(Flags, key)?,
         r#type: v1::ValueType::String.into(),
@@ -155,9 +153,7 @@ async fn create_flag(
         description: format!("arms of the replay of {}", file_name(args)),
         ..v1::Flag::default()
     };
-    let request =
-        v1::SetFlagRequest { flag: Some(flag), request_id: id.clone(), ..v1::SetFlagRequest::default() };
-    let created = session.client.write(&id, request, unary).await?;
+    let created = session.write(v1::SetFlagRequest { flag: Some(flag), ..Default::default() }).await?;
     progress(&format!("created flag {}", key_of(&created.name)));
     Ok(())
 }

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::v1::training_run::State;
 use featureops_proto::{Collection, v1};
 use tokio::time::Instant;
 
 use super::{ModelArgs, show};
 use crate::calls::save_flag;
-use crate::client::new_request_id;
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::key_of;
@@ -38,18 +36,14 @@ pub struct LiveArgs {
 }
 
 async fn fetch(session: &Session, name: &str) -> Result<v1::Uplift, Failure> {
-    session.client.read(v1::GetUpliftRequest { name: name.to_owned() }, unary).await
+    session.read(v1::GetUpliftRequest { name: name.to_owned() }).await
 }
 
 async fn train(session: &Session, name: &str, options: v1::UpliftOptions) -> Result<v1::Uplift, Failure> {
-    let (id, deadline) = (new_request_id()?, Instant::now() + MAX_WAIT);
-    let request = v1::TrainUpliftRequest {
-        name: name.to_owned(),
-        options: Some(options),
-        request_id: id.clone(),
-        validate_only: false,
-    };
-    let mut uplift = session.client.write(&id, request, unary).await?;
+    let deadline = Instant::now() + MAX_WAIT;
+    let request =
+        v1::TrainUpliftRequest { name: name.to_owned(), options: Some(options), ..Default::default() };
+    let mut uplift = session.write(request).await?;
     progress("training …");
     while Instant::now() < deadline {
         let run = uplift.run.clone().unwrap_or_default();
@@ -69,10 +63,8 @@ async fn apply(session: &Session, uplift: &v1::Uplift, report: &v1::UpliftReport
         return Err(Failure::found("there is no rule to apply").note(report.summary.clone()));
     }
     let parent = uplift.name.rsplit_once("/experiments/").unwrap_or_default().0;
-    let mut flag = session
-        .client
-        .read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }, unary)
-        .await?;
+    let mut flag =
+        session.read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }).await?;
     if flag.allocation.is_some() {
         let failure =
             Failure::usage("the rules would take all traffic from the experiment that runs on this flag");

@@ -1,6 +1,5 @@
 //! Tells an experiment's guardrails on telemetry from those on events, and adds the environment's defaults.
 
-use featureops_api::internal::unary;
 use featureops_guard::suggest::with_defaults;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{self, GuardRule};
@@ -19,7 +18,7 @@ async fn is_received(session: &Session, metric: &str) -> bool {
         window_seconds: 3_600,
         ..Default::default()
     };
-    let report: Result<v1::TelemetryReport, _> = session.client.read(request, unary).await;
+    let report: Result<v1::TelemetryReport, _> = session.read(request).await;
     report.is_ok_and(|report| report.series.iter().any(|series| series.metric == metric))
 }
 
