@@ -126,7 +126,7 @@ async fn apply(
     has_yes: bool,
 ) -> Result<v1::ApplyPlanResponse, Failure> {
     if !is_confirmed {
-        let refused = Failure::new(Exit::Refused, "the plan was not confirmed; nothing was changed");
+        let refused = Failure::refused("the plan was not confirmed; nothing was changed");
         if !std::io::stdin().is_terminal() || session.settings.output != Output::Table {
             return Err(refused.note(if has_yes {
                 "this plan came from a language model: confirm it in a terminal, or add --trust-model"

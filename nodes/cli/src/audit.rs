@@ -10,7 +10,7 @@ use featureops_proto::v1;
 use featureops_text::stored;
 use prost_types::Timestamp;
 
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::listing::{parse_limit, read_pages};
 use super::page::{Cell, Tone};
 use super::render::count_text;
@@ -213,7 +213,7 @@ async fn verify(session: &Session) -> Result<(), Failure> {
     if answer.intact {
         return Ok(());
     }
-    Err(Failure::new(Exit::Refused, format!("the audit chain is broken: {}", answer.fault)).note(
+    Err(Failure::refused(format!("the audit chain is broken: {}", answer.fault)).note(
         "records were changed outside the log, or storage is damaged; keep a copy of the data directory",
     ))
 }

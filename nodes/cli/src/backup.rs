@@ -9,7 +9,7 @@ use featureops_proto::v1::{
 };
 use prost::Message as _;
 
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::count_text;
 use super::session::{RequestArgs, Session, progress};
@@ -145,12 +145,12 @@ pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failur
             let mut signals = Signals::install()?;
             tokio::select! {
                 created = create(session, &to, asked, passphrase.as_ref(), &request) => created,
-                () = signals.next() => Err(refused("interrupted: nothing was saved".to_owned())),
+                () = signals.next() => Err(Failure::refused("interrupted: nothing was saved")),
             }
         }
         BackupCommand::Verify { file, passphrase } => {
             let manifest =
-                check_with(&file, passphrase.read()?.as_ref(), &mut |_| Ok(())).map_err(refused)?;
+                check_with(&file, passphrase.read()?.as_ref(), &mut |_| Ok(())).map_err(Failure::refused)?;
             session.show(&manifest, |page| {
                 page.line(Tone::Good, format!("{} is intact", manifest.file));
                 describe(page, &manifest);
@@ -160,10 +160,6 @@ pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failur
             list(session, &folder, verify, passphrase.read()?.as_ref())
         }
     }
-}
-
-fn refused(why: String) -> Failure {
-    Failure::new(Exit::Refused, why)
 }
 
 async fn create(
@@ -181,8 +177,8 @@ async fn create(
         })
         .await?;
     let ended = || {
-        refused(
-            "the node ended the stream before the backup was complete: see its log, and try again".to_owned(),
+        Failure::refused(
+            "the node ended the stream before the backup was complete: see its log, and try again",
         )
     };
     let mut next = async || match frames.message().await {
@@ -192,14 +188,15 @@ async fn create(
     let first = next().await?;
     let Some(Frame::Head(head)) = first.frame.clone() else { return Err(ended()) };
     if asked.with_history && !head.has_history {
-        return Err(refused(format!(
+        return Err(Failure::refused(format!(
             "the node (release {}) cannot back up the history's files: upgrade it, or omit --with-history",
             head.release
         )));
     }
     let suffix = if passphrase.is_some() { ".age" } else { "" };
     let path = if to.is_dir() { to.join(name_of(&head) + suffix) } else { to.to_owned() };
-    let written = |error: std::io::Error| refused(format!("'{}' cannot be written: {error}", path.display()));
+    let written =
+        |error: std::io::Error| Failure::refused(format!("'{}' cannot be written: {error}", path.display()));
     let mut draft = Draft::begin_with(&path, passphrase).map_err(written)?;
     let mut sum = Sum::default();
     let mut frame: BackupFrame = first;
@@ -207,8 +204,8 @@ async fn create(
         draft.add(&frame).map_err(written)?;
         if let Some(Frame::Tail(tail)) = &frame.frame {
             if tail.sha256 != sum.finish() {
-                return Err(refused(
-                    "the backup was corrupted in transit and was not saved; try again".to_owned(),
+                return Err(Failure::refused(
+                    "the backup was corrupted in transit and was not saved; try again",
                 ));
             }
             break;
@@ -216,7 +213,7 @@ async fn create(
         sum.add(&frame.encode_to_vec());
         frame = next().await?;
     }
-    let manifest = draft.finish().map_err(refused)?;
+    let manifest = draft.finish().map_err(Failure::refused)?;
     // An incomplete one must not satisfy the check of the last backup's age.
     if gap(&manifest).is_none() {
         note(session, &manifest, &request_id).await;
@@ -239,7 +236,7 @@ async fn create(
         describe(page, &manifest);
     })?;
     gap(&manifest).map_or(Ok(()), |gap| {
-        Err(refused(format!(
+        Err(Failure::refused(format!(
             "the backup was saved and can be restored, but {gap}. Put back a copy of each, or an empty file \
              if it is lost for good, and back up again"
         )))
@@ -396,7 +393,7 @@ fn list(
     })?;
     match all.backups.iter().filter(|manifest| !manifest.fault.is_empty()).count() {
         bad if verify && bad > 0 => {
-            Err(refused(format!("{bad} of {} backups are damaged: see FAULT", all.backups.len())))
+            Err(Failure::refused(format!("{bad} of {} backups are damaged: see FAULT", all.backups.len())))
         }
         _ => Ok(()),
     }
@@ -410,9 +407,9 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
     let order = Order { file, folder: data.clone(), node, address, unit_key };
     let mut signals = Signals::install()?;
     let (restored, tokens) = tokio::select! {
-        restored = restore_as(&environment, order, passphrase.as_ref(), drill) => restored.map_err(refused)?,
+        restored = restore_as(&environment, order, passphrase.as_ref(), drill) => restored.map_err(Failure::refused)?,
         () = signals.next() => {
-            return Err(refused(format!("interrupted: '{}' may be half restored; run it again", data.display())));
+            return Err(Failure::refused(format!("interrupted: '{}' may be half restored; run it again", data.display())));
         }
     };
     let (head, tail) = (

@@ -283,7 +283,7 @@ async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster)
             // In a rolling restart the one before is marked as up some seconds after its start.
             if Instant::now() >= until {
                 let undo = format!("it stays drained until: featureops cluster drain {node} --undo");
-                return Err(Failure::new(Exit::Refused, format!("{done}, but {why}")).note(undo));
+                return Err(Failure::refused(format!("{done}, but {why}")).note(undo));
             }
         } else if Instant::now() >= until {
             let leads = if cluster.leader == node { ", and is the leader" } else { "" };

@@ -12,7 +12,7 @@ use featureops_proto::v1;
 
 use super::autonomy::level_text;
 use super::experiment::{self, phases, results};
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::listing::{parse_limit, read_pages};
 use super::page::{Cell, Tone};
 use super::render::key_of;
@@ -292,14 +292,12 @@ async fn replay(session: &Session, number: &str) -> Result<(), Failure> {
     })?;
     match (answer.same, answer.unavailable.is_empty()) {
         (true, true) => Ok(()),
-        (_, false) => Err(Failure::new(
-            Exit::Refused,
-            format!("decision {number} cannot be replayed: {}", answer.unavailable),
-        )),
-        (false, true) => Err(Failure::new(
-            Exit::Refused,
-            format!("decision {number} cannot be reproduced from its inputs"),
-        )),
+        (_, false) => {
+            Err(Failure::refused(format!("decision {number} cannot be replayed: {}", answer.unavailable)))
+        }
+        (false, true) => {
+            Err(Failure::refused(format!("decision {number} cannot be reproduced from its inputs")))
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub use featureops_terminal::calls::health as fetch;
 
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::page::{Cell, Tone};
 use super::render::count_text;
 use super::session::Session;
@@ -36,8 +36,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
     if health.ready && failed.is_empty() {
         return Ok(());
     }
-    let mut failure =
-        Failure::new(Exit::Refused, format!("{} of {} checks failed", failed.len(), health.checks.len()));
+    let mut failure = Failure::refused(format!("{} of {} checks failed", failed.len(), health.checks.len()));
     if failed.is_empty() {
         failure.message = "the node is not ready".to_owned();
     }

@@ -82,6 +82,12 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
+    /// The command is not allowed in the current state, or a check failed.
+    #[doc(hidden)]
+    pub fn refused(message: impl Into<String>) -> Self {
+        Self::new(Exit::Refused, message)
+    }
+
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Exit::Internal, message)
     }

@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use featureops_proto::v1::{self, AuditRecord, Principal, principal};
 use featureops_state::audit_hash;
 
-use super::super::failure::{Exit, Failure};
+use super::super::failure::Failure;
 use super::super::page::Tone;
 use super::super::render::{count_text, json_line, parse_message, word_of};
 use super::super::session::{Session, progress};
@@ -177,9 +177,8 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> {
     let ExportArgs { to, format } = args;
     let format = format_of(&to, format);
-    let said = |error: std::io::Error| {
-        Failure::new(Exit::Refused, format!("'{}' cannot be written: {error}", to.display()))
-    };
+    let said =
+        |error: std::io::Error| Failure::refused(format!("'{}' cannot be written: {error}", to.display()));
     if to.as_os_str() == "-" {
         let chain = written(session, std::io::stdout().lock(), format).await?;
         progress(&format!("records {} to {}, head {}", chain.first, chain.last, hex(&chain.head)));
@@ -209,7 +208,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
 
 async fn written(session: &Session, to: impl Write, format: Format) -> Result<Chain, Failure> {
     let kept = session.read(v1::VerifyAuditRequest {}).await?;
-    let broken = |why: String| Failure::new(Exit::Refused, format!("the audit chain is broken: {why}"));
+    let broken = |why: String| Failure::refused(format!("the audit chain is broken: {why}"));
     if !kept.intact {
         return Err(broken(kept.fault));
     }
@@ -234,10 +233,7 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
                 Err(status) => return Err(session.client.stream_failure(&status)),
             };
             if chain.first == 0 && record.number != kept.first {
-                return Err(Failure::new(
-                    Exit::Refused,
-                    "the oldest records expired during the export; try again",
-                ));
+                return Err(Failure::refused("the oldest records expired during the export; try again"));
             }
             chain.add(&record).map_err(broken)?;
             match format {
@@ -271,7 +267,7 @@ pub fn print_csv(records: &[AuditRecord]) -> Result<(), Failure> {
 
 /// Checks an export, by itself and against a head that was kept elsewhere.
 pub fn verify(session: &Session, path: &Path, head: Option<&str>) -> Result<(), Failure> {
-    let refused = |why: String| Failure::new(Exit::Refused, format!("{}: {why}", shown(path)));
+    let refused = |why: String| Failure::refused(format!("{}: {why}", shown(path)));
     let source = open(path).map_err(|error| Failure::usage(format!("{}: {error}", shown(path))))?;
     let chain = checked(source).map_err(refused)?;
     let is_whole = chain.first == 1;

@@ -8,7 +8,7 @@ use featureops_text::draft::remove_generated_arms;
 
 use super::definition::DefinitionArgs;
 use super::{ChangeArgs, fetch, show_written, state};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::layer;
 use crate::page::Tone;
 use crate::session::{Session, WriteArgs, progress, verb};
@@ -128,7 +128,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
     let stored = fetch(session, &args.key).await?;
     if stored.state() != v1::experiment::State::Draft {
         let message = format!("experiment {} is {}; only a draft can be edited", args.key, state(&stored).0);
-        return Err(Failure::new(Exit::Refused, message)
+        return Err(Failure::refused(message)
             .note("its results rest on its definition; to test another design, create a new experiment"));
     }
     let (id, dry_run) = (args.change.write.request.id()?, args.change.write.dry_run);

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::session::{Session, progress};
 use featureops_proto::v1;
 use featureops_text::format::plural;
@@ -64,7 +64,7 @@ pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -
     let mut reply = String::new();
     match std::io::stdin().read_line(&mut reply).map(|_| reply.trim().to_lowercase()).as_deref() {
         Ok("y" | "yes") => Ok(()),
-        _ => Err(Failure::new(Exit::Refused, "the archive was not confirmed; nothing was changed")),
+        _ => Err(Failure::refused("the archive was not confirmed; nothing was changed")),
     }
 }
 

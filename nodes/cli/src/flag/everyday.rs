@@ -13,7 +13,7 @@ use featureops_text::words;
 use prost_types::Timestamp;
 
 use crate::change;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::{Page, Tone};
 use crate::render::{key_of, parse_share};
 use crate::session::{Session, WriteArgs, rehearsed, verb};
@@ -270,10 +270,7 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
         }
     }
     if created.is_empty() && pending.is_empty() {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("the flag {key} exists already in {}", present.join(", ")),
-        ));
+        return Err(Failure::refused(format!("the flag {key} exists already in {}", present.join(", "))));
     }
     if let Some(team) = args.team.as_ref().filter(|_| !args.write.dry_run) {
         let mut write = args.write.clone();

@@ -284,10 +284,10 @@ pub async fn remove(
             format!("no reference to '{}' in {}", args.flag, args.path.display()),
         )
         .note("`featureops stale scan` lists the flags in the code")),
-        (0, _) => Err(Failure::new(
-            Exit::Refused,
-            format!("no reference to '{}' can be removed safely; the warnings say why", args.flag),
-        )),
+        (0, _) => Err(Failure::refused(format!(
+            "no reference to '{}' can be removed safely; the warnings say why",
+            args.flag
+        ))),
         (files, remaining) => {
             progress(&format!("Files in the patch: {files}, places to review by hand: {remaining}"));
             Ok(())

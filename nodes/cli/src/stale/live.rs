@@ -208,10 +208,9 @@ pub async fn assessment(session: &Session, key: &str) -> Result<Option<v1::Stale
         && environment != "environments/production"
         && crate::flag::fetch_all(session, false).await?.flags.is_empty()
     {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("{environment} has no flags; check --environment, or pass --force"),
-        ));
+        return Err(Failure::refused(format!(
+            "{environment} has no flags; check --environment, or pass --force"
+        )));
     }
     Ok(answer.ok())
 }

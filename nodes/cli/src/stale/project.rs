@@ -8,7 +8,7 @@ use featureops_coderefs::{Removal, Repository, Wrapper};
 use serde::Deserialize;
 
 use super::pull_request::{git, parse_remote};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::render::read_text;
 use crate::session::progress;
 
@@ -132,7 +132,7 @@ impl Project {
     /// Runs a shell command in a patched copy of the project. Its output goes to standard error.
     pub fn verify(&self, command: &str, removal: &Removal) -> Result<(), Failure> {
         let failed = |error: std::io::Error| {
-            Failure::new(Exit::Refused, format!("cannot run --verify on a copy of the project: {error}"))
+            Failure::refused(format!("cannot run --verify on a copy of the project: {error}"))
         };
         let (copy, subfolder) = (tempfile::tempdir().map_err(failed)?, below(&self.folder, &self.root));
         let mut python_path =
@@ -151,10 +151,9 @@ impl Project {
         if status.success() {
             return Ok(());
         }
-        Err(Failure::new(
-            Exit::Refused,
-            format!("`{command}` fails on the patched copy ({status}), so no patch was published"),
-        )
+        Err(Failure::refused(format!(
+            "`{command}` fails on the patched copy ({status}), so no patch was published"
+        ))
         .note("without --verify and --pr, the patch is printed for you to finish"))
     }
 }

@@ -49,10 +49,10 @@ pub fn git(folder: &Path, index: Option<&Path>, arguments: &[&str]) -> Result<St
         .map_err(|error| Failure::usage(format!("--pr needs git: {error}")))?;
     if !output.status.success() {
         let verb = arguments.first().copied().unwrap_or_default();
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("git {verb} failed: {}", String::from_utf8_lossy(&output.stderr).trim()),
-        ));
+        return Err(Failure::refused(format!(
+            "git {verb} failed: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -97,10 +97,7 @@ impl<'a> Target<'a> {
             return Err(Failure::usage("--api-url must use https, because it receives the token"));
         }
         if !git(folder, None, &["status", "--porcelain", "--untracked-files=no", "."])?.is_empty() {
-            return Err(Failure::new(
-                Exit::Refused,
-                "there are uncommitted changes; commit or stash them first",
-            ));
+            return Err(Failure::refused("there are uncommitted changes; commit or stash them first"));
         }
         let base = args.base.clone().map_or_else(|| git(folder, None, &["branch", "--show-current"]), Ok)?;
         if base.is_empty() {
@@ -108,10 +105,9 @@ impl<'a> Target<'a> {
         }
         git(folder, None, &["fetch", "--", remote, &format!("refs/heads/{base}")])?;
         if git(folder, None, &["merge-base", "--is-ancestor", "HEAD", "FETCH_HEAD"]).is_err() {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!("HEAD has commits that are not in {remote}/{base}; push them first"),
-            ));
+            return Err(Failure::refused(format!(
+                "HEAD has commits that are not in {remote}/{base}; push them first"
+            )));
         }
         Ok(Self {
             folder,

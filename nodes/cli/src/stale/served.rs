@@ -5,7 +5,7 @@ use featureops_proto::v1::stale_assessment::Category;
 use prost_types::value::Kind;
 
 use super::code::RemoveArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::render::value_text;
 use crate::session::{Session, progress};
 
@@ -43,7 +43,7 @@ pub fn value(
         progress(&format!("warning: '{key}' is marked as permanent in {place}"));
     }
     let refusal = |message: String| {
-        Err(Failure::new(Exit::Refused, message)
+        Err(Failure::refused(message)
             .note("change the flag first, or pass --force to change the behavior with this patch"))
     };
     if let Some(flag) = flag.filter(|flag| !flag.objections.is_empty()) {

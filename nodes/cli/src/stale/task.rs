@@ -8,7 +8,7 @@ use featureops_proto::v1::stale_assessment::Category;
 use serde_json::{Value, json};
 
 use super::code::SourceArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::{Page, Tone};
 
 fn lines(found: &[Reference]) -> Vec<String> {
@@ -93,9 +93,9 @@ pub fn check((path, source): (&Path, &SourceArgs), key: &str) -> Result<Value, F
 /// The error that makes a check's exit code.
 pub fn outcome(report: &Value, key: &str) -> Result<(), Failure> {
     match report.get("verdict").and_then(Value::as_str) {
-        Some("not gone") => Err(Failure::new(Exit::Refused, format!("the code still uses {key}"))),
+        Some("not gone") => Err(Failure::refused(format!("the code still uses {key}"))),
         Some("cannot tell") => {
-            Err(Failure::new(Exit::Refused, format!("no use of {key} was found, but one may be hidden")))
+            Err(Failure::refused(format!("no use of {key} was found, but one may be hidden")))
         }
         _ => Ok(()),
     }

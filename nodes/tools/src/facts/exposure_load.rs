@@ -20,7 +20,7 @@ use super::period::{PeriodArgs, Times};
 use super::spool::Spool;
 use super::{replace, spool_failure};
 use crate::client::new_request_id;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::count_text;
 use crate::session::Session;
@@ -339,10 +339,10 @@ fn check_unchanged(args: &LoadArgs, known: &Experiment, end_ms: Option<i64>) -> 
         ("--dimension", args.dimension.iter().any(|own| !known.dimensions.contains(own))),
     ];
     let Some((option, _)) = differences.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
-    Err(Failure::new(
-        Exit::Refused,
-        format!("the experiment '{}' exists with another {option}, which cannot change", args.experiment),
-    )
+    Err(Failure::refused(format!(
+        "the experiment '{}' exists with another {option}, which cannot change",
+        args.experiment
+    ))
     .note("leave the option out, or load the file under a new --experiment"))
 }
 
@@ -354,7 +354,7 @@ async fn check_new_period(session: &Session, key: &str, span: (i64, i64)) -> Res
     }
     let [first, last] = [span.0, span.1].map(|ms| moment_text(Some(&timestamp(ms))));
     let message = format!("'{key}' already has {} from {first} to {last}", plural(earlier, "exposure"));
-    Err(Failure::new(Exit::Refused, message).note(
+    Err(Failure::refused(message).note(
         "load all exposures of a period with --replace --from TIME --until TIME, or only later ones without",
     ))
 }

@@ -30,7 +30,7 @@ use super::sender::{self, Summary};
 use super::spool::Spool;
 use super::{MAX_SHOWN, spool_failure};
 use crate::client::Intent;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::count_text;
 use crate::session::{Session, progress};
@@ -373,7 +373,7 @@ async fn check_overlap(
         "the history has {} of this name and period under other ids, so rows could count twice",
         plural(others, "event")
     );
-    Err(Failure::new(Exit::Refused, text)
+    Err(Failure::refused(text)
         .note(format!("nothing was loaded; load only the rows from before {before}, or send live events with the row's id"))
         .note("if they are other events, add --allow-overlap"))
 }
@@ -493,10 +493,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         &[report.warnings(&args, &terms, &times), of_node].concat(),
     )?;
     if report.refused > 0 {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("{} could not be loaded", plural(report.refused, "row")),
-        ));
+        return Err(Failure::refused(format!("{} could not be loaded", plural(report.refused, "row"))));
     }
     Ok(())
 }

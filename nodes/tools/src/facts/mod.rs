@@ -27,7 +27,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use featureops_datafile::{self as datafile, Row, Table};
 use prost::Message;
 
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::session::Session;
 use super::table_args::{RowReport, TableArgs, in_file};
 use batch::{Batch, Facts};
@@ -196,10 +196,7 @@ async fn send<T: Message + Default>(
     // Outcomes keep arriving after a trip or a stop. They are reported, but the sender has nothing to correct.
     let after_the_end = summary.verdicts.get("NOT_RUNNING").filter(|_| kind == "outcomes");
     if summary.refused() > after_the_end.copied().unwrap_or(0) {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("{} of {count} events were not counted", summary.refused()),
-        ));
+        return Err(Failure::refused(format!("{} of {count} events were not counted", summary.refused())));
     }
     Ok(())
 }

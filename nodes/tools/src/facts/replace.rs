@@ -18,7 +18,7 @@ use super::sender::{self, Summary};
 use super::spool::Spool;
 use super::spool_failure;
 use crate::client::{Intent, new_request_id};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::render::count_text;
 use crate::session::{Session, progress};
 
@@ -40,7 +40,7 @@ pub(super) async fn find(
         }
         tokio::time::sleep(BUSY_PAUSE).await;
     }
-    Err(Failure::new(Exit::Refused, "the history's buffer has been too full for 5 minutes")
+    Err(Failure::refused("the history's buffer has been too full for 5 minutes")
         .note("see 'featureops history status', then repeat the same command: no event is counted twice"))
 }
 
@@ -198,8 +198,7 @@ pub(super) async fn send<T: Message + Default>(
     let summary = send_all(session, spool, wrap, load.map(|own| own.id)).await.map_err(unchanged)?;
     let refused = count(&summary, |own| !is_stored(own));
     if refused > 0 {
-        let mut failure =
-            Failure::new(Exit::Refused, format!("{} could not be loaded", plural(refused, "row")));
+        let mut failure = Failure::refused(format!("{} could not be loaded", plural(refused, "row")));
         failure.notes = summary.shown;
         return Err(unchanged(failure));
     }

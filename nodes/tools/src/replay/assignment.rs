@@ -7,7 +7,7 @@ use featureops_proto::v1;
 use tokio::task::JoinSet;
 
 use super::units::Unit;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::render::word_of;
 use crate::session::Session;
 use featureops_api::internal::unary;
@@ -48,13 +48,10 @@ pub async fn assign(
         let answer = answer?;
         let variant = answer.variant.as_deref().unwrap_or_default();
         if experiment.arms.iter().all(|arm| arm.variant != variant) {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!(
-                    "the node served '{variant}' because {}, which is not an arm of the experiment",
-                    word_of(answer.reason().as_str_name(), "")
-                ),
-            )
+            return Err(Failure::refused(format!(
+                "the node served '{variant}' because {}, which is not an arm of the experiment",
+                word_of(answer.reason().as_str_name(), "")
+            ))
             .note("a targeting rule may match before the experiment, or the flag is tripped or disabled")
             .note(format!("see: featureops flag explain {} --unit ...", experiment.flag)));
         }

@@ -28,7 +28,7 @@ use featureops_proto::v1;
 use super::calls;
 use super::facts::batch::{BATCH_EVENTS, Batch, Facts};
 use super::facts::sender::{self, Summary};
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::page::Tone;
 use super::session::{Session, progress};
 use super::table_args::{TableArgs, in_file};
@@ -130,13 +130,10 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     let experiment = target::prepare(session, &args, &mut source).await?;
     let before = calls::experiment_status(session, &args.experiment).await?;
     if before.exposed_units > 0 && !args.again {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!(
-                "experiment {} already has {} units, so the results cannot be compared",
-                args.experiment, before.exposed_units
-            ),
-        )
+        return Err(Failure::refused(format!(
+            "experiment {} already has {} units, so the results cannot be compared",
+            args.experiment, before.exposed_units
+        ))
         .note("use another --experiment, or add --again to repeat the same replay"));
     }
     if args.shift_time {
@@ -180,7 +177,7 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     if comparison.agrees() {
         return Ok(());
     }
-    let mut failure = Failure::new(Exit::Refused, "the node's numbers differ from the file's");
+    let mut failure = Failure::refused("the node's numbers differ from the file's");
     failure.notes = comparison.differences();
     if !is_current {
         failure = failure.note(format!(

@@ -42,10 +42,11 @@ pub async fn prepare(
             progress(&format!("started experiment {}", key_of(&started.name)));
             Ok(started)
         }
-        state => Err(Failure::new(
-            Exit::Refused,
-            format!("experiment {} is {}, not running", args.experiment, state.as_str_name().to_lowercase()),
-        )
+        state => Err(Failure::refused(format!(
+            "experiment {} is {}, not running",
+            args.experiment,
+            state.as_str_name().to_lowercase()
+        ))
         .note(format!("start it with: featureops experiment start {}, or add --create", args.experiment))),
     }
 }

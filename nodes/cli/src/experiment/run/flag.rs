@@ -3,7 +3,7 @@
 use featureops_analysis::run::{Obstacle, obstacle};
 use featureops_proto::v1::Flag;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::render::key_of;
 
 pub fn check(flag: &Flag) -> Result<(), Failure> {
@@ -24,5 +24,5 @@ pub fn check(flag: &Flag) -> Result<(), Failure> {
             format!("choose one with: featureops flag set {key} --update --safe VARIANT")
         }
     };
-    Err(Failure::new(Exit::Refused, format!("flag {key} {}", obstacle.problem())).note(fix))
+    Err(Failure::refused(format!("flag {key} {}", obstacle.problem())).note(fix))
 }

@@ -275,7 +275,7 @@ impl Plan<'_> {
                 holder.flag,
                 state(holder).0
             );
-            return Err(Failure::new(Exit::Refused, message)
+            return Err(Failure::refused(message)
                 .note(format!("see it with: featureops experiment status {key}"))
                 .note(format!("to run another, end it with: featureops experiment stop {key}")));
         }
