@@ -177,7 +177,7 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
         }
         page.blank();
         if !plan.audiences.is_empty() {
-            plan.audiences.iter().for_each(|line| page.line(Tone::Plain, line));
+            page.lines(Tone::Plain, &plan.audiences);
             page.blank();
         }
     }

@@ -319,37 +319,23 @@ fn describe(page: &mut Page, oversight: &v1::Oversight) {
         ),
         ("etag", oversight.etag.clone()),
     ]);
-    if !oversight.action_limits.is_empty() {
-        page.heading("Limits by action");
-        let rows = oversight
-            .action_limits
-            .iter()
-            .map(|(action, level)| {
-                let level = v1::AutonomyLevel::try_from(*level).unwrap_or_default();
-                vec![Cell::new(action), level_text(level).into()]
-            })
-            .collect();
-        page.table(&["ACTION", "LIMIT"], rows, "");
-    }
+    page.list_under("Limits by action", oversight.action_limits.iter(), |(action, level)| {
+        let level = v1::AutonomyLevel::try_from(*level).unwrap_or_default();
+        [("ACTION", Cell::new(action)), ("LIMIT", level_text(level).into())]
+    });
     page.heading("Freezes");
     freezes(page, oversight);
 }
 
 fn freezes(page: &mut Page, oversight: &v1::Oversight) {
-    let rows = oversight
-        .freezes
-        .iter()
-        .enumerate()
-        .map(|(place, freeze)| {
-            vec![
-                Cell::number((place + 1).to_string()),
-                Cell::new(moment_text(freeze.start.as_ref())),
-                Cell::new(moment_text(freeze.end.as_ref())),
-                Cell::new(&freeze.reason),
-            ]
-        })
-        .collect();
-    page.table(&["NUMBER", "FROM", "UNTIL", "REASON"], rows, "no freeze windows");
+    page.list(oversight.freezes.iter().enumerate(), "no freeze windows", |(place, freeze)| {
+        [
+            ("NUMBER", Cell::number((place + 1).to_string())),
+            ("FROM", Cell::new(moment_text(freeze.start.as_ref()))),
+            ("UNTIL", Cell::new(moment_text(freeze.end.as_ref()))),
+            ("REASON", Cell::new(&freeze.reason)),
+        ]
+    });
 }
 
 #[cfg(test)]

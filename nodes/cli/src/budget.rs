@@ -136,14 +136,13 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
         return;
     }
     page.heading("Units dropped permanently");
-    let row = |one: &v1::ThinnedExperiment| {
-        vec![
-            Cell::new(&one.name),
-            Cell::number(count_text(one.units)),
-            Cell::number(share_text((one.kept * 10_000.0).round() as u32)),
+    page.list(status.thinned.iter(), "", |one| {
+        [
+            ("EXPERIMENT", Cell::new(&one.name)),
+            ("UNITS", Cell::number(count_text(one.units))),
+            ("STILL COUNTED", Cell::number(share_text((one.kept * 10_000.0).round() as u32))),
         ]
-    };
-    page.table(&["EXPERIMENT", "UNITS", "STILL COUNTED"], status.thinned.iter().map(row).collect(), "");
+    });
     let more = (status.thinned_count as usize).saturating_sub(status.thinned.len());
     if more > 0 {
         page.line(Tone::Warn, format!("and {more} more experiments"));

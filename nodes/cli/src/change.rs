@@ -306,7 +306,7 @@ pub fn describe_effect(page: &mut Page, review: &v1::ChangeReview) {
         page.listed_facts(featureops_text::internal::review::plan(own));
         own.result.iter().for_each(|result| results::describe(page, result, None));
     }
-    review.warnings.iter().for_each(|warning| page.line(Tone::Warn, warning));
+    page.lines(Tone::Warn, &review.warnings);
 }
 
 fn row(change: &ChangeRequest) -> Vec<Cell> {

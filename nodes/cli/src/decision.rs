@@ -244,21 +244,16 @@ async fn list(
     })
     .await?;
     session.show(&all, |page| {
-        let rows = all
-            .decisions
-            .iter()
-            .map(|decision| {
-                let (status, tone) = status_of(decision);
-                vec![
-                    Cell::number(key_of(&decision.name)),
-                    Cell::new(moment_text(decision.time.as_ref())),
-                    Cell::new(status).tone(tone),
-                    Cell::new(key_of(&decision.flag)),
-                    Cell::new(headline(decision)),
-                ]
-            })
-            .collect();
-        page.table(&["NUMBER", "TIME", "STATUS", "FLAG", "WHAT"], rows, "no decisions");
+        page.list(all.decisions.iter(), "no decisions", |decision| {
+            let (status, tone) = status_of(decision);
+            [
+                ("NUMBER", Cell::number(key_of(&decision.name))),
+                ("TIME", Cell::new(moment_text(decision.time.as_ref()))),
+                ("STATUS", Cell::new(status).tone(tone)),
+                ("FLAG", Cell::new(key_of(&decision.flag))),
+                ("WHAT", Cell::new(headline(decision))),
+            ]
+        });
     })
 }
 

@@ -22,15 +22,14 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
             ("memory", format!("{} MiB", count_text(health.resident_bytes / 1_048_576))),
         ]);
         page.heading("Checks");
-        let rows = health
-            .checks
-            .iter()
-            .map(|check| {
-                let (word, tone) = if check.ok { ("ok", Tone::Good) } else { ("FAILED", Tone::Bad) };
-                vec![Cell::new(&check.name), Cell::new(word).tone(tone), Cell::new(&check.detail)]
-            })
-            .collect();
-        page.table(&["CHECK", "RESULT", "DETAIL"], rows, "the node reports no checks");
+        page.list(health.checks.iter(), "the node reports no checks", |check| {
+            let (word, tone) = if check.ok { ("ok", Tone::Good) } else { ("FAILED", Tone::Bad) };
+            [
+                ("CHECK", Cell::new(&check.name)),
+                ("RESULT", Cell::new(word).tone(tone)),
+                ("DETAIL", Cell::new(&check.detail)),
+            ]
+        });
     })?;
     let failed: Vec<_> = health.checks.iter().filter(|check| !check.ok).collect();
     if health.ready && failed.is_empty() {

@@ -147,24 +147,17 @@ async fn list(session: &Session) -> Result<(), Failure> {
     })
     .await?;
     session.show(&all, |page| {
-        let rows = all
-            .environments
-            .iter()
-            .map(|environment| {
-                vec![
-                    Cell::new(key_of(&environment.name)),
-                    Cell::new(source(environment)),
-                    Cell::new(generation(environment)),
-                    Cell::number(environment.evaluators.len().to_string()),
-                    Cell::new(environment.metadata.as_ref().map(metadata_text).unwrap_or_default()),
-                    Cell::number(environment.environment_version.to_string()),
-                    Cell::new(&environment.description),
-                ]
-            })
-            .collect();
-        let headings =
-            ["ENVIRONMENT", "SOURCE", "FRACTIONAL", "EVALUATORS", "METADATA", "VERSION", "DESCRIPTION"];
-        page.table(&headings, rows, "no environments");
+        page.list(all.environments.iter(), "no environments", |environment| {
+            [
+                ("ENVIRONMENT", Cell::new(key_of(&environment.name))),
+                ("SOURCE", Cell::new(source(environment))),
+                ("FRACTIONAL", Cell::new(generation(environment))),
+                ("EVALUATORS", Cell::number(environment.evaluators.len().to_string())),
+                ("METADATA", Cell::new(environment.metadata.as_ref().map(metadata_text).unwrap_or_default())),
+                ("VERSION", Cell::number(environment.environment_version.to_string())),
+                ("DESCRIPTION", Cell::new(&environment.description)),
+            ]
+        });
     })
 }
 

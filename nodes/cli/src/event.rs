@@ -51,21 +51,15 @@ fn verdict_text(verdict: v1::Verdict) -> String {
 }
 
 fn describe(page: &mut Page, listed: &v1::ListEventsResponse) {
-    let row = |event: &v1::EventSummary| {
-        vec![
-            Cell::new(&event.name),
-            Cell::number(count_text(event.received)),
-            Cell::number(count_text(event.counted)),
-            Cell::new(moment_text(event.last_time.as_ref())),
-            Cell::new(event.metrics.join(", ")),
+    page.list(listed.events.iter(), "no events have arrived in this environment", |event| {
+        [
+            ("EVENT", Cell::new(&event.name)),
+            ("RECEIVED", Cell::number(count_text(event.received))),
+            ("COUNTED", Cell::number(count_text(event.counted))),
+            ("LAST SEEN", Cell::new(moment_text(event.last_time.as_ref()))),
+            ("METRICS", Cell::new(event.metrics.join(", "))),
         ]
-    };
-    let headings = ["EVENT", "RECEIVED", "COUNTED", "LAST SEEN", "METRICS"];
-    page.table(
-        &headings,
-        listed.events.iter().map(row).collect(),
-        "no events have arrived in this environment",
-    );
+    });
     if listed.events.iter().any(|event| !event.reasons.is_empty()) {
         page.heading("Not counted on arrival");
     }

@@ -225,27 +225,13 @@ async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
     session.show(&all, |page| {
-        let rows = all
+        let none = "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT";
+page.list(all
             .experiments
-            .iter()
-            .map(|experiment| {
+            .iter(), none, |experiment| {
                 let (state, tone) = state(experiment);
-                vec![
-                    Cell::new(key_of(&experiment.name)),
-                    Cell::new(state).tone(tone),
-                    Cell::new(&experiment.flag),
-                    Cell::new(&experiment.primary_metric),
-                    Cell::new(allocation_text(experiment)),
-                    Cell::new(moment_text(experiment.start_time.as_ref())),
-                ]
-            })
-            .collect();
-        let headings = ["EXPERIMENT", "STATE", "FLAG", "PRIMARY METRIC", "ALLOCATION", "STARTED"];
-        page.table(
-            &headings,
-            rows,
-            "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT",
-        );
+                [("EXPERIMENT", Cell::new(key_of(&experiment.name))), ("STATE", Cell::new(state).tone(tone)), ("FLAG", Cell::new(&experiment.flag)), ("PRIMARY METRIC", Cell::new(&experiment.primary_metric)), ("ALLOCATION", Cell::new(allocation_text(experiment))), ("STARTED", Cell::new(moment_text(experiment.start_time.as_ref())))]
+            });
     })
 }
 
@@ -318,42 +304,27 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("etag", experiment.etag.clone()),
     ]);
     page.heading("Arms");
-    let rows = experiment
-        .arms
-        .iter()
-        .enumerate()
-        .map(|(place, arm)| {
-            vec![
-                Cell::new(&arm.variant),
-                Cell::new(if place == 0 { "control" } else { "" }),
-                Cell::new(if arm.established { "established" } else { "new" }),
-            ]
-        })
-        .collect();
-    page.table(&["ARM", "ROLE", "STATUS"], rows, "no arms");
+    page.list(experiment.arms.iter().enumerate(), "no arms", |(place, arm)| {
+        [
+            ("ARM", Cell::new(&arm.variant)),
+            ("ROLE", Cell::new(if place == 0 { "control" } else { "" })),
+            ("STATUS", Cell::new(if arm.established { "established" } else { "new" })),
+        ]
+    });
     ramp::steps(page, &experiment.ramp_steps);
-    if !experiment.guardrails.is_empty() {
-        page.heading("Guardrails");
-        let rows = experiment
-            .guardrails
-            .iter()
-            .map(|guardrail| {
-                let limit =
-                    if guardrail.limit_basis_points == 0 { 500 } else { guardrail.limit_basis_points };
-                let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
-                    1_000
-                } else {
-                    guardrail.minimum_units
-                };
-                vec![
-                    Cell::new(format!("{} {}", guardrail.statistic, guardrail.metric).trim()),
-                    Cell::number(share_text(limit)),
-                    Cell::number(render::count_text(units)),
-                ]
-            })
-            .collect();
-        page.table(&["METRIC", "MAX REGRESSION", "MIN UNITS"], rows, "");
-    }
+    page.list_under("Guardrails", experiment.guardrails.iter(), |guardrail| {
+        let limit = if guardrail.limit_basis_points == 0 { 500 } else { guardrail.limit_basis_points };
+        let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
+            1_000
+        } else {
+            guardrail.minimum_units
+        };
+        [
+            ("METRIC", Cell::new(format!("{} {}", guardrail.statistic, guardrail.metric).trim())),
+            ("MAX REGRESSION", Cell::number(share_text(limit))),
+            ("MIN UNITS", Cell::number(render::count_text(units))),
+        ]
+    });
 }
 
 fn show_written(session: &Session, experiment: &v1::Experiment, verb: &str) -> Result<(), Failure> {

@@ -309,25 +309,18 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
     if !flag.targeting.is_empty() {
         page.heading("Targeting");
         page.line(Tone::Plain, &flag.targeting);
-        for warning in &flag.warnings {
-            page.line(Tone::Warn, warning);
-        }
+        page.lines(Tone::Warn, &flag.warnings);
     }
-    if !flag.forced.is_empty() {
-        page.heading("User overrides");
-        let rows =
-            flag.forced.iter().map(|(unit, variant)| vec![Cell::new(unit), Cell::new(variant)]).collect();
-        page.table(&["UNIT", "VARIANT"], rows, "none");
-    }
+    page.list_under("User overrides", flag.forced.iter(), |(unit, variant)| {
+        [("UNIT", Cell::new(unit)), ("VARIANT", Cell::new(variant))]
+    });
     if !flag.dependent_flags.is_empty() {
         page.heading("Required by");
         page.line(Tone::Plain, flag.dependent_flags.join(", "));
     }
-    if !flag.prerequisites.is_empty() {
-        page.heading("Prerequisites (all must be met)");
-        let row = |p: &v1::Prerequisite| vec![Cell::new(&p.flag), Cell::new(p.variants.join(", "))];
-        page.table(&["FLAG", "SERVES"], flag.prerequisites.iter().map(row).collect(), "none");
-    }
+    page.list_under("Prerequisites (all must be met)", flag.prerequisites.iter(), |p| {
+        [("FLAG", Cell::new(&p.flag)), ("SERVES", Cell::new(p.variants.join(", ")))]
+    });
     if flag.targeting.is_empty() || !flag.rules.is_empty() {
         page.heading("Rules (first match wins)");
         let has_names = flag.rules.iter().any(|rule| !rule.name.is_empty());
@@ -477,26 +470,17 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
     // A node of an earlier release has no change requests.
     let requests = session.read(request).await.map_or(Vec::new(), |own| own.changes);
     session.show(&all, |page| {
-        let rows = all
-            .versions
-            .iter()
-            .map(|version| {
-                vec![
-                    Cell::number(version.flag_version.to_string()),
-                    Cell::new(moment_text(version.time.as_ref())),
-                    Cell::new(&version.change),
-                    Cell::new(principal_text(version.principal.as_ref())),
-                    Cell::new(key_of(&version.decision)),
-                    Cell::new(if version.definition.is_some() { "yes" } else { "" }),
-                    Cell::new(version.definition.as_ref().map(served_text).unwrap_or_default()),
-                ]
-            })
-            .collect();
-        page.table(
-            &["VERSION", "TIME", "CHANGE", "BY", "DECISION", "REVERTIBLE", "SERVES"],
-            rows,
-            "no versions",
-        );
+        page.list(all.versions.iter(), "no versions", |version| {
+            [
+                ("VERSION", Cell::number(version.flag_version.to_string())),
+                ("TIME", Cell::new(moment_text(version.time.as_ref()))),
+                ("CHANGE", Cell::new(&version.change)),
+                ("BY", Cell::new(principal_text(version.principal.as_ref()))),
+                ("DECISION", Cell::new(key_of(&version.decision))),
+                ("REVERTIBLE", Cell::new(if version.definition.is_some() { "yes" } else { "" })),
+                ("SERVES", Cell::new(version.definition.as_ref().map(served_text).unwrap_or_default())),
+            ]
+        });
         if !requests.is_empty() {
             page.heading("Change requests");
             crate::change::list(page, &requests);

@@ -184,28 +184,23 @@ async fn list(session: &Session) -> Result<(), Failure> {
         page_token,
     })
     .await?;
-    let row = |guard: &v1::Guard| {
-        let status = guard.status.clone().unwrap_or_default();
-        let rules: Vec<_> = guard
-            .rules
-            .iter()
-            .chain(&status.experiment_rules)
-            .chain(&status.rollout_rules)
-            .map(text::rule)
-            .collect();
-        vec![
-            Cell::new(key_of(&guard.name)),
-            Cell::new(status.state.replace('_', " ")),
-            Cell::new(level_text(status.autonomy())),
-            Cell::new(rules.join(", ")),
-        ]
-    };
     session.show(&all, |page| {
-        page.table(
-            &["FLAG", "STATE", "AUTONOMY", "GUARDRAILS"],
-            all.guards.iter().map(row).collect(),
-            "no guarded flags",
-        );
+        page.list(all.guards.iter(), "no guarded flags", |guard| {
+            let status = guard.status.clone().unwrap_or_default();
+            let rules: Vec<_> = guard
+                .rules
+                .iter()
+                .chain(&status.experiment_rules)
+                .chain(&status.rollout_rules)
+                .map(text::rule)
+                .collect();
+            [
+                ("FLAG", Cell::new(key_of(&guard.name))),
+                ("STATE", Cell::new(status.state.replace('_', " "))),
+                ("AUTONOMY", Cell::new(level_text(status.autonomy()))),
+                ("GUARDRAILS", Cell::new(rules.join(", "))),
+            ]
+        });
         let mut shown = std::collections::BTreeSet::new();
         for (guard, status) in all.guards.iter().filter_map(|guard| Some((guard, guard.status.as_ref()?))) {
             let (own, shared) = status.notes.split_at(status.coverage.len().min(status.notes.len()));

@@ -203,18 +203,17 @@ fn describe(page: &mut Page, layer: &v1::Layer) {
         ("etag", layer.etag.clone()),
     ]);
     page.heading("Experiments");
-    let rows = layer.occupants.iter().map(|occupant| {
+    page.list(layer.occupants.iter(), "no experiment is in it now", |occupant| {
         let slots = occupant.slots.iter().map(|range| {
             let last = range.start.saturating_add(range.length).saturating_sub(1);
             format!("{}-{last}", range.start)
         });
-        vec![
-            Cell::new(key_of(&occupant.experiment)),
-            Cell::number(share_text(occupant.basis_points)),
-            Cell::new(slots.collect::<Vec<_>>().join(", ")),
+        [
+            ("EXPERIMENT", Cell::new(key_of(&occupant.experiment))),
+            ("SHARE", Cell::number(share_text(occupant.basis_points))),
+            ("SLOTS", Cell::new(slots.collect::<Vec<_>>().join(", "))),
         ]
     });
-    page.table(&["EXPERIMENT", "SHARE", "SLOTS"], rows.collect(), "no experiment is in it now");
 }
 
 async fn set(
@@ -410,9 +409,7 @@ pub async fn warn_of_place(session: &Session, experiment: &v1::Experiment) -> Re
         }
     }
     session.say(|page| {
-        for warning in warnings {
-            page.line(Tone::Warn, warning);
-        }
+        page.lines(Tone::Warn, warnings);
     })
 }
 

@@ -260,22 +260,17 @@ pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
     session.show(&all, |page| {
-        let rows = all
-            .metrics
-            .iter()
-            .map(|metric| {
-                vec![
-                    Cell::new(key_of(&metric.name)),
-                    Cell::new(kind_text(metric)),
-                    Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_")),
-                    Cell::new(window_text(metric)),
-                    Cell::new(&metric.unit),
-                    Cell::new(&metric.description),
-                ]
-            })
-            .collect();
-        let headings = ["METRIC", "KIND", "DIRECTION", "WINDOW", "UNIT", "DESCRIPTION"];
-        page.table(&headings, rows, "no metrics in this environment; create one with: featureops metric set");
+        let none = "no metrics in this environment; create one with: featureops metric set";
+        page.list(all.metrics.iter(), none, |metric| {
+            [
+                ("METRIC", Cell::new(key_of(&metric.name))),
+                ("KIND", Cell::new(kind_text(metric))),
+                ("DIRECTION", Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_"))),
+                ("WINDOW", Cell::new(window_text(metric))),
+                ("UNIT", Cell::new(&metric.unit)),
+                ("DESCRIPTION", Cell::new(&metric.description)),
+            ]
+        });
     })
 }
 

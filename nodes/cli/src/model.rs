@@ -116,22 +116,17 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = session.read(v1::ListModelsRequest {}).await?;
     session.show(&all, |page| {
-        let rows = all.models.iter().map(|model| {
-            vec![
-                Cell::new(key_of(&model.name)),
-                Cell::number(model.serving_version.to_string()),
-                Cell::new(&model.algorithm),
-                Cell::number(count_text(model.available_examples)),
-                Cell::new(word_of(state(model).map_or("-", |state| state.as_str_name()), "")),
-                Cell::new(if model.schedule_paused { "paused" } else { "active" }),
-                Cell::number(model.learner_node.to_string()),
+        page.list(all.models.iter(), "no models", |model| {
+            [
+                ("MODEL", Cell::new(key_of(&model.name))),
+                ("VERSION", Cell::number(model.serving_version.to_string())),
+                ("ALGORITHM", Cell::new(&model.algorithm)),
+                ("EXAMPLES", Cell::number(count_text(model.available_examples))),
+                ("LAST RUN", Cell::new(word_of(state(model).map_or("-", |state| state.as_str_name()), ""))),
+                ("SCHEDULE", Cell::new(if model.schedule_paused { "paused" } else { "active" })),
+                ("NODE", Cell::number(model.learner_node.to_string())),
             ]
         });
-        page.table(
-            &["MODEL", "VERSION", "ALGORITHM", "EXAMPLES", "LAST RUN", "SCHEDULE", "NODE"],
-            rows.collect(),
-            "no models",
-        );
     })
 }
 
@@ -174,28 +169,21 @@ fn describe(page: &mut Page, model: &v1::Model) {
     summarize(page, model);
     last_run(page, model);
     page.heading("Versions");
-    let rows = model.versions.iter().rev().map(|version| {
-        vec![
-            Cell::number(version.version.to_string()),
-            Cell::new(&version.algorithm),
-            Cell::number(count_text(version.examples)),
-            Cell::new(moment_text(version.create_time.as_ref())),
-            Cell::new(&version.digest),
+    page.list(model.versions.iter().rev(), "none trained yet", |version| {
+        [
+            ("VERSION", Cell::number(version.version.to_string())),
+            ("ALGORITHM", Cell::new(&version.algorithm)),
+            ("EXAMPLES", Cell::number(count_text(version.examples))),
+            ("TRAINED", Cell::new(moment_text(version.create_time.as_ref()))),
+            ("DIGEST", Cell::new(&version.digest)),
         ]
     });
-    page.table(
-        &["VERSION", "ALGORITHM", "EXAMPLES", "TRAINED", "DIGEST"],
-        rows.collect(),
-        "none trained yet",
-    );
     page.heading("Most important features");
     let mut features: Vec<_> = model.importances.iter().collect();
     features.sort_by(|a, b| b.1.total_cmp(a.1));
-    let rows = features
-        .into_iter()
-        .take(8)
-        .map(|(name, share)| vec![Cell::new(name), Cell::number(percent(*share))]);
-    page.table(&["FEATURE", "SHARE"], rows.collect(), "none");
+    page.list(features.into_iter().take(8), "none", |(name, share)| {
+        [("FEATURE", Cell::new(name)), ("SHARE", Cell::number(percent(*share)))]
+    });
 }
 
 pub fn percent(share: f64) -> String {
@@ -203,21 +191,18 @@ pub fn percent(share: f64) -> String {
 }
 
 pub fn factors(page: &mut Page, factors: &[v1::ModelFactor]) {
-    let rows = factors.iter().map(|factor| {
-        vec![
-            Cell::new(&factor.name),
-            Cell::number(format!("{:+.2}", factor.contribution)),
-            Cell::new(&factor.description),
+    page.list(factors.iter(), "no factors", |factor| {
+        [
+            ("FACTOR", Cell::new(&factor.name)),
+            ("LOG-ODDS", Cell::number(format!("{:+.2}", factor.contribution))),
+            ("EVIDENCE", Cell::new(&factor.description)),
         ]
     });
-    page.table(&["FACTOR", "LOG-ODDS", "EVIDENCE"], rows.collect(), "no factors");
 }
 
 pub fn notes(page: &mut Page, notes: &[String]) {
     if !notes.is_empty() {
         page.blank();
     }
-    for note in notes {
-        page.line(Tone::Warn, note);
-    }
+    page.lines(Tone::Warn, notes);
 }

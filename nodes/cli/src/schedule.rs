@@ -151,22 +151,18 @@ async fn list(session: &Session, flag: String, show_finished: bool) -> Result<()
     session.show(&all, |page| {
         let mut sorted: Vec<&v1::Schedule> = all.schedules.iter().collect();
         sorted.sort_by_key(|schedule| schedule.time.map(|time| (time.seconds, time.nanos)));
-        let rows = sorted
-            .into_iter()
-            .map(|schedule| {
-                vec![
-                    Cell::new(moment_text(schedule.time.as_ref())),
-                    Cell::new(key_of(&schedule.name)),
-                    Cell::new(&schedule.flag),
-                    Cell::new(state(schedule)).tone(tone(schedule)),
-                    Cell::new(what(schedule)),
-                    Cell::new(principal_text(schedule.author.as_ref())),
-                    Cell::new(stored::detail(&schedule.reason)),
-                ]
-            })
-            .collect();
-        let headings = ["TIME", "SCHEDULE", "FLAG", "STATE", "WHAT", "AUTHOR", "REASON"];
-        page.table(&headings, rows, "nothing is scheduled; see: featureops schedule create --help");
+        let none = "nothing is scheduled; see: featureops schedule create --help";
+        page.list(sorted.into_iter(), none, |schedule| {
+            [
+                ("TIME", Cell::new(moment_text(schedule.time.as_ref()))),
+                ("SCHEDULE", Cell::new(key_of(&schedule.name))),
+                ("FLAG", Cell::new(&schedule.flag)),
+                ("STATE", Cell::new(state(schedule)).tone(tone(schedule))),
+                ("WHAT", Cell::new(what(schedule))),
+                ("AUTHOR", Cell::new(principal_text(schedule.author.as_ref()))),
+                ("REASON", Cell::new(stored::detail(&schedule.reason))),
+            ]
+        });
     })
 }
 

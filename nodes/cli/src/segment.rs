@@ -115,21 +115,19 @@ pub async fn fetch_all(session: &Session) -> Result<v1::ListSegmentsResponse, Fa
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = fetch_all(session).await?;
     session.show(&all, |page| {
-        let row = |segment: &v1::Segment| {
-            vec![
-                Cell::new(key_of(&segment.name)),
-                Cell::number(segment.clauses.len().to_string()),
-                Cell::number(count_text(segment.unit_count)),
-                Cell::number(segment.used_by_flags.len().to_string()),
-                Cell::number(segment.used_by_segments.len().to_string()),
-                Cell::number(segment.segment_version.to_string()),
-                Cell::new(moment_text(segment.update_time.as_ref())),
-                Cell::new(&segment.owner),
-            ]
-        };
-        let headings = ["SEGMENT", "CLAUSES", "UNITS", "FLAGS", "SEGMENTS", "VERSION", "CHANGED", "OWNER"];
         let none = "no segments in this environment; create one with: featureops segment set";
-        page.table(&headings, all.segments.iter().map(row).collect(), none);
+        page.list(all.segments.iter(), none, |segment| {
+            [
+                ("SEGMENT", Cell::new(key_of(&segment.name))),
+                ("CLAUSES", Cell::number(segment.clauses.len().to_string())),
+                ("UNITS", Cell::number(count_text(segment.unit_count))),
+                ("FLAGS", Cell::number(segment.used_by_flags.len().to_string())),
+                ("SEGMENTS", Cell::number(segment.used_by_segments.len().to_string())),
+                ("VERSION", Cell::number(segment.segment_version.to_string())),
+                ("CHANGED", Cell::new(moment_text(segment.update_time.as_ref()))),
+                ("OWNER", Cell::new(&segment.owner)),
+            ]
+        });
     })
 }
 
@@ -147,13 +145,9 @@ fn describe(page: &mut Page, segment: &v1::Segment) {
         ("etag", segment.etag.clone()),
     ]);
     page.heading("Clauses (any may match)");
-    let rows = segment
-        .clauses
-        .iter()
-        .enumerate()
-        .map(|(at, clause)| vec![Cell::number(at.to_string()), describe_clause(&clause.conditions).into()])
-        .collect();
-    page.table(&["CLAUSE", "CONDITIONS"], rows, "no clauses: only the list counts");
+    page.list(segment.clauses.iter().enumerate(), "no clauses: only the list counts", |(at, clause)| {
+        [("CLAUSE", Cell::number(at.to_string())), ("CONDITIONS", describe_clause(&clause.conditions).into())]
+    });
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {

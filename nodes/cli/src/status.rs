@@ -98,10 +98,9 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
         }
         page.line(Tone::Plain, plural(flags.len() as u64, "flag"));
         page.heading("Running");
-        let rows = running
-            .iter()
-            .map(|(flag, environment, status)| vec![Cell::new(environment), Cell::new(flag), cell(status)]);
-        page.table(&["ENVIRONMENT", "FLAG", "STATUS"], rows.collect(), "no rollout and no experiment");
+        page.list(running.iter(), "no rollout and no experiment", |(flag, environment, status)| {
+            [("ENVIRONMENT", Cell::new(environment)), ("FLAG", Cell::new(flag)), ("STATUS", cell(status))]
+        });
         page.heading("Inbox");
         page.table(
             &["ENVIRONMENT", "STATE", "WHAT", "SEE"],

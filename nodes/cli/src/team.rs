@@ -127,20 +127,15 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
 }
 
 fn table(page: &mut Page, teams: &[v1::Team]) {
-    let row = |team: &v1::Team| {
-        vec![
-            Cell::new(key_of(&team.name)),
-            Cell::number(count_text(team.flags)),
-            Cell::new(team.members.join(", ")),
-            Cell::new(team.reviewers.join(", ")),
-            Cell::new(if team.require_reviewer { "its reviewers" } else { "any approver" }),
-            Cell::new(&team.description),
+    let none = "no teams; create one with: featureops team set NAME --member PERSON";
+    page.list(teams.iter(), none, |team| {
+        [
+            ("TEAM", Cell::new(key_of(&team.name))),
+            ("FLAGS", Cell::number(count_text(team.flags))),
+            ("MEMBERS", Cell::new(team.members.join(", "))),
+            ("REVIEWERS", Cell::new(team.reviewers.join(", "))),
+            ("APPROVED BY", Cell::new(if team.require_reviewer { "its reviewers" } else { "any approver" })),
+            ("DESCRIPTION", Cell::new(&team.description)),
         ]
-    };
-    let headings = ["TEAM", "FLAGS", "MEMBERS", "REVIEWERS", "APPROVED BY", "DESCRIPTION"];
-    page.table(
-        &headings,
-        teams.iter().map(row).collect(),
-        "no teams; create one with: featureops team set NAME --member PERSON",
-    );
+    });
 }

@@ -97,33 +97,31 @@ fn traffic(flag: &str, variant: &str, segment: &str) -> Cell {
 fn describe(page: &mut Page, report: &v1::TelemetryReport) {
     let number =
         |value: Option<f64>| Cell::number(value.map_or_else(|| "-".to_owned(), |value| digits(value, 4)));
-    let rows = report.series.iter().map(|series| {
+    let none = "no matching telemetry; send OTLP to the server's address, or remote write to /api/v1/write";
+    page.list(report.series.iter(), none, |series| {
         let count = if series.mean.is_some() { series.count } else { series.sum };
-        vec![
-            traffic(&series.flag, &series.variant, &series.segment),
-            Cell::new(&series.metric),
-            Cell::number(count_text(count.round() as u64)),
-            number(series.mean),
-            number(series.p50),
-            number(series.p99),
-            Cell::new(moment_text(series.last_time.as_ref())),
+        [
+            ("TRAFFIC", traffic(&series.flag, &series.variant, &series.segment)),
+            ("METRIC", Cell::new(&series.metric)),
+            ("COUNT", Cell::number(count_text(count.round() as u64))),
+            ("MEAN", number(series.mean)),
+            ("P50", number(series.p50)),
+            ("P99", number(series.p99)),
+            ("LAST PERIOD", Cell::new(moment_text(series.last_time.as_ref()))),
         ]
     });
-    let none = "no matching telemetry; send OTLP to the server's address, or remote write to /api/v1/write";
-    page.table(&["TRAFFIC", "METRIC", "COUNT", "MEAN", "P50", "P99", "LAST PERIOD"], rows.collect(), none);
     if report.omitted_series > 0 {
         page.line(Tone::Warn, format!("{} more series; use --flag or --metric", report.omitted_series));
     }
     if !report.logs.is_empty() {
         page.blank();
-        let rows = report.logs.iter().map(|log| {
-            vec![
-                traffic(&log.flag, &log.variant, ""),
-                Cell::number(count_text(log.count)),
-                Cell::new(&log.template),
+        page.list(report.logs.iter(), "", |log| {
+            [
+                ("TRAFFIC", traffic(&log.flag, &log.variant, "")),
+                ("LINES", Cell::number(count_text(log.count))),
+                ("LOG TEMPLATE", Cell::new(&log.template)),
             ]
         });
-        page.table(&["TRAFFIC", "LINES", "LOG TEMPLATE"], rows.collect(), "");
     }
     let points: Vec<String> =
         report.points.iter().map(|(result, count)| format!("{} {result}", count_text(*count))).collect();

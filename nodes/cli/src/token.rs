@@ -288,28 +288,22 @@ async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all_tokens(session).await?;
     session.show(&all, |page| {
-        let rows = all
-            .tokens
-            .iter()
-            .map(|token| {
-                let tone = if token.expired { Tone::Warn } else { Tone::Plain };
-                vec![
-                    Cell::new(id_of(token)),
-                    Cell::new(what(token)),
-                    Cell::new(ends(token)).tone(tone),
+        let none = "no tokens; create the first with: featureops token create NAME --role admin";
+        page.list(all.tokens.iter(), none, |token| {
+            let tone = if token.expired { Tone::Warn } else { Tone::Plain };
+            [
+                ("TOKEN", Cell::new(id_of(token))),
+                ("ACCESS", Cell::new(what(token))),
+                ("EXPIRES", Cell::new(ends(token)).tone(tone)),
+                (
+                    "LAST USED HERE",
                     Cell::new(token.last_use_time.as_ref().map_or("-".to_owned(), |t| moment_text(Some(t)))),
-                    Cell::new(&token.key_id),
-                    Cell::new(principal_text(token.author.as_ref())),
-                    Cell::new(&token.description),
-                ]
-            })
-            .collect();
-        let headings = ["TOKEN", "ACCESS", "EXPIRES", "LAST USED HERE", "KEY", "CREATED BY", "NOTE"];
-        page.table(
-            &headings,
-            rows,
-            "no tokens; create the first with: featureops token create NAME --role admin",
-        );
+                ),
+                ("KEY", Cell::new(&token.key_id)),
+                ("CREATED BY", Cell::new(principal_text(token.author.as_ref()))),
+                ("NOTE", Cell::new(&token.description)),
+            ]
+        });
     })
 }
 

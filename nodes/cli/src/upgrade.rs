@@ -59,21 +59,16 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     for level in plan.levels.iter().filter(|level| level.feature_level > plan.feature_level) {
         page.line(Tone::Plain, format!("level {} adds: {}", level.feature_level, level.brings));
     }
-    let rows = plan.members.iter().map(|member| {
+    page.list(plan.members.iter(), "the node is not in a cluster", |member| {
         let level = if member.feature_level == 0 { "-".to_owned() } else { member.feature_level.to_string() };
-        vec![
-            Cell::new(member.node.to_string()),
-            Cell::new(word_of(member.role().as_str_name(), "ROLE_")),
-            Cell::new(if member.release.is_empty() { "-" } else { &member.release }),
-            Cell::new(level),
-            Cell::new(&member.fault).tone(Tone::Bad),
+        [
+            ("NODE", Cell::new(member.node.to_string())),
+            ("ROLE", Cell::new(word_of(member.role().as_str_name(), "ROLE_"))),
+            ("RELEASE", Cell::new(if member.release.is_empty() { "-" } else { &member.release })),
+            ("MAX LEVEL", Cell::new(level)),
+            ("FAULT", Cell::new(&member.fault).tone(Tone::Bad)),
         ]
     });
-    page.table(
-        &["NODE", "ROLE", "RELEASE", "MAX LEVEL", "FAULT"],
-        rows.collect(),
-        "the node is not in a cluster",
-    );
     page.heading("Next");
     if plan.steps.is_empty() {
         page.line(

@@ -175,6 +175,49 @@ impl Page {
         }
     }
 
+    /// A table with a row for each item, or `none`. `row` gives each cell with its column's heading.
+    #[doc(hidden)]
+    pub fn list<T, const N: usize>(
+        &mut self,
+        items: impl IntoIterator<Item = T>,
+        none: &str,
+        row: impl Fn(T) -> [(&'static str, Cell); N],
+    ) {
+        let split = |item| -> (Vec<&str>, Vec<Cell>) { row(item).into_iter().unzip() };
+        let (headings, rows): (Vec<_>, Vec<_>) = items.into_iter().map(split).unzip();
+        self.table(headings.first().map_or(&[], Vec::as_slice), rows, none);
+    }
+
+    /// A [`Page::list`] under a heading. Without items, neither is shown.
+    #[doc(hidden)]
+    pub fn list_under<T, const N: usize>(
+        &mut self,
+        heading: &str,
+        items: impl IntoIterator<Item = T>,
+        row: impl Fn(T) -> [(&'static str, Cell); N],
+    ) {
+        let mut items = items.into_iter().peekable();
+        if items.peek().is_some() {
+            self.heading(heading);
+            self.list(items, "", row);
+        }
+    }
+
+    /// Lines under a heading. Without lines, neither is shown.
+    #[doc(hidden)]
+    pub fn section(&mut self, heading: &str, tone: Tone, lines: impl IntoIterator<Item: AsRef<str>>) {
+        let mut lines = lines.into_iter().peekable();
+        if lines.peek().is_some() {
+            self.heading(heading);
+            self.lines(tone, lines);
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn lines(&mut self, tone: Tone, lines: impl IntoIterator<Item: AsRef<str>>) {
+        lines.into_iter().for_each(|line| self.line(tone, line));
+    }
+
     fn row(&mut self, cells: Vec<Cell>, widths: &[usize]) {
         let mut line = String::new();
         let last = cells.len().saturating_sub(1);

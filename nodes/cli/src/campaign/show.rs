@@ -84,17 +84,16 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
         page.line(Tone::Plain, format!("Undecided: {}.", results.undecided.join(", ")));
     }
     page.heading("Rounds");
-    let rows = campaign.rounds.iter().rev().take(SHOWN_ROUNDS).map(|round| {
-        vec![
-            Cell::new(&round.experiment),
-            Cell::new(moment_text(round.start_time.as_ref())),
-            Cell::number(count_text(round.results.as_ref().map_or(0, |results| results.users))),
-            Cell::new(word_of(round.outcome().as_str_name(), "")),
-            Cell::new(&round.winner),
-            lift_in(round, &round.winner),
+    page.list(campaign.rounds.iter().rev().take(SHOWN_ROUNDS), "", |round| {
+        [
+            ("EXPERIMENT", Cell::new(&round.experiment)),
+            ("STARTED", Cell::new(moment_text(round.start_time.as_ref()))),
+            ("USERS", Cell::number(count_text(round.results.as_ref().map_or(0, |results| results.users)))),
+            ("OUTCOME", Cell::new(word_of(round.outcome().as_str_name(), ""))),
+            ("WINNER", Cell::new(&round.winner)),
+            ("LIFT (95%)", lift_in(round, &round.winner)),
         ]
     });
-    page.table(&["EXPERIMENT", "STARTED", "USERS", "OUTCOME", "WINNER", "LIFT (95%)"], rows.collect(), "");
     page.blank();
     page.line(Tone::Plain, achievement(campaign));
     let regret = campaign.scorecard.as_ref().map_or(0.0, |score| score.regret);
@@ -105,22 +104,17 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
 }
 
 pub fn list(page: &mut Page, campaigns: &[v1::Campaign]) {
-    let rows = campaigns.iter().map(|campaign| {
+    page.list(campaigns.iter(), "no campaigns", |campaign| {
         let score = campaign.scorecard.clone().unwrap_or_default();
-        vec![
-            Cell::new(key_of(&campaign.name)),
-            Cell::new(&campaign.flag),
-            Cell::new(state(campaign)),
-            Cell::number(score.shipped.to_string()),
-            lift(score.holdout_lift.as_ref()),
-            Cell::new(&campaign.status),
+        [
+            ("CAMPAIGN", Cell::new(key_of(&campaign.name))),
+            ("FLAG", Cell::new(&campaign.flag)),
+            ("STATE", Cell::new(state(campaign))),
+            ("SHIPPED", Cell::number(score.shipped.to_string())),
+            ("LIFT OVER HOLDOUT", lift(score.holdout_lift.as_ref())),
+            ("STATUS", Cell::new(&campaign.status)),
         ]
     });
-    page.table(
-        &["CAMPAIGN", "FLAG", "STATE", "SHIPPED", "LIFT OVER HOLDOUT", "STATUS"],
-        rows.collect(),
-        "no campaigns",
-    );
 }
 
 pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
@@ -129,9 +123,7 @@ pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
         moment_text(digest.start_time.as_ref()),
         moment_text(digest.end_time.as_ref())
     ));
-    for sentence in &digest.summary {
-        page.line(Tone::Plain, sentence);
-    }
+    page.lines(Tone::Plain, &digest.summary);
     page.blank();
     let rows = digest.highlights.iter().map(|entry| {
         let time = moment_text(entry.time.as_ref());
@@ -147,7 +139,5 @@ pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
     if !digest.pending.is_empty() {
         page.heading("Waiting for approval");
     }
-    for name in &digest.pending {
-        page.line(Tone::Warn, name);
-    }
+    page.lines(Tone::Warn, &digest.pending);
 }

@@ -119,18 +119,13 @@ pub(super) fn describe(page: &mut Page, decision: &v1::Decision) {
             page.line(Tone::Plain, format!("- {}", stored::display(bound)));
         }
     }
-    if !decision.alternatives.is_empty() {
-        page.heading("Alternatives considered");
-        let rows = decision
-            .alternatives
-            .iter()
-            .map(|alternative| {
-                let weights: Vec<String> = alternative.weights.iter().map(|w| share_text(*w)).collect();
-                vec![Cell::new(weights.join(" / ")), Cell::new(stored::display(&alternative.reason))]
-            })
-            .collect();
-        page.table(&["WEIGHTS", "WHY NOT"], rows, "");
-    }
+    page.list_under("Alternatives considered", decision.alternatives.iter(), |alternative| {
+        let weights: Vec<String> = alternative.weights.iter().map(|w| share_text(*w)).collect();
+        [
+            ("WEIGHTS", Cell::new(weights.join(" / "))),
+            ("WHY NOT", Cell::new(stored::display(&alternative.reason))),
+        ]
+    });
     page.heading("What you can do");
     way_back(page, decision, number);
 }
@@ -143,19 +138,14 @@ fn allocation(page: &mut Page, decision: &v1::Decision) {
     let at = |weights: &[u32], place: usize| {
         Cell::number(weights.get(place).map_or_else(|| "-".to_owned(), |weight| share_text(*weight)))
     };
-    let rows = arm_names(decision)
-        .into_iter()
-        .enumerate()
-        .map(|(place, arm)| {
-            vec![
-                Cell::new(arm),
-                at(&decision.weights_before, place),
-                at(&decision.weights_after, place),
-                at(&decision.weights_applied, place),
-            ]
-        })
-        .collect();
-    page.table(&["ARM", "BEFORE", "DECIDED", "APPLIED"], rows, "");
+    page.list(arm_names(decision).into_iter().enumerate(), "", |(place, arm)| {
+        [
+            ("ARM", Cell::new(arm)),
+            ("BEFORE", at(&decision.weights_before, place)),
+            ("DECIDED", at(&decision.weights_after, place)),
+            ("APPLIED", at(&decision.weights_applied, place)),
+        ]
+    });
 }
 
 /// Names that end alike and differ in `lower`/`upper` are one interval to a reader.

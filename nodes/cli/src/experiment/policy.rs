@@ -122,10 +122,7 @@ pub fn text(experiment: &v1::Experiment) -> String {
 pub fn status(page: &mut Page, status: &v1::ExperimentStatus) {
     let settings = status.experiment.as_ref().and_then(|experiment| experiment.bandit.as_ref());
     let (Some(settings), Some(policy)) = (settings, &status.bandit) else { return };
-    if !policy.notes.is_empty() {
-        page.heading(&format!("Policy {}", policy.policy));
-        policy.notes.iter().for_each(|note| page.line(Tone::Plain, note));
-    }
+    page.section(&format!("Policy {}", policy.policy), Tone::Plain, &policy.notes);
     if !policy.rules.is_empty() {
         let audience = if settings.algorithm() == Algorithm::Linucb {
             "in-process clients"
@@ -136,7 +133,7 @@ pub fn status(page: &mut Page, status: &v1::ExperimentStatus) {
             "Rules for {audience} (version {}; the first match wins)",
             policy.state_version
         ));
-        policy.rules.iter().for_each(|rule| page.line(Tone::Plain, rule));
+        page.lines(Tone::Plain, &policy.rules);
     }
     if !policy.lifts.is_empty() {
         page.heading("Lift of personalization (anytime-valid)");

@@ -48,24 +48,15 @@ pub fn cap(experiment: &v1::Experiment) -> u32 {
 
 /// The steps of a definition; nothing when there are none.
 pub fn steps(page: &mut Page, steps: &[v1::RampStep]) {
-    if steps.is_empty() {
-        return;
-    }
-    page.heading("Steps");
-    let rows = steps
-        .iter()
-        .enumerate()
-        .map(|(at, step)| {
-            vec![
-                Cell::number((at + 1).to_string()),
-                Cell::number(share_text(step.basis_points)),
-                Cell::number(span_text(step.hold_seconds)),
-                Cell::number(count_text(step.minimum_units.max(1))),
-                Cell::new(if step.approval { "approval" } else { "" }),
-            ]
-        })
-        .collect();
-    page.table(&["STEP", "TREATMENT", "HELD", "UNITS", "REQUIRES"], rows, "");
+    page.list_under("Steps", steps.iter().enumerate(), |(at, step)| {
+        [
+            ("STEP", Cell::number((at + 1).to_string())),
+            ("TREATMENT", Cell::number(share_text(step.basis_points))),
+            ("HELD", Cell::number(span_text(step.hold_seconds))),
+            ("UNITS", Cell::number(count_text(step.minimum_units.max(1)))),
+            ("REQUIRES", Cell::new(if step.approval { "approval" } else { "" })),
+        ]
+    });
 }
 
 /// Where a ramp stands, and what it waits for.

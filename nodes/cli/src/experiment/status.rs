@@ -151,15 +151,9 @@ fn details(page: &mut Page, status: &v1::ExperimentStatus, experiment: &v1::Expe
         ("sample", status.sample.as_ref().map(series::size_text).unwrap_or_default()),
         ("last decision", key_of(&status.last_decision).to_owned()),
     ]);
-    if !status.verdicts.is_empty() {
-        page.heading("Events by verdict");
-        let rows = status
-            .verdicts
-            .iter()
-            .map(|(verdict, count)| vec![Cell::new(verdict.to_lowercase()), Cell::number(count_text(*count))])
-            .collect();
-        page.table(&["VERDICT", "EVENTS"], rows, "");
-    }
+    page.list_under("Events by verdict", status.verdicts.iter(), |(verdict, count)| {
+        [("VERDICT", Cell::new(verdict.to_lowercase())), ("EVENTS", Cell::number(count_text(*count)))]
+    });
 }
 
 /// What of the experiment is counted, once a budget was full.

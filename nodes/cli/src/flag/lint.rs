@@ -68,18 +68,14 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
     let checked = plural(flags as u64, "flag");
     let listed: Vec<_> = all.iter().map(Finding::json).collect();
     session.show_value(&json!({ "flags": flags, "findings": listed }), |page| {
-        let rows = all
-            .iter()
-            .map(|finding| {
-                vec![
-                    Cell::new(&finding.flag),
-                    Cell::new(finding.code).tone(Tone::Warn),
-                    Cell::new(&finding.path),
-                    Cell::new(&finding.message),
-                ]
-            })
-            .collect();
-        page.table(&["FLAG", "CODE", "WHERE", "FINDING"], rows, &format!("nothing found in {checked}"));
+        page.list(all.iter(), &format!("nothing found in {checked}"), |finding| {
+            [
+                ("FLAG", Cell::new(&finding.flag)),
+                ("CODE", Cell::new(finding.code).tone(Tone::Warn)),
+                ("WHERE", Cell::new(&finding.path)),
+                ("FINDING", Cell::new(&finding.message)),
+            ]
+        });
     })?;
     match all.len() {
         0 => Ok(()),

@@ -122,19 +122,14 @@ pub fn warn_if_incomplete(page: &mut Page, usage: Option<&v1::FlagUsage>) {
 }
 
 pub fn unknown_keys(page: &mut Page, keys: &[v1::UnknownKey]) {
-    if keys.is_empty() {
-        return;
-    }
-    page.heading("Unknown keys requested in the last 30 days");
-    let rows = keys.iter().map(|key| {
-        vec![
-            Cell::new(&key.key),
-            Cell::new(if key.archived { "archived" } else { "undefined" }),
-            Cell::number(count_text(key.requests)),
-            date_text(key.last_request_time).into(),
+    page.list_under("Unknown keys requested in the last 30 days", keys.iter(), |key| {
+        [
+            ("KEY", Cell::new(&key.key)),
+            ("STATE", Cell::new(if key.archived { "archived" } else { "undefined" })),
+            ("REQUESTS", Cell::number(count_text(key.requests))),
+            ("LAST REQUEST", date_text(key.last_request_time).into()),
         ]
     });
-    page.table(&["KEY", "STATE", "REQUESTS", "LAST REQUEST"], rows.collect(), "");
 }
 
 pub fn date_text(time: Option<Timestamp>) -> String {

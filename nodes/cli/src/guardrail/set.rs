@@ -39,11 +39,9 @@ fn show_series(page: &mut Page, flag: &str, series: &[(String, f64)]) {
     page.heading(&format!("Series that carry {flag}"));
     let events =
         |events: f64| if events > 0.0 { count_text(events.round() as u64) } else { "counter".to_owned() };
-    let rows = series
-        .iter()
-        .take(MAX_LISTED)
-        .map(|(name, count)| vec![Cell::new(name), Cell::number(events(*count))]);
-    page.table(&["METRIC", "EVENTS"], rows.collect(), "");
+    page.list(series.iter().take(MAX_LISTED), "", |(name, count)| {
+        [("METRIC", Cell::new(name)), ("EVENTS", Cell::number(events(*count)))]
+    });
     if series.len() > MAX_LISTED {
         page.line(
             Tone::Plain,

@@ -9,27 +9,25 @@ use crate::autonomy::level_text;
 use crate::page::{Cell, Page, Tone};
 
 pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
-    let row = |reading: &v1::GuardReading| {
+    page.list_under(heading, readings.iter(), |reading| {
         let amount = |value: f64| featureops_guard::wording::reading_amount(reading, value);
-        vec![
-            Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default()),
-            Cell::new(if reading.variant.is_empty() { "all traffic" } else { &reading.variant }),
-            Cell::number(amount(reading.value)),
-            Cell::number(amount(reading.expected)),
-            Cell::number(text::change(reading)),
-            Cell::new(if reading.evidence == 0 { "" } else { text::evidence(reading.evidence()) }),
-            Cell::new(reading.onset_time.map(|time| moment_text(Some(&time))).unwrap_or_default())
-                .tone(Tone::Bad),
+        [
+            ("METRIC", Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default())),
+            ("VARIANT", Cell::new(if reading.variant.is_empty() { "all traffic" } else { &reading.variant })),
+            ("VALUE", Cell::number(amount(reading.value))),
+            ("EXPECTED", Cell::number(amount(reading.expected))),
+            ("CHANGE", Cell::number(text::change(reading))),
+            (
+                "EVIDENCE",
+                Cell::new(if reading.evidence == 0 { "" } else { text::evidence(reading.evidence()) }),
+            ),
+            (
+                "WORSE SINCE",
+                Cell::new(reading.onset_time.map(|time| moment_text(Some(&time))).unwrap_or_default())
+                    .tone(Tone::Bad),
+            ),
         ]
-    };
-    if !readings.is_empty() {
-        page.heading(heading);
-        page.table(
-            &["METRIC", "VARIANT", "VALUE", "EXPECTED", "CHANGE", "EVIDENCE", "WORSE SINCE"],
-            readings.iter().map(row).collect(),
-            "",
-        );
-    }
+    });
 }
 
 /// The evidence of a rule as it was set. A pattern, a ratio, or two kinds of limit stand for several.
@@ -83,7 +81,5 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
     page.heading("Guardrails");
     page.table(&["METRIC", "LIMIT", "ACTION", "SET ON", "EVIDENCE"], rows.collect(), "");
     readings(page, "Readings", &status.readings);
-    for note in &status.notes {
-        page.line(Tone::Warn, note);
-    }
+    page.lines(Tone::Warn, &status.notes);
 }

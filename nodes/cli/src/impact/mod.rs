@@ -232,33 +232,30 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     };
     page.line(Tone::Faint, format!("Replayed {replayed}. Ranges are 90% intervals."));
     page.blank();
-    let rows = assessed.stages.iter().map(|stage| {
-        vec![
-            Cell::number(percent(stage.share)),
-            interval(stage.affected_share, percent),
-            interval(stage.affected_users, whole),
+    page.list(assessed.stages.iter(), "", |stage| {
+        [
+            ("STAGE", Cell::number(percent(stage.share))),
+            ("AFFECTED", interval(stage.affected_share, percent)),
+            ("USERS PER DAY", interval(stage.affected_users, whole)),
         ]
     });
-    page.table(&["STAGE", "AFFECTED", "USERS PER DAY"], rows.collect(), "");
     if assessed.stages.iter().any(|stage| stage.exposed_revenue.is_some()) {
         page.heading("Revenue per day");
-        let rows = assessed.stages.iter().map(|stage| {
-            vec![
-                Cell::number(percent(stage.share)),
-                Cell::number(if assessed.from_prior {
-                    "-".to_owned()
-                } else {
-                    amount(stage.expected_loss())
-                }),
-                interval(stage.revenue_at_risk, amount),
-                interval(stage.exposed_revenue, amount),
+        page.list(assessed.stages.iter(), "", |stage| {
+            [
+                ("STAGE", Cell::number(percent(stage.share))),
+                (
+                    "EXPECTED LOSS",
+                    Cell::number(if assessed.from_prior {
+                        "-".to_owned()
+                    } else {
+                        amount(stage.expected_loss())
+                    }),
+                ),
+                ("AT RISK IF IT FAILS", interval(stage.revenue_at_risk, amount)),
+                ("EXPOSED (WORST CASE)", interval(stage.exposed_revenue, amount)),
             ]
         });
-        page.table(
-            &["STAGE", "EXPECTED LOSS", "AT RISK IF IT FAILS", "EXPOSED (WORST CASE)"],
-            rows.collect(),
-            "",
-        );
     }
     if !assessed.segments.is_empty() {
         page.heading("Segments at the last stage");
@@ -335,15 +332,14 @@ fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
         ("window", assessed.recommended_window.clone()),
     ]);
     page.blank();
-    let rows = assessed.recommended_guardrails.iter().map(|guardrail| {
-        vec![
-            Cell::new(&guardrail.metric),
-            Cell::number(percent(guardrail.limit)),
-            Cell::number(count_text(guardrail.minimum_users)),
+    let none = "Guard an error rate and a business metric. Limits are suggested once an experiment has measured them.";
+    page.list(assessed.recommended_guardrails.iter(), none, |guardrail| {
+        [
+            ("GUARDRAIL", Cell::new(&guardrail.metric)),
+            ("MAXIMUM HARM", Cell::number(percent(guardrail.limit))),
+            ("MINIMUM USERS", Cell::number(count_text(guardrail.minimum_users))),
         ]
     });
-    let none = "Guard an error rate and a business metric. Limits are suggested once an experiment has measured them.";
-    page.table(&["GUARDRAIL", "MAXIMUM HARM", "MINIMUM USERS"], rows.collect(), none);
 }
 
 async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {

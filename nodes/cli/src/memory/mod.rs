@@ -143,48 +143,38 @@ fn describe(page: &mut Page, stats: &v1::MemoryStats) {
         ("imports", imports.join(", ")),
         ("calibration", calibration.unwrap_or_default()),
     ]);
-    let row = |group: &v1::MemoryGroup| {
+    page.heading("By pattern");
+    page.list(stats.overall.iter().chain(&stats.patterns), "no results", |group| {
         let [variants, wins, losses] =
             [group.variants, group.wins, group.losses].map(|count| Cell::number(count.to_string()));
-        vec![
-            or_all(&group.pattern),
-            or_all(&group.metric),
-            variants,
-            wins,
-            losses,
-            success_rate(group).into(),
-            improvement(group).into(),
+        [
+            ("PATTERN", or_all(&group.pattern)),
+            ("METRIC", or_all(&group.metric)),
+            ("VARIANTS", variants),
+            ("WINS", wins),
+            ("LOSSES", losses),
+            ("SUCCESS RATE", success_rate(group).into()),
+            ("MEAN IMPROVEMENT", improvement(group).into()),
         ]
-    };
-    let headings = ["PATTERN", "METRIC", "VARIANTS", "WINS", "LOSSES", "SUCCESS RATE", "MEAN IMPROVEMENT"];
-    page.heading("By pattern");
-    page.table(&headings, stats.overall.iter().chain(&stats.patterns).map(row).collect(), "no results");
+    });
     page.heading("By pattern and metric");
     page.table(
         &headings,
         stats.graph.iter().filter(|edge| !edge.metric.is_empty()).map(row).collect(),
         "no results",
     );
-    if !stats.benchmarks.is_empty() {
-        let compare = |comparison: &v1::MemoryComparison| {
-            let [own, other] =
-                [&comparison.own, &comparison.benchmark].map(|group| group.clone().unwrap_or_default());
-            vec![
-                Cell::new(&comparison.source),
-                or_all(&other.pattern),
-                improvement(&own).into(),
-                improvement(&other).into(),
-                Cell::new(&comparison.verdict),
-            ]
-        };
-        page.heading("Mean improvement against benchmarks");
-        page.table(
-            &["SOURCE", "PATTERN", "YOURS", "BENCHMARK", "VERDICT"],
-            stats.benchmarks.iter().map(compare).collect(),
-            "",
-        );
-    }
-    stats.notes.iter().for_each(|note| page.line(Tone::Warn, note));
+    page.list_under("Mean improvement against benchmarks", stats.benchmarks.iter(), |comparison| {
+        let [own, other] =
+            [&comparison.own, &comparison.benchmark].map(|group| group.clone().unwrap_or_default());
+        [
+            ("SOURCE", Cell::new(&comparison.source)),
+            ("PATTERN", or_all(&other.pattern)),
+            ("YOURS", improvement(&own).into()),
+            ("BENCHMARK", improvement(&other).into()),
+            ("VERDICT", Cell::new(&comparison.verdict)),
+        ]
+    });
+    page.lines(Tone::Warn, &stats.notes);
 }
 
 fn graph(page: &mut Page, stats: &v1::MemoryStats) {

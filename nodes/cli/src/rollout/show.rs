@@ -48,7 +48,7 @@ pub fn guardrails(rollout: &Rollout) -> String {
 }
 
 fn checks(page: &mut Page, checks: &[v1::GateCheck]) {
-    let row = |check: &v1::GateCheck| {
+    page.list_under("Evidence since the start", checks.iter(), |check| {
         let rule = check.rule.clone().unwrap_or_default();
         let amount = |value: f64| Cell::number(wording::amount(&rule, value));
         let known = |value: Option<f64>| {
@@ -59,24 +59,16 @@ fn checks(page: &mut Page, checks: &[v1::GateCheck]) {
             (false, true) => ("shown", Tone::Bad),
             (false, false) => ("not excluded", Tone::Warn),
         };
-        vec![
-            Cell::new(wording::name(&rule)),
-            Cell::number(count_text(check.events.round() as u64)),
-            known(Some(check.value)),
-            amount(check.expected),
-            known(check.worst),
-            amount(check.limit),
-            Cell::new(verdict).tone(tone),
+        [
+            ("MEASURE", Cell::new(wording::name(&rule))),
+            ("EVENTS", Cell::number(count_text(check.events.round() as u64))),
+            ("VARIANT", known(Some(check.value))),
+            ("CONTROL", amount(check.expected)),
+            ("AT WORST", known(check.worst)),
+            ("GROSS HARM", amount(check.limit)),
+            ("", Cell::new(verdict).tone(tone)),
         ]
-    };
-    if !checks.is_empty() {
-        page.heading("Evidence since the start");
-        page.table(
-            &["MEASURE", "EVENTS", "VARIANT", "CONTROL", "AT WORST", "GROSS HARM", ""],
-            checks.iter().map(row).collect(),
-            "",
-        );
-    }
+    });
 }
 
 pub fn describe(page: &mut Page, rollout: &Rollout) {
@@ -179,19 +171,14 @@ pub fn on_harm(rollout: &Rollout) -> String {
 }
 
 pub fn list(page: &mut Page, all: &[Rollout]) {
-    let row = |own: &Rollout| {
+    page.list(all.iter(), "no rollouts", |own| {
         let share = words::basis_points(own.basis_points);
-        vec![
-            Cell::new(key_of(&own.name)),
-            Cell::new(&own.variant),
-            Cell::new(state(own)),
-            Cell::number(share),
-            Cell::new(moment_text(own.start_time.as_ref())),
+        [
+            ("FLAG", Cell::new(key_of(&own.name))),
+            ("VARIANT", Cell::new(&own.variant)),
+            ("STATE", Cell::new(state(own))),
+            ("SHARE", Cell::number(share)),
+            ("STARTED", Cell::new(moment_text(own.start_time.as_ref()))),
         ]
-    };
-    page.table(
-        &["FLAG", "VARIANT", "STATE", "SHARE", "STARTED"],
-        all.iter().map(row).collect(),
-        "no rollouts",
-    );
+    });
 }

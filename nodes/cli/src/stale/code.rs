@@ -222,10 +222,7 @@ fn table(page: &mut Page, survey: &Survey) {
         ("Not found, but a dynamic key, a part of a key or an unread file may use them", &survey.uncertain),
         ("Referenced but not defined", &scan.undefined),
     ] {
-        if !lines.is_empty() {
-            page.heading(heading);
-            lines.iter().for_each(|line| page.line(Tone::Plain, line));
-        }
+        page.section(heading, Tone::Plain, lines.iter());
     }
     let flags: BTreeSet<_> = scan.references.iter().map(|found| &found.key).collect();
     page.blank();

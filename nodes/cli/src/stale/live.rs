@@ -131,26 +131,24 @@ fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
         format!("{date}: {safe} safe to remove, {review} to review, {healthy} healthy, {exempt} exempt"),
     );
     for category in categories.into_iter().filter(|category| all || *category <= Category::Review) {
-        let rows = report.flags.iter().filter(|flag| flag.category() == category).map(|flag| {
+        page.heading(title(category));
+        page.list(report.flags.iter().filter(|flag| flag.category() == category), "none", |flag| {
             let [_, last_use] = usage::cells(flag.usage.as_ref());
-            vec![
-                Cell::new(&flag.flag),
-                Cell::number(percent(flag.probability)),
-                Cell::new(date_text(flag.stale_time)),
-                last_use,
-                Cell::number(
-                    flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string()),
+            [
+                ("FLAG", Cell::new(&flag.flag)),
+                ("P(SAFE)", Cell::number(percent(flag.probability))),
+                ("STALE BY", Cell::new(date_text(flag.stale_time))),
+                ("LAST USED", last_use),
+                (
+                    "REFERENCES",
+                    Cell::number(
+                        flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string()),
+                    ),
                 ),
-                Cell::new(&flag.owner),
-                Cell::new(flag.reasons.first().map_or("", String::as_str)),
+                ("OWNER", Cell::new(&flag.owner)),
+                ("REASON", Cell::new(flag.reasons.first().map_or("", String::as_str))),
             ]
         });
-        page.heading(title(category));
-        page.table(
-            &["FLAG", "P(SAFE)", "STALE BY", "LAST USED", "REFERENCES", "OWNER", "REASON"],
-            rows.collect(),
-            "none",
-        );
     }
     usage::unknown_keys(page, &report.unknown_keys);
     notes(page, &report.notes);
@@ -166,7 +164,7 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
         ("owner", flag.owner.clone()),
     ]);
     page.heading("Reasons");
-    flag.reasons.iter().for_each(|reason| page.line(Tone::Plain, reason));
+    page.lines(Tone::Plain, &flag.reasons);
     page.blank();
     factors(page, &flag.factors);
     if let Some(counts) = &flag.usage {
@@ -174,7 +172,7 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
     }
     if let Some(code) = &flag.code {
         page.heading(&format!("Code references outside tests: {}", code.count));
-        code.locations.iter().for_each(|location| page.line(Tone::Plain, location));
+        page.lines(Tone::Plain, &code.locations);
     }
     if flag.category() == Category::SafeToRemove {
         page.heading("Next steps");

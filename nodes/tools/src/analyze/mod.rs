@@ -314,17 +314,16 @@ fn run_golden(output: Option<Output>, folder: &Path) -> Result<(), Failure> {
         "outside": outside.iter().map(|each| json!({ "file": each.file, "at": each.at, "ours": each.ours, "theirs": each.theirs })).collect::<Vec<_>>(),
     });
     print_value(output, &value, |page| {
-        let rows = counts.iter().map(|(file, within, total)| {
+        page.list(counts.iter(), "nothing", |(file, within, total)| {
             let tone = if within == total { Tone::Good } else { Tone::Bad };
             let word = if within == total { "within" } else { "OUTSIDE" };
-            vec![
-                Cell::new(file),
-                Cell::number(total.to_string()),
-                Cell::number(within.to_string()),
-                Cell::new(word).tone(tone),
+            [
+                ("FILE", Cell::new(file)),
+                ("COMPARED", Cell::number(total.to_string())),
+                ("WITHIN", Cell::number(within.to_string())),
+                ("", Cell::new(word).tone(tone)),
             ]
         });
-        page.table(&["FILE", "COMPARED", "WITHIN", ""], rows.collect(), "nothing");
         if !deviations.is_empty() {
             page.line(
                 Tone::Warn,

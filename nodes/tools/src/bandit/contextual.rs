@@ -128,10 +128,7 @@ pub fn run(output: Option<Output>, args: &ContextualArgs) -> Result<(), Failure>
             ("data", format!("{} rows, {} arms", count_text(rows.len() as u64), classes.len())),
             ("inputs", format!("{features} features, {products} products")),
         ]);
-        if !rules.is_empty() {
-            page.heading("Rules after the first shuffle (the first match wins)");
-            rules.iter().for_each(|rule| page.line(Tone::Plain, rule));
-        }
+        page.section("Rules after the first shuffle (the first match wins)", Tone::Plain, rules.iter());
     })
 }
 

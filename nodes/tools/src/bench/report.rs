@@ -139,31 +139,29 @@ fn amount(value: f64) -> String {
 
 /// The report for people.
 pub fn table(page: &mut Page, figures: &[Figure]) {
-    let rows = figures
-        .iter()
-        .map(|figure| {
-            let limit = figure.limit.map(|(name, value)| (amount(value), name));
-            let (limit, of) = limit.unwrap_or_default();
-            let (verdict, tone) = match figure.reached() {
-                None => ("", Tone::Plain),
-                Some(true) => ("ok", Tone::Good),
-                Some(false) => ("missed", Tone::Bad),
-            };
-            vec![
-                Cell::new(figure.name),
-                Cell::number(amount(figure.measured)),
-                Cell::new(figure.unit),
-                Cell::number(limit),
-                Cell::new(of),
-                Cell::number(figure.ratio.map_or_else(String::new, |ratio| format!("{:.0}%", ratio * 100.0))),
-                Cell::new(figure.target_text()),
-                Cell::new(verdict).tone(tone),
-            ]
-        })
-        .collect();
     page.blank();
-    let headings = ["FIGURE", "MEASURED", "UNIT", "BASELINE", "", "RATIO", "TARGET", ""];
-    page.table(&headings, rows, "nothing was measured");
+    page.list(figures.iter(), "nothing was measured", |figure| {
+        let limit = figure.limit.map(|(name, value)| (amount(value), name));
+        let (limit, of) = limit.unwrap_or_default();
+        let (verdict, tone) = match figure.reached() {
+            None => ("", Tone::Plain),
+            Some(true) => ("ok", Tone::Good),
+            Some(false) => ("missed", Tone::Bad),
+        };
+        [
+            ("FIGURE", Cell::new(figure.name)),
+            ("MEASURED", Cell::number(amount(figure.measured))),
+            ("UNIT", Cell::new(figure.unit)),
+            ("BASELINE", Cell::number(limit)),
+            ("", Cell::new(of)),
+            (
+                "RATIO",
+                Cell::number(figure.ratio.map_or_else(String::new, |ratio| format!("{:.0}%", ratio * 100.0))),
+            ),
+            ("TARGET", Cell::new(figure.target_text())),
+            ("", Cell::new(verdict).tone(tone)),
+        ]
+    });
     if figures.iter().any(|figure| !figure.note.is_empty()) {
         page.blank();
     }

@@ -167,21 +167,20 @@ pub fn run(output: Option<Output>, args: &DetectArgs) -> Result<(), Failure> {
             format!("{} of {} points score at least {ALERT_SCORE}.", points.len(), scores.len()),
         );
         points.sort_by(|left, right| right.1.score.total_cmp(&left.1.score));
-        let rows = points.iter().take(SHOWN_ROWS).map(|((time, value), reading)| {
-            vec![
-                Cell::new(&time.label),
-                Cell::number(digits(**value, 4)),
-                Cell::number(digits(reading.expected, 4)),
-                Cell::number(format!("{:.2}", reading.score)),
-            ]
-        });
-        page.table(
-            &["TIME", "VALUE", "EXPECTED", "SCORE"],
-            rows.collect(),
+        page.list(
+            points.iter().take(SHOWN_ROWS),
             if scores.len() > LEARNING_ROWS {
                 "No anomalies. The first 50 points are used only for learning."
             } else {
                 "Too few points to tell: the first 50 are used only for learning."
+            },
+            |((time, value), reading)| {
+                [
+                    ("TIME", Cell::new(&time.label)),
+                    ("VALUE", Cell::number(digits(**value, 4))),
+                    ("EXPECTED", Cell::number(digits(reading.expected, 4))),
+                    ("SCORE", Cell::number(format!("{:.2}", reading.score))),
+                ]
             },
         );
     })

@@ -93,14 +93,13 @@ pub fn run(output: Option<Output>, args: &LocalizeArgs) -> Result<(), Failure> {
         json!({"where": conditions(segment, &args.dimensions), "actual": segment.actual, "expected": segment.expected, "leaves": segment.leaves})
     });
     print_value(output, &json!({"segments": found.collect::<Vec<_>>()}), |page| {
-        let rows = segments.iter().map(|segment| {
-            vec![
-                Cell::new(label(segment)),
-                Cell::number(digits(segment.actual, 4)),
-                Cell::number(digits(segment.expected, 4)),
-                Cell::number(segment.leaves.to_string()),
+        page.list(segments.iter(), "No segment stands out.", |segment| {
+            [
+                ("SEGMENT", Cell::new(label(segment))),
+                ("ACTUAL", Cell::number(digits(segment.actual, 4))),
+                ("EXPECTED", Cell::number(digits(segment.expected, 4))),
+                ("LEAVES", Cell::number(segment.leaves.to_string())),
             ]
         });
-        page.table(&["SEGMENT", "ACTUAL", "EXPECTED", "LEAVES"], rows.collect(), "No segment stands out.");
     })
 }

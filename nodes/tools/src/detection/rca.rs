@@ -119,15 +119,14 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
                 format!("Not compared, because one file lacks their values: {}.", names.join(", ")),
             );
         }
-        let rows = top().map(|cause| {
-            vec![
-                Cell::new(&cause.metric),
-                Cell::number(format!("{:.2}", cause.score)),
-                Cell::number(format!("{:+.1} sd", cause.shift)),
-                Cell::new(cause.onset.map_or("", |onset| anomalous.label(onset))),
+        page.list(top(), "", |cause| {
+            [
+                ("METRIC", Cell::new(&cause.metric)),
+                ("SCORE", Cell::number(format!("{:.2}", cause.score))),
+                ("SHIFT", Cell::number(format!("{:+.1} sd", cause.shift))),
+                ("SINCE", Cell::new(cause.onset.map_or("", |onset| anomalous.label(onset)))),
             ]
         });
-        page.table(&["METRIC", "SCORE", "SHIFT", "SINCE"], rows.collect(), "");
     })
 }
 

@@ -146,20 +146,15 @@ impl Summary {
             Tone::Strong,
             format!("{} events in {} batches", count_text(self.events), count_text(self.batches)),
         );
-        let rows = self
-            .verdicts
-            .iter()
-            .map(|(name, count)| {
-                let verdict = v1::Verdict::from_str_name(name).unwrap_or_default();
-                let tone = if is_fine(verdict) { Tone::Good } else { Tone::Bad };
-                vec![
-                    Cell::new(name.to_lowercase()).tone(tone),
-                    Cell::number(count_text(*count)),
-                    Cell::new(meaning(verdict)),
-                ]
-            })
-            .collect();
-        page.table(&["VERDICT", "EVENTS", "MEANING"], rows, "");
+        page.list(self.verdicts.iter(), "", |(name, count)| {
+            let verdict = v1::Verdict::from_str_name(name).unwrap_or_default();
+            let tone = if is_fine(verdict) { Tone::Good } else { Tone::Bad };
+            [
+                ("VERDICT", Cell::new(name.to_lowercase()).tone(tone)),
+                ("EVENTS", Cell::number(count_text(*count))),
+                ("MEANING", Cell::new(meaning(verdict))),
+            ]
+        });
         if self.repeated_batches > 0 {
             page.line(
                 Tone::Plain,
@@ -170,9 +165,7 @@ impl Summary {
                 ),
             );
         }
-        for line in &self.shown {
-            page.line(Tone::Warn, line);
-        }
+        page.lines(Tone::Warn, &self.shown);
     }
 
     /// As JSON. Not an API message: several answers were added up.

@@ -176,33 +176,28 @@ impl Comparison {
 
     pub fn describe(&self, page: &mut Page) {
         page.heading("Results from the node and from the file");
-        let rows = self
-            .pairs
-            .iter()
-            .map(|pair| {
-                let (word, tone) = match (pair.compared, pair.agrees()) {
-                    (false, _) => ("not compared", Tone::Faint),
-                    (true, true) => ("agrees", Tone::Good),
-                    (true, false) => ("DIFFERS", Tone::Bad),
-                };
-                let show = |number: f64| {
-                    if pair.what == "units" && number.is_finite() {
-                        count_text(number as u64)
-                    } else {
-                        number_text(number)
-                    }
-                };
-                vec![
-                    Cell::new(&pair.metric),
-                    Cell::new(&pair.arm),
-                    Cell::new(pair.what),
-                    Cell::number(show(pair.node)),
-                    Cell::number(show(pair.file)),
-                    Cell::new(word).tone(tone),
-                ]
-            })
-            .collect();
-        page.table(&["METRIC", "ARM", "NUMBER", "NODE", "FILE", ""], rows, "nothing to compare");
+        page.list(self.pairs.iter(), "nothing to compare", |pair| {
+            let (word, tone) = match (pair.compared, pair.agrees()) {
+                (false, _) => ("not compared", Tone::Faint),
+                (true, true) => ("agrees", Tone::Good),
+                (true, false) => ("DIFFERS", Tone::Bad),
+            };
+            let show = |number: f64| {
+                if pair.what == "units" && number.is_finite() {
+                    count_text(number as u64)
+                } else {
+                    number_text(number)
+                }
+            };
+            [
+                ("METRIC", Cell::new(&pair.metric)),
+                ("ARM", Cell::new(&pair.arm)),
+                ("NUMBER", Cell::new(pair.what)),
+                ("NODE", Cell::number(show(pair.node))),
+                ("FILE", Cell::number(show(pair.file))),
+                ("", Cell::new(word).tone(tone)),
+            ]
+        });
         if self.strata > 1 {
             page.line(
                 Tone::Plain,

@@ -170,9 +170,7 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     session.show_value(&value, |page| {
         summary.describe(page);
         comparison.describe(page);
-        for note in &source.notes {
-            page.line(Tone::Warn, note);
-        }
+        page.lines(Tone::Warn, &source.notes);
     })?;
     if comparison.agrees() {
         return Ok(());

@@ -71,12 +71,11 @@ pub fn describe(page: &mut Page, report: &UpliftReport) {
         segments(page, "Effect by quintile of predicted uplift", &report.quintiles);
         segments(page, "Effect by segment", &report.segments);
         page.heading("Look-alikes of the most responsive fifth");
-        let traits = report.look_alikes.iter().map(|found| {
+        page.list(report.look_alikes.iter(), "no single trait stands out", |found| {
             let [own, other] =
                 [found.responders_mean, found.others_mean].map(|mean| Cell::number(format!("{mean:.2}")));
-            vec![Cell::new(&found.name), own, other]
+            [("TRAIT", Cell::new(&found.name)), ("RESPONDERS", own), ("OTHERS", other)]
         });
-        page.table(&["TRAIT", "RESPONDERS", "OTHERS"], traits.collect(), "no single trait stands out");
     }
     for check in &report.fairness {
         segments(
@@ -84,7 +83,7 @@ pub fn describe(page: &mut Page, report: &UpliftReport) {
             &format!("Fairness by {}: parity ratio {:.2}", check.attribute, check.parity_ratio),
             &check.groups,
         );
-        check.warnings.iter().for_each(|warning| page.line(Tone::Warn, warning));
+        page.lines(Tone::Warn, &check.warnings);
     }
     if !report.rules.is_empty() {
         page.heading("Targeting rules");
@@ -94,7 +93,7 @@ pub fn describe(page: &mut Page, report: &UpliftReport) {
             format!("Gain per user over the better single variant: {}", interval(report.targeting_gain)),
         );
     }
-    report.notes.iter().for_each(|note| page.line(Tone::Warn, note));
+    page.lines(Tone::Warn, &report.notes);
 }
 
 pub fn plot(report: &UpliftReport, folder: Option<&Path>) -> Result<(), Failure> {
