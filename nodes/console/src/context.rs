@@ -89,6 +89,17 @@ impl Context {
         }
     }
 
+    /// As [`Context::optional`], with an empty response in place of none.
+    pub async fn read_or_empty<R: Rpc>(&self, request: R) -> Result<R::Response> {
+        Ok(self.optional(request).await?.unwrap_or_default())
+    }
+
+    /// Writes, and returns to this page with a notice.
+    pub async fn save<R: Rpc>(&self, request: R, notice: &str) -> Result<Outcome> {
+        self.write(request).await?;
+        self.done(notice)
+    }
+
     /// A form that is submitted twice takes effect once.
     pub async fn write<R: Rpc>(&self, request: R) -> Result<R::Response> {
         self.write_method(R::METHOD, request).await

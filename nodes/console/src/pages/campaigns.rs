@@ -135,10 +135,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         "stop" => ("CampaignService/StopCampaign", "Campaign stopped"),
         "review" => {
             let (etag, rejected_variants) = (cx.form.text("etag"), cx.form.all("rejected").to_vec());
-            return cx
-                .write(v1::ReviewCampaignRequest { name, etag, rejected_variants, ..Default::default() })
-                .await
-                .and(cx.done("Review saved"));
+            let request = v1::ReviewCampaignRequest { name, etag, rejected_variants, ..Default::default() };
+            return cx.save(request, "Review saved").await;
         }
         _ => return unknown_action(),
     };

@@ -205,14 +205,13 @@ fn variant_statistics(decision: &v1::Decision) -> Markup {
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let (name, note) = (cx.resource(), cx.form.text("note"));
     match cx.action() {
-        "approve" => cx
-            .write(v1::ApproveDecisionRequest { name, note, ..Default::default() })
-            .await
-            .and(cx.done("Decision approved")),
-        "reject" => cx
-            .write(v1::RejectDecisionRequest { name, note, ..Default::default() })
-            .await
-            .and(cx.done("Decision rejected")),
+        "approve" => {
+            cx.save(v1::ApproveDecisionRequest { name, note, ..Default::default() }, "Decision approved")
+                .await
+        }
+        "reject" => {
+            cx.save(v1::RejectDecisionRequest { name, note, ..Default::default() }, "Decision rejected").await
+        }
         "revert" => {
             let reason = if note.is_empty() { "Revert a decision".to_owned() } else { note.clone() };
             let revert =

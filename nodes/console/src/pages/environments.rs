@@ -123,9 +123,7 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
         return Err(invalid("key", format!("The environment {key} already exists.")));
     }
     let environment = Some(v1::Environment { name: format!("environments/{key}"), ..Default::default() });
-    cx.write(v1::SetEnvironmentRequest { environment, ..Default::default() })
-        .await
-        .and(cx.done("Environment created"))
+    cx.save(v1::SetEnvironmentRequest { environment, ..Default::default() }, "Environment created").await
 }
 
 /// The tab of a flag.
@@ -188,32 +186,25 @@ pub async fn missing_flag(cx: &Context, status: Status) -> Result<Page> {
 }
 
 fn copying(cx: &Context) -> Result<Change> {
-    let (from, flags) = (format!("environments/{}", cx.form.key("from")?), vec![cx.form.key("flag")?]);
-    Change::new(
-        cx,
-        [Operation::PromoteFlags(v1::PromoteFlagsRequest {
-            from,
-            to: cx.parent(),
-            flags,
-            replace_segments: cx.form.get("replace_segments").is_some(),
-            keep_labels: true,
-            ..Default::default()
-        })],
-    )
+    let replace_segments = cx.form.get("replace_segments").is_some();
+    promotion(cx, &cx.form.key("from")?, cx.form.key("flag")?, replace_segments)
+}
+
+fn promotion(cx: &Context, from: &str, flag: String, replace_segments: bool) -> Result<Change> {
+    let request = v1::PromoteFlagsRequest {
+        from: format!("environments/{from}"),
+        to: cx.parent(),
+        flags: vec![flag],
+        replace_segments,
+        keep_labels: true,
+        ..Default::default()
+    };
+    Change::new(cx, [Operation::PromoteFlags(request)])
 }
 
 /// Whether a segment that the copied flag needs has other users here.
 async fn has_other_users(cx: &Context) -> bool {
-    let (from, flags) = (format!("environments/{}", cx.form.raw("from")), vec![cx.form.text("flag")]);
-    let request = v1::PromoteFlagsRequest {
-        from,
-        to: cx.parent(),
-        flags,
-        replace_segments: true,
-        keep_labels: true,
-        ..Default::default()
-    };
-    let previews = [Change::new(cx, [Operation::PromoteFlags(request)]), copying(cx)];
+    let previews = [promotion(cx, cx.form.raw("from"), cx.form.text("flag"), true), copying(cx)];
     let [Ok(replacing), Ok(plain)] = previews else { return false };
     let (Ok(replacing), Ok(plain)) = (replacing.preview(cx).await, plain.preview(cx).await) else {
         return false;

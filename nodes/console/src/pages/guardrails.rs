@@ -30,8 +30,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
 }
 
 pub async fn of_flag(cx: &Context) -> Result<Markup> {
-    let guard =
-        cx.optional(v1::GetGuardRequest { name: cx.name("guards", cx.key()) }).await?.unwrap_or_default();
+    let guard = cx.read_or_empty(v1::GetGuardRequest { name: cx.name("guards", cx.key()) }).await?;
     let rules = guard.rules.iter().enumerate().map(|(index, rule)| {
         let remove = html! { @if cx.may(Role::Operate) { (cx.confirm("remove", "Remove", "quiet", html! {
             (hidden("etag", &guard.etag)) (hidden("index", &index.to_string()))
@@ -70,7 +69,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.name("guards", cx.key());
-    let stored = cx.optional(v1::GetGuardRequest { name: name.clone() }).await?.unwrap_or_default();
+    let stored = cx.read_or_empty(v1::GetGuardRequest { name: name.clone() }).await?;
     let mut guard = v1::Guard { name, status: None, ..stored };
     let etag = cx.form.get("etag").unwrap_or(&guard.etag).to_owned();
     match (cx.action(), cx.form.raw("index").parse::<usize>()) {

@@ -49,10 +49,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             disabled: stored.disabled,
             ..Default::default()
         });
-        return cx
-            .write(v1::SetContextSampleRequest { parent: cx.parent(), sample, ..Default::default() })
-            .await
-            .and(cx.done("Settings saved"));
+        let request = v1::SetContextSampleRequest { parent: cx.parent(), sample, ..Default::default() };
+        return cx.save(request, "Settings saved").await;
     }
     let settings = v1::HistorySettings {
         enabled: cx.form.get("enabled").is_some(),
@@ -62,11 +60,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         keep: cx.form.list("keep"),
         ..cx.read(v1::GetHistoryRequest {}).await?.settings.unwrap_or_default()
     };
-    cx.write(v1::SetHistoryRequest {
-        settings: Some(settings),
-        etag: cx.form.text("etag"),
-        ..Default::default()
-    })
-    .await
-    .and(cx.done("Settings saved"))
+    let request =
+        v1::SetHistoryRequest { settings: Some(settings), etag: cx.form.text("etag"), ..Default::default() };
+    cx.save(request, "Settings saved").await
 }

@@ -97,13 +97,12 @@ fn next_steps(cx: &Context, incident: &v1::Incident) -> Markup {
 }
 
 pub async fn resolve(cx: &Context) -> Result<Outcome> {
-    cx.write(v1::ResolveIncidentRequest {
+    let request = v1::ResolveIncidentRequest {
         name: cx.resource(),
         resolution: cx.form.text("resolution"),
         ..Default::default()
-    })
-    .await?;
-    cx.done("Incident resolved")
+    };
+    cx.save(request, "Incident resolved").await
 }
 
 fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {

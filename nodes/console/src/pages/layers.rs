@@ -7,16 +7,20 @@ const LISTED_MAX: i32 = 100;
 
 pub async fn all(cx: &Context) -> Result<(Vec<v1::Layer>, Vec<v1::Holdout>)> {
     let layers = cx
-        .optional(v1::ListLayersRequest { parent: cx.parent(), page_size: LISTED_MAX, ..Default::default() })
-        .await?;
-    let holdouts = cx
-        .optional(v1::ListHoldoutsRequest {
+        .read_or_empty(v1::ListLayersRequest {
             parent: cx.parent(),
             page_size: LISTED_MAX,
             ..Default::default()
         })
         .await?;
-    Ok((layers.unwrap_or_default().layers, holdouts.unwrap_or_default().holdouts))
+    let holdouts = cx
+        .read_or_empty(v1::ListHoldoutsRequest {
+            parent: cx.parent(),
+            page_size: LISTED_MAX,
+            ..Default::default()
+        })
+        .await?;
+    Ok((layers.layers, holdouts.holdouts))
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
@@ -77,16 +81,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let holdout = match cx.action() {
         "layer" => {
             let layer = Some(v1::Layer { name: new_name("layers")?, description, ..Default::default() });
-            return cx
-                .write(v1::SetLayerRequest { layer, ..Default::default() })
-                .await
-                .and(cx.done("Layer created"));
+            return cx.save(v1::SetLayerRequest { layer, ..Default::default() }, "Layer created").await;
         }
         "delete-layer" => {
-            return cx
-                .write(v1::DeleteLayerRequest { name: cx.name("layers", &id), etag, ..Default::default() })
-                .await
-                .and(cx.done("Layer deleted"));
+            let request = v1::DeleteLayerRequest { name: cx.name("layers", &id), etag, ..Default::default() };
+            return cx.save(request, "Layer deleted").await;
         }
         "delete-holdout" => {
             let delete = Operation::DeleteHoldout(v1::DeleteHoldoutRequest {

@@ -59,14 +59,10 @@ fn model(cx: &Context, model: &v1::Model) -> Markup {
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.form.text("model");
     match cx.action() {
-        "train" => cx
-            .write(v1::TrainModelRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Training started")),
-        "rollback" => cx
-            .write(v1::RollbackModelRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Model rolled back")),
+        "train" => cx.save(v1::TrainModelRequest { name, ..Default::default() }, "Training started").await,
+        "rollback" => {
+            cx.save(v1::RollbackModelRequest { name, ..Default::default() }, "Model rolled back").await
+        }
         _ => unknown_action(),
     }
 }

@@ -51,8 +51,7 @@ async fn waiting(cx: &Context) -> Result<Markup> {
     let inbox = cx.read(v1::GetInboxRequest {}).await?;
     let mut items: Vec<Markup> =
         inbox.items.iter().take(ITEMS_MAX).map(|own| inbox::entry(cx, own)).collect();
-    let stale =
-        cx.optional(v1::GetWeeklyStaleReportRequest { parent: cx.parent() }).await?.unwrap_or_default();
+    let stale = cx.read_or_empty(v1::GetWeeklyStaleReportRequest { parent: cx.parent() }).await?;
     if let Some(count @ 1..) = stale.totals.get("SAFE_TO_REMOVE").copied() {
         let title = format!("{} can be removed", text::plural(count.into(), "flag"));
         items.push(item(

@@ -72,10 +72,8 @@ fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
 pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "approvals" {
         let policy = Some(v1::ChangePolicy { require_approval: cx.form.get("require_approval").is_some() });
-        return cx
-            .write(v1::SetChangePolicyRequest { parent: cx.parent(), policy, ..Default::default() })
-            .await
-            .and(cx.done("Settings saved"));
+        let request = v1::SetChangePolicyRequest { parent: cx.parent(), policy, ..Default::default() };
+        return cx.save(request, "Settings saved").await;
     }
     let mut oversight = oversight(cx).await?;
     let etag = cx.form.get("etag").unwrap_or(&oversight.etag).to_owned();
@@ -107,7 +105,6 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         }
         _ => return unknown_action(),
     }
-    cx.write(v1::SetOversightRequest { oversight: Some(oversight), etag, ..Default::default() })
-        .await
-        .and(cx.done("Settings saved"))
+    let request = v1::SetOversightRequest { oversight: Some(oversight), etag, ..Default::default() };
+    cx.save(request, "Settings saved").await
 }

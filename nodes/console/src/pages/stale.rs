@@ -91,11 +91,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 pub async fn keep(cx: &Context) -> Result<Outcome> {
-    cx.write(v1::KeepFlagRequest {
+    let request = v1::KeepFlagRequest {
         name: cx.name("flags", cx.key()),
         reason: cx.form.text("reason"),
         ..Default::default()
-    })
-    .await?;
-    cx.done("Marked healthy for 90 days")
+    };
+    cx.save(request, "Marked healthy for 90 days").await
 }

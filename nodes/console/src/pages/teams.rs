@@ -99,14 +99,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             if etag.is_empty() && all(cx).await?.iter().any(|own| own.name == team.name) {
                 return Err(invalid("key", "A team has this name already."));
             }
-            cx.write(v1::SetTeamRequest { team: Some(team), etag, ..Default::default() })
-                .await
-                .and(cx.done("Team saved"))
+            cx.save(v1::SetTeamRequest { team: Some(team), etag, ..Default::default() }, "Team saved").await
         }
-        "delete" => cx
-            .write(v1::DeleteTeamRequest { name: name()?, ..Default::default() })
-            .await
-            .and(cx.done("Team deleted")),
+        "delete" => {
+            cx.save(v1::DeleteTeamRequest { name: name()?, ..Default::default() }, "Team deleted").await
+        }
         "assign" if cx.form.raw("team").is_empty() => Err(invalid("team", "Choose a team.")),
         "assign" => {
             let changed = assign(cx, Vec::new(), cx.form.text("owner")).await?;

@@ -166,19 +166,14 @@ fn create_dialog(cx: &Context) -> Markup {
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "revoke" {
-        return cx
-            .write(v1::RevokeTokenRequest { name: cx.form.text("revoked"), ..Default::default() })
-            .await
-            .and(cx.done("Token revoked"));
+        let request = v1::RevokeTokenRequest { name: cx.form.text("revoked"), ..Default::default() };
+        return cx.save(request, "Token revoked").await;
     }
     if cx.action() == "update" {
         let token = roles::with_roles(&read_roles(cx, "new_roles")?, &cx.form.list("scope"))
             .map_err(Status::invalid_argument)?;
         let token = Some(v1::Token { name: cx.form.text("updated"), ..token });
-        return cx
-            .write(v1::UpdateTokenRequest { token, ..Default::default() })
-            .await
-            .and(cx.done("Roles changed"));
+        return cx.save(v1::UpdateTokenRequest { token, ..Default::default() }, "Roles changed").await;
     }
     let plain = cx.form.all("role").iter().filter_map(|name| Some((Role::from_str_name(name)?, None)));
     let all: Vec<_> = plain.chain(read_roles(cx, "further")?).collect();

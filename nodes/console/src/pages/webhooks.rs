@@ -76,14 +76,10 @@ fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Markup {
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.name("webhooks", &cx.form.text("id"));
     match cx.action() {
-        "ping" => cx
-            .write(v1::PingWebhookRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Test message queued")),
-        "delete" => cx
-            .write(v1::DeleteWebhookRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Notification deleted")),
+        "ping" => cx.save(v1::PingWebhookRequest { name, ..Default::default() }, "Test message queued").await,
+        "delete" => {
+            cx.save(v1::DeleteWebhookRequest { name, ..Default::default() }, "Notification deleted").await
+        }
         "create" => create(cx).await,
         _ => unknown_action(),
     }

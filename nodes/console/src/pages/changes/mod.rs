@@ -68,7 +68,7 @@ pub async fn pending(cx: &Context, flag: &str) -> Result<Vec<v1::ChangeRequest>>
         page_size: PAGE_SIZE,
         ..Default::default()
     };
-    Ok(cx.optional(request).await?.unwrap_or_default().changes)
+    Ok(cx.read_or_empty(request).await?.changes)
 }
 
 /// The same for pending schedules, earliest first.
@@ -79,7 +79,7 @@ pub async fn schedules(cx: &Context, flag: &str) -> Result<Vec<v1::Schedule>> {
         page_size: 1_000,
         ..Default::default()
     };
-    let mut schedules = cx.optional(request).await?.unwrap_or_default().schedules;
+    let mut schedules = cx.read_or_empty(request).await?.schedules;
     schedules.sort_by_key(|schedule| schedule.time.map(|time| time.seconds));
     Ok(schedules)
 }
@@ -186,7 +186,7 @@ async fn set_time(cx: &Context) -> Result<Outcome> {
     let apply_time = cx.form.time("new_time")?.ok_or_else(|| invalid("new_time", "Enter a time."))?;
     let change = Some(v1::ChangeRequest { apply_time: Some(apply_time), ..stored });
     let request = v1::SubmitChangeRequest { change, etag: cx.form.text("etag"), ..Default::default() };
-    cx.write(request).await.and(cx.done("Time changed"))
+    cx.save(request, "Time changed").await
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {

@@ -29,13 +29,8 @@ fn outcome(verdict: Verdict, is_guarded: bool) -> String {
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let mut events =
-        cx.optional(v1::ListEventsRequest { parent: cx.parent() }).await?.unwrap_or_default().events;
-    let latest = cx
-        .optional(v1::TailEventsRequest { parent: cx.parent(), after: 0 })
-        .await?
-        .unwrap_or_default()
-        .events;
+    let mut events = cx.read_or_empty(v1::ListEventsRequest { parent: cx.parent() }).await?.events;
+    let latest = cx.read_or_empty(v1::TailEventsRequest { parent: cx.parent(), after: 0 }).await?.events;
     let metrics = metrics::all(cx).await?;
     let read = || {
         metrics
@@ -91,10 +86,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 async fn telemetry(cx: &Context) -> Result<Markup> {
-    let report = cx
-        .optional(v1::GetTelemetryRequest { parent: cx.parent(), ..Default::default() })
-        .await?
-        .unwrap_or_default();
+    let report =
+        cx.read_or_empty(v1::GetTelemetryRequest { parent: cx.parent(), ..Default::default() }).await?;
     let rows = report.series.iter().take(SERIES_MAX).map(|series| {
         let traffic = html! { @if series.flag.is_empty() { "All traffic" } @else { (cx.link("flags", &series.flag)) " " (ui::chip(&series.variant)) } };
         row![series.metric, traffic, text::number(series.count), text::number(series.mean.unwrap_or(series.sum)), cx.time(series.last_time)]

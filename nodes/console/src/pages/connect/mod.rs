@@ -9,14 +9,12 @@ use crate::pages::prelude::*;
 const FLAGS_MAX: i32 = 200;
 
 pub async fn usage(cx: &Context) -> Result<v1::ListFlagUsageResponse> {
-    Ok(cx
-        .optional(v1::ListFlagUsageRequest {
-            parent: cx.parent(),
-            page_size: FLAGS_MAX,
-            ..Default::default()
-        })
-        .await?
-        .unwrap_or_default())
+    cx.read_or_empty(v1::ListFlagUsageRequest {
+        parent: cx.parent(),
+        page_size: FLAGS_MAX,
+        ..Default::default()
+    })
+    .await
 }
 
 pub fn is_connected(usage: &v1::ListFlagUsageResponse) -> bool {
@@ -32,10 +30,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .or_else(|| usage.flags.first().map(|first| key_of(&first.flag)))
         .unwrap_or("my-flag");
     let flag = cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?;
-    let own = cx
-        .optional(v1::GetFlagUsageRequest { name: cx.name("flags", key), days: 0 })
-        .await?
-        .unwrap_or_default();
+    let own = cx.read_or_empty(v1::GetFlagUsageRequest { name: cx.name("flags", key), days: 0 }).await?;
     let language = snippets::LANGUAGES
         .iter()
         .find(|known| known.name == cx.form.raw("language"))

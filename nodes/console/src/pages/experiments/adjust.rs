@@ -31,13 +31,8 @@ pub fn dialogs(
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.resource();
     if cx.action() == "close" {
-        return cx
-            .write(v1::CloseEnrollmentRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Enrollment closed"));
+        return cx.save(v1::CloseEnrollmentRequest { name, ..Default::default() }, "Enrollment closed").await;
     }
     let add = vec![cx.form.key("metric")?];
-    cx.write(v1::ChangeAddedMetricsRequest { name, add, ..Default::default() })
-        .await
-        .and(cx.done("Metric added"))
+    cx.save(v1::ChangeAddedMetricsRequest { name, add, ..Default::default() }, "Metric added").await
 }

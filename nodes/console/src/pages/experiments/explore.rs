@@ -16,10 +16,9 @@ pub async fn of_holdout(cx: &Context) -> Result<Page> {
 
 pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
     let (metrics, segments) = (metrics::all(cx).await?, segments::all(cx).await?);
-    let history = cx.optional(v1::GetHistoryRequest {}).await?.unwrap_or_default();
+    let history = cx.read_or_empty(v1::GetHistoryRequest {}).await?;
     let settings = history.settings.unwrap_or_default();
-    let seen =
-        cx.optional(v1::GetContextSampleRequest { parent: cx.parent() }).await?.unwrap_or_default().seen;
+    let seen = cx.read_or_empty(v1::GetContextSampleRequest { parent: cx.parent() }).await?.seen;
     let kept = history.default_keep.iter().filter(|name| seen.iter().any(|own| own.name == **name));
     let attributes: std::collections::BTreeSet<_> =
         experiment.dimensions.iter().chain(&settings.keep).chain(kept).collect();

@@ -50,18 +50,10 @@ pub async fn matching(
 }
 
 async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
-    match experiment.state() {
-        State::Draft => Ok(v1::ExperimentResult::default()),
-        State::Stopped => {
-            let name = cx.name("summaries", key_of(&experiment.name));
-            match cx.optional(v1::GetExperimentSummaryRequest { name }).await? {
-                Some(v1::ExperimentSummary { archived: true, analysis: Some(own), .. }) => {
-                    Ok(fallback::of_analysis(&own).into_owned())
-                }
-                _ => shipping::result(cx, &experiment.name).await,
-            }
-        }
-        _ => shipping::result(cx, &experiment.name).await,
+    match super::final_analysis(cx, experiment).await? {
+        Some(own) => Ok(fallback::of_analysis(&own).into_owned()),
+        None if experiment.state() == State::Draft => Ok(v1::ExperimentResult::default()),
+        None => shipping::result(cx, &experiment.name).await,
     }
 }
 

@@ -88,24 +88,15 @@ async fn analysis(
     experiment: &v1::Experiment,
     segments: bool,
 ) -> Result<v1::ExperimentAnalysis> {
-    if experiment.state() == State::Stopped {
-        let summary = cx
-            .optional(v1::GetExperimentSummaryRequest {
-                name: cx.name("summaries", key_of(&experiment.name)),
-            })
-            .await?;
-        if let Some(v1::ExperimentSummary { archived: true, analysis: Some(analysis), .. }) = summary {
-            return Ok(analysis);
-        }
+    if let Some(analysis) = final_analysis(cx, experiment).await? {
+        return Ok(analysis);
     }
-    Ok(cx
-        .optional(v1::AnalyzeExperimentRequest {
-            name: experiment.name.clone(),
-            segments,
-            ..Default::default()
-        })
-        .await?
-        .unwrap_or_default())
+    cx.read_or_empty(v1::AnalyzeExperimentRequest {
+        name: experiment.name.clone(),
+        segments,
+        ..Default::default()
+    })
+    .await
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
@@ -124,14 +115,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             )
             .await
         }
-        "pause" => cx
-            .write(v1::PauseExperimentRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Experiment paused")),
-        "stop" => cx
-            .write(v1::StopExperimentRequest { name, ..Default::default() })
-            .await
-            .and(cx.done("Experiment stopped")),
+        "pause" => {
+            cx.save(v1::PauseExperimentRequest { name, ..Default::default() }, "Experiment paused").await
+        }
+        "stop" => {
+            cx.save(v1::StopExperimentRequest { name, ..Default::default() }, "Experiment stopped").await
+        }
         "ship" => {
             let shipped = v1::Experiment {
                 shipped_variant: cx.form.raw("winner").to_owned(),
@@ -234,4 +223,14 @@ fn actions(
             }))
         }
     }
+}
+
+/// The analysis in the summary of an ended experiment, once that is final.
+async fn final_analysis(cx: &Context, experiment: &v1::Experiment) -> Result<Option<v1::ExperimentAnalysis>> {
+    if experiment.state() != State::Stopped {
+        return Ok(None);
+    }
+    let name = cx.name("summaries", key_of(&experiment.name));
+    let summary = cx.read_or_empty(v1::GetExperimentSummaryRequest { name }).await?;
+    Ok(summary.analysis.filter(|_| summary.archived))
 }

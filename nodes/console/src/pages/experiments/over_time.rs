@@ -100,7 +100,7 @@ pub async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Mar
         resolution: resolution.into(),
         ..Default::default()
     };
-    let series = cx.optional(request).await?.unwrap_or_default();
+    let series = cx.read_or_empty(request).await?;
     let mut users = chart::Chart::default();
     for (index, variant) in series.variants.iter().enumerate() {
         users.line(

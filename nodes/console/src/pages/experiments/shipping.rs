@@ -12,7 +12,7 @@ use crate::pages::prelude::*;
 /// The checklist of an experiment, given by key or by full name.
 pub async fn check(cx: &Context, experiment: &str) -> Result<v1::ExperimentCheck> {
     let name = cx.name("experiments", key_of(experiment));
-    Ok(cx.optional(v1::CheckExperimentRequest { name, ..Default::default() }).await?.unwrap_or_default())
+    cx.read_or_empty(v1::CheckExperimentRequest { name, ..Default::default() }).await
 }
 
 /// Why not everyone gets the variant; `None` if everyone does.
@@ -34,7 +34,7 @@ pub async fn promotion_limit(cx: &Context, decision: &v1::Decision) -> Result<Op
 /// The current result of an experiment, given by key or by full name. Empty if it cannot be read.
 pub async fn result(cx: &Context, experiment: &str) -> Result<v1::ExperimentResult> {
     let name = cx.name("experiments", key_of(experiment));
-    let status = cx.optional(v1::GetExperimentStatusRequest { name }).await?.unwrap_or_default();
+    let status = cx.read_or_empty(v1::GetExperimentStatusRequest { name }).await?;
     Ok(fallback::of_status(&status).into_owned())
 }
 

@@ -8,7 +8,7 @@ use crate::pages::prelude::*;
 type Format = fn(f64) -> String;
 
 pub async fn read(cx: &Context) -> Result<v1::Uplift> {
-    Ok(cx.optional(v1::GetUpliftRequest { name: cx.resource() }).await?.unwrap_or_default())
+    cx.read_or_empty(v1::GetUpliftRequest { name: cx.resource() }).await
 }
 
 pub fn is_training(uplift: &v1::Uplift) -> bool {
@@ -45,9 +45,8 @@ pub async fn train(cx: &Context) -> Result<Outcome> {
         cost,
         ..Default::default()
     });
-    cx.write(v1::TrainUpliftRequest { name: cx.resource(), options, ..Default::default() })
-        .await
-        .and(cx.done("Training started"))
+    let request = v1::TrainUpliftRequest { name: cx.resource(), options, ..Default::default() };
+    cx.save(request, "Training started").await
 }
 
 fn report(report: &v1::UpliftReport, format: Format) -> Markup {

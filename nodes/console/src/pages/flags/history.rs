@@ -23,7 +23,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         page_size: VERSIONS_MAX,
         ..Default::default()
     };
-    let requests = cx.optional(request).await?.unwrap_or_default().changes;
+    let requests = cx.read_or_empty(request).await?.changes;
     let rows = requests.iter().filter(|own| own.needs_approval || own.apply_time.is_some() || !own.reason.is_empty()).map(|own| {
         let reviewer = html! { @if own.reviewer.is_some() { (ui::titled(text::author(own.reviewer.as_ref()), &own.comment)) } };
         let author = ui::titled(text::author(own.author.as_ref()), cx.time(own.create_time));

@@ -67,10 +67,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let (name, reason, etag) = (cx.resource(), cx.form.text("reason"), cx.form.text("etag"));
     match (cx.segment(2), cx.action()) {
-        (_, "trip") => cx
-            .write(v1::TripFlagRequest { name, reason, ..Default::default() })
-            .await
-            .and(cx.done("The kill switch is on")),
+        (_, "trip") => {
+            cx.save(v1::TripFlagRequest { name, reason, ..Default::default() }, "The kill switch is on").await
+        }
         (_, "resume") => {
             change::one(
                 cx,

@@ -17,7 +17,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         show_finished: true,
         ..Default::default()
     };
-    let mut schedules = cx.optional(request).await?.unwrap_or_default().schedules;
+    let mut schedules = cx.read_or_empty(request).await?.schedules;
     let is_recent = |schedule: &v1::Schedule| {
         schedule.finish_time.is_some_and(|time| cx.now_ms / 1_000 - time.seconds < FAILURE_SECONDS)
     };

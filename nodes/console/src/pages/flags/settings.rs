@@ -96,8 +96,7 @@ pub fn client_field(cx: &Context, is_set: bool) -> Markup {
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
     let editor = review::editor(cx, flag, fields(cx, flag), review, html! {});
-    let usage =
-        cx.optional(v1::GetFlagUsageRequest { name: cx.resource(), days: 7 }).await?.unwrap_or_default();
+    let usage = cx.read_or_empty(v1::GetFlagUsageRequest { name: cx.resource(), days: 7 }).await?;
     let levels = flag.autonomy.unwrap_or_default();
     Ok(html! { (editor) div.columns.with-aside { div.columns {
         (crate::pages::teams::card_of(cx, flag).await?)

@@ -76,7 +76,7 @@ fn window_of(metric: &v1::Metric) -> String {
 pub async fn show(cx: &Context) -> Result<Page> {
     let metric = stored(cx).await?;
     let is_new = metric.name.is_empty();
-    let events = cx.optional(v1::ListEventsRequest { parent: cx.parent() }).await?.unwrap_or_default().events;
+    let events = cx.read_or_empty(v1::ListEventsRequest { parent: cx.parent() }).await?.events;
     let mut properties: Vec<_> = events
         .iter()
         .flat_map(|event| event.properties_kept.iter().chain(&event.properties_not_kept))
