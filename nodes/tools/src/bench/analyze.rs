@@ -7,8 +7,8 @@ use std::time::Instant;
 use featureops_datafile::Options;
 use featureops_decision::chance::Chance;
 
-use super::Plan;
 use super::report::{Figure, Target};
+use super::{Plan, memory_bytes};
 use crate::analyze::{Layout, Metric, MetricKind, Missing, read_file};
 use crate::failure::Failure;
 
@@ -62,11 +62,11 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     }
     file.flush().map_err(|error| fault(&error))?;
     // First of all, while nothing that was freed is still this process's.
-    let before = memory("VmRSS");
+    let before = memory_bytes("self", "VmRSS") as f64;
     // The system begins its highest mark anew.
     let marked = std::fs::write("/proc/self/clear_refs", "5").is_ok();
     std::hint::black_box(read_file(&path, &layout(Some("user")), &Options::default())?);
-    let bytes = (memory("VmHWM") - before) / f64::from(ROWS) - METRICS_BYTES;
+    let bytes = (memory_bytes("self", "VmHWM") as f64 - before) / f64::from(ROWS) - METRICS_BYTES;
     let rate = |started: Instant| f64::from(ROWS) / started.elapsed().as_secs_f64();
     let (mut bare, mut rows, mut units) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -100,12 +100,4 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         );
     }
     Ok(figures)
-}
-
-/// Bytes of this process by the system's name for them; 0 where it does not say.
-fn memory(name: &str) -> f64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok());
-    kib.unwrap_or(0.0) * 1_024.0
 }

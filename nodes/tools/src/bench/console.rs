@@ -3,8 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_proto::v1;
 use featureops_text::format::key_of;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
@@ -13,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::fixture::{ENVIRONMENT, connect, define_metrics, failed, folder, one_of, start_experiment};
+use super::fixture::{ENVIRONMENT, call, connect, define_metrics, folder, one_of, start_experiment};
 use super::report::{Figure, Target, median};
 use super::scale::{Process, fill};
 use crate::failure::Failure;
@@ -75,9 +73,8 @@ async fn decision_delay_ms(address: SocketAddr, channel: &Channel, key: &str) ->
     let alarm =
         v1::RaiseAlarmRequest { name, source: "bench".into(), reason: "errors".into(), ..Default::default() };
     let start = Instant::now();
-    let raised =
-        AdministrationServiceClient::new(channel.clone()).raise_alarm(alarm).await.map_err(failed)?;
-    let link = format!("/console/decisions/{}?", key_of(&raised.get_ref().decision));
+    let raised = call(channel, alarm).await?;
+    let link = format!("/console/decisions/{}?", key_of(&raised.decision));
     loop {
         next_event(&mut events).await?;
         if String::from_utf8_lossy(&get(address, "decisions", "identity").await?).contains(&link) {
@@ -96,12 +93,11 @@ async fn next_event(events: &mut Lines<BufReader<TcpStream>>) -> Result<(), Fail
 }
 
 async fn list_all_ms(channel: Channel) -> Result<f64, Failure> {
-    let (mut client, start) = (FlagServiceClient::new(channel), Instant::now());
+    let start = Instant::now();
     let mut request =
         v1::ListFlagsRequest { parent: ENVIRONMENT.into(), page_size: 1_000, ..Default::default() };
     loop {
-        request.page_token =
-            client.list_flags(request.clone()).await.map_err(failed)?.into_inner().next_page_token;
+        request.page_token = call(&channel, request.clone()).await?.next_page_token;
         if request.page_token.is_empty() {
             return Ok(elapsed_ms(start));
         }

@@ -99,7 +99,7 @@ impl Etcds {
     }
 }
 
-fn free_ports(count: usize) -> Result<Vec<SocketAddr>, Failure> {
+pub fn free_ports(count: usize) -> Result<Vec<SocketAddr>, Failure> {
     // Held all at once, so that they differ.
     let mut held = Vec::with_capacity(count);
     for _ in 0..count {

@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
+use featureops_proto::v1::EvaluateResponse;
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{EvaluateRequest, EvaluateResponse};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -21,11 +21,11 @@ use tonic::transport::Channel;
 
 use super::echo::Echo;
 use super::fixture::{
-    ENVIRONMENT, Fixture, connect, context_of, define_metrics, failed, one_of, settled_units,
+    Fixture, call, connect, define_metrics, evaluation, failed, joined, one_of, settled_units,
     start_experiment,
 };
 use super::flight::{self, Caller, IN_FLIGHT, Run, Slices};
-use super::report::{Figure, Target, median};
+use super::report::{Figure, Target};
 use super::{Plan, processor_seconds};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
@@ -83,9 +83,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     fixture.stop().await;
 
     let bytes = prost::Message::encoded_len(&answer);
-    let latency = |slices: &Slices| {
-        format!("p50 {:.2} ms, p99 {:.2} ms", median(&slices.p50_ms), median(&slices.p99_ms))
-    };
+
     // What the ratio would be on a machine that does nothing else.
     let cost = |ours: &Slices, echo: &Slices| {
         let (ours, echo) = (ours.processor_us(), echo.processor_us());
@@ -96,13 +94,13 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             .target(Target::Share(0.95))
             .note(format!(
                 "{CONNECTIONS} connections, {IN_FLIGHT} in flight, answers of {bytes} bytes; {}; echo {}; {}",
-                latency(&ours),
-                latency(&echoes),
+                ours.latency(),
+                echoes.latency(),
                 cost(&ours, &echoes)
             )),
         Figure::beside("evaluate, every unit new", "/s", &new.rates, "bare gRPC echo", &echoes.rates)
             .target(Target::Share(0.9))
-            .note(format!("{written} of {shown} automatic exposures are in the log; {}", latency(&new))),
+            .note(format!("{written} of {shown} automatic exposures are in the log; {}", new.latency())),
         Figure::beside(
             "evaluate stream",
             "/s",
@@ -120,9 +118,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
 
 /// One real answer, after which the echo's are modelled.
 async fn sample(channel: &Channel) -> Result<EvaluateResponse, Failure> {
-    let request = request(&unit(0));
-    let answer = EvaluationServiceClient::new(channel.clone()).evaluate(request).await.map_err(failed)?;
-    let answer = answer.into_inner();
+    let answer = call(channel, evaluation(FLAG, &unit(0))).await?;
     if answer.receipt.is_empty() {
         return Err(Failure::internal("the experiment's flag was served without a receipt"));
     }
@@ -131,15 +127,6 @@ async fn sample(channel: &Channel) -> Result<EvaluateResponse, Failure> {
 
 fn unit(number: u64) -> String {
     format!("unit-{number:010}")
-}
-
-fn request(unit: &str) -> EvaluateRequest {
-    EvaluateRequest {
-        environment: ENVIRONMENT.to_owned(),
-        flag: FLAG.to_owned(),
-        context: Some(context_of(unit)),
-        ..EvaluateRequest::default()
-    }
 }
 
 /// Which units ask.
@@ -164,7 +151,7 @@ struct Asking(EvaluationServiceClient<Channel>, Units);
 
 impl Caller for Asking {
     async fn call(&mut self, turn: u64) -> Result<(), Status> {
-        self.0.evaluate(request(&self.1.unit(turn))).await.map(drop)
+        self.0.evaluate(evaluation(FLAG, &self.1.unit(turn))).await.map(drop)
     }
 }
 
@@ -185,26 +172,22 @@ async fn streamed(channels: &[Channel], slice: Duration) -> Result<Run, Failure>
             let mut ask = async |count: usize| {
                 for _ in 0..count {
                     turn += 1;
-                    let _ = requests.send(request(&Units::Known.unit(turn))).await;
+                    let _ = requests.send(evaluation(FLAG, &Units::Known.unit(turn))).await;
                 }
             };
             ask(WINDOW).await;
-            let mut answers = client.evaluate_stream(ReceiverStream::new(receiver)).await?.into_inner();
+            let mut answers =
+                client.evaluate_stream(ReceiverStream::new(receiver)).await.map_err(failed)?.into_inner();
             let mut count = 0u64;
             while Instant::now() < until {
-                let Some(_) = answers.message().await? else { break };
+                let Some(_) = answers.message().await.map_err(failed)? else { break };
                 count += 1;
                 ask(1).await;
             }
             Ok(count)
         });
     }
-    let mut count = 0;
-    while let Some(joined) = tasks.join_next().await {
-        let task: Result<u64, Status> =
-            joined.map_err(|error| Failure::internal(format!("a stream ended early: {error}")))?;
-        count += task.map_err(failed)?;
-    }
+    let count: u64 = joined(tasks, "a stream ended early: ").await?.iter().sum();
     Ok(Run {
         calls: count,
         rate: count as f64 / began.elapsed().as_secs_f64(),

@@ -19,7 +19,7 @@ use featureops_cluster::storage::folder::Folder;
 use featureops_cluster::storage::{Disk, LogEntry, LogLane, LogPosition, Storage as _};
 use featureops_proto::log::{Batch, Entry, Ingest, OutcomeFact, ReceiptFact, entry};
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{EvaluateRequest, FactBatch, Outcome, ReportOutcomesRequest};
+use featureops_proto::v1::{FactBatch, Outcome, ReportOutcomesRequest};
 use prost::Message as _;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -30,7 +30,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::fixture::{
-    ENVIRONMENT, Fixture, REVENUE, context_of, define_metrics, failed, folder, one_of, settled_units,
+    ENVIRONMENT, Fixture, REVENUE, define_metrics, evaluation, failed, folder, joined, one_of, settled_units,
     start_experiment,
 };
 use super::report::{Figure, Target};
@@ -52,13 +52,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let fixture = Fixture::start(&plan.data).await?;
     let channels = fixture.connect(PRODUCERS).await?;
     let control = one_of(&channels, 0)?;
-    define_metrics(&control).await?;
-    start_experiment(&control, EXPERIMENT, Policy::Fixed).await?;
-    let receipts = expose(&control).await?;
-    let exposed = settled_units(&control, EXPERIMENT).await?;
-    if exposed < UNITS as u64 {
-        return Err(Failure::internal(format!("{exposed} of {UNITS} exposures arrived in the log")));
-    }
+    let receipts = prepare(&control).await?;
 
     let by_unit = Producers::new("unit", outcomes(&receipts, false));
     let by_receipt = Producers::new("receipt", outcomes(&receipts, true));
@@ -103,13 +97,8 @@ pub fn unit(number: usize) -> String {
 }
 
 /// Shows every unit its arm, and keeps the receipts.
-pub async fn expose(channel: &Channel) -> Result<Vec<String>, Failure> {
-    let requests = tokio_stream::iter((0..UNITS).map(|number| EvaluateRequest {
-        environment: ENVIRONMENT.to_owned(),
-        flag: EXPERIMENT.to_owned(),
-        context: Some(context_of(&unit(number))),
-        ..EvaluateRequest::default()
-    }));
+async fn expose(channel: &Channel) -> Result<Vec<String>, Failure> {
+    let requests = tokio_stream::iter((0..UNITS).map(|number| evaluation(EXPERIMENT, &unit(number))));
     let mut client = EvaluationServiceClient::new(channel.clone());
     let mut answers = client.evaluate_stream(requests).await.map_err(failed)?.into_inner();
     let mut receipts = Vec::with_capacity(UNITS);
@@ -203,7 +192,9 @@ impl Producers {
                     let (producer, sequence, outcomes) = next();
                     let environment = ENVIRONMENT.to_owned();
                     let request = ReportOutcomesRequest { environment, producer, sequence, outcomes };
-                    counted += u64::from(client.report_outcomes(request).await?.into_inner().counted);
+                    counted += u64::from(
+                        client.report_outcomes(request).await.map_err(failed)?.into_inner().counted,
+                    );
                 }
                 Ok(counted)
             });
@@ -232,7 +223,8 @@ impl Producers {
                         }
                     }
                 });
-                let answer = client.stream_facts(ReceiverStream::new(receiver)).await?.into_inner();
+                let answer =
+                    client.stream_facts(ReceiverStream::new(receiver)).await.map_err(failed)?.into_inner();
                 sending.abort();
                 Ok(answer.counted)
             });
@@ -242,12 +234,8 @@ impl Producers {
 }
 
 /// Events a second over all tasks.
-async fn rate(mut tasks: JoinSet<Result<u64, tonic::Status>>, began: Instant) -> Result<f64, Failure> {
-    let mut counted = 0;
-    while let Some(joined) = tasks.join_next().await {
-        let task = joined.map_err(|error| Failure::internal(format!("a producer ended early: {error}")))?;
-        counted += task.map_err(failed)?;
-    }
+async fn rate(tasks: JoinSet<Result<u64, Failure>>, began: Instant) -> Result<f64, Failure> {
+    let counted: u64 = joined(tasks, "a producer ended early: ").await?.iter().sum();
     Ok(counted as f64 / began.elapsed().as_secs_f64())
 }
 
@@ -306,6 +294,18 @@ impl Engine {
         }
         Ok(events as f64 / began.elapsed().as_secs_f64())
     }
+}
+
+/// Starts the experiment and exposes its units. Returns their receipts once all are in the log.
+pub async fn prepare(channel: &Channel) -> Result<Vec<String>, Failure> {
+    define_metrics(channel).await?;
+    start_experiment(channel, EXPERIMENT, Policy::Fixed).await?;
+    let receipts = expose(channel).await?;
+    let exposed = settled_units(channel, EXPERIMENT).await?;
+    if exposed < UNITS as u64 {
+        return Err(Failure::internal(format!("{exposed} of {UNITS} exposures arrived in the log")));
+    }
+    Ok(receipts)
 }
 
 #[cfg(test)]

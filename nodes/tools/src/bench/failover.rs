@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use featureops_cluster::Options;
-use featureops_proto::v1::{self, EvaluateRequest, SetFlagRequest};
+use featureops_proto::v1::{self, SetFlagRequest};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::fixture::{ENVIRONMENT, context_of, failed, folder};
+use super::fixture::{evaluation, failed, flag_that_is_on, folder, joined, setting};
 use super::report::{Figure, Target, median};
 use super::seats::{NODES, Seat, TIMEOUT, found, settled};
 use crate::failure::Failure;
@@ -117,26 +117,15 @@ impl Trials {
 
 /// One attempt to write.
 async fn write(writer: &mut FlagServiceClient<Channel>, attempt: &str) -> Result<(), tonic::Status> {
-    let flag = v1::Flag {
-        name: format!("{ENVIRONMENT}/flags/{FLAG}"),
-        r#type: v1::ValueType::Boolean.into(),
-        variants: [("on".to_owned(), true.into())].into(),
-        default_variant: Some("on".to_owned()),
-        description: format!("attempt {attempt}"),
-        ..v1::Flag::default()
-    };
-    let request = SetFlagRequest {
-        flag: Some(flag),
-        request_id: format!("failover-{attempt}"),
-        ..SetFlagRequest::default()
-    };
+    let flag = v1::Flag { description: format!("attempt {attempt}"), ..flag_that_is_on(FLAG) };
+    let request = SetFlagRequest { request_id: format!("failover-{attempt}"), ..setting(flag) };
     writer.set_flag(request).await.map(drop)
 }
 
 /// Evaluations at a steady pace, until they are told to end.
 struct Evaluations {
     stop: Arc<AtomicBool>,
-    tasks: JoinSet<Result<Vec<f64>, tonic::Status>>,
+    tasks: JoinSet<Result<Vec<f64>, Failure>>,
 }
 
 impl Evaluations {
@@ -151,14 +140,9 @@ impl Evaluations {
                 let mut taken_ms = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     pace.tick().await;
-                    let request = EvaluateRequest {
-                        environment: ENVIRONMENT.to_owned(),
-                        flag: FLAG.to_owned(),
-                        context: Some(context_of("unit")),
-                        ..EvaluateRequest::default()
-                    };
+                    let request = evaluation(FLAG, "unit");
                     let began = Instant::now();
-                    client.evaluate(request).await?;
+                    client.evaluate(request).await.map_err(failed)?;
                     taken_ms.push(began.elapsed().as_secs_f64() * 1_000.0);
                 }
                 Ok(taken_ms)
@@ -168,14 +152,9 @@ impl Evaluations {
     }
 
     /// What each took, in milliseconds; one that failed fails the measurement.
-    async fn end(mut self) -> Result<Vec<f64>, Failure> {
+    async fn end(self) -> Result<Vec<f64>, Failure> {
         self.stop.store(true, Ordering::Relaxed);
-        let mut all = Vec::new();
-        while let Some(joined) = self.tasks.join_next().await {
-            let task = joined.map_err(|error| Failure::internal(format!("a caller ended early: {error}")))?;
-            all.extend(task.map_err(failed)?);
-        }
-        Ok(all)
+        Ok(joined(self.tasks, "a caller ended early: ").await?.concat())
     }
 }
 

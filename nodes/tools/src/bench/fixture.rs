@@ -5,16 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use featureops_cluster::Environment;
+use featureops_proto::internal::Rpc;
+use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::failure::Failure;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_api::internal::unary;
 use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
+use tokio::task::JoinSet;
 
 /// The environment of everything that is measured.
 pub const ENVIRONMENT: &str = "environments/bench";
@@ -100,18 +101,24 @@ pub fn context_of(unit: &str) -> prost_types::Struct {
 
 /// The metrics that experiments here use.
 pub async fn define_metrics(channel: &Channel) -> Result<(), Failure> {
-    use v1::metric::{Direction, Kind};
-    for (key, kind) in [(CONVERSION, Kind::Proportion), (REVENUE, Kind::Mean)] {
-        let metric = v1::Metric {
-            name: format!("{ENVIRONMENT}/metrics/{key}"),
-            kind: kind.into(),
-            direction: Direction::HigherIsBetter.into(),
-            ..v1::Metric::default()
-        };
-        let request = v1::SetMetricRequest { metric: Some(metric), ..v1::SetMetricRequest::default() };
-        MetricServiceClient::new(channel.clone()).set_metric(request).await.map_err(failed)?;
+    define_metric(channel, CONVERSION, Kind::Proportion).await?;
+    define_metric(channel, REVENUE, Kind::Mean).await
+}
+
+pub async fn define_metric(channel: &Channel, key: &str, kind: Kind) -> Result<(), Failure> {
+    call(channel, v1::SetMetricRequest { metric: Some(metric(key, kind)), ..Default::default() })
+        .await
+        .map(drop)
+}
+
+/// A metric of which more is better.
+pub fn metric(key: &str, kind: Kind) -> v1::Metric {
+    v1::Metric {
+        name: format!("{ENVIRONMENT}/metrics/{key}"),
+        kind: kind.into(),
+        direction: Direction::HigherIsBetter.into(),
+        ..v1::Metric::default()
     }
-    Ok(())
 }
 
 /// A flag of two variants and a running experiment of the same name on it, which may reallocate by itself.
@@ -120,48 +127,33 @@ pub async fn start_experiment(
     key: &str,
     policy: v1::experiment::Policy,
 ) -> Result<(), Failure> {
-    let flag = v1::Flag {
-        name: format!("{ENVIRONMENT}/flags/{key}"),
-        r#type: v1::ValueType::String.into(),
-        variants: ARMS.iter().map(|arm| ((*arm).to_owned(), (*arm).into())).collect(),
-        default_variant: ARMS.first().map(|arm| (*arm).to_owned()),
-        safe_variant: ARMS.first().map(|arm| (*arm).to_owned()),
-        ..v1::Flag::default()
-    };
-    let request = v1::SetFlagRequest { flag: Some(flag), ..v1::SetFlagRequest::default() };
-    FlagServiceClient::new(channel.clone()).set_flag(request).await.map_err(failed)?;
-    let name = format!("{ENVIRONMENT}/experiments/{key}");
+    call(channel, setting(flag_of_arms(key))).await?;
     let experiment = v1::Experiment {
-        name: name.clone(),
-        flag: key.to_owned(),
-        arms: ARMS.iter().map(|arm| v1::Arm { variant: (*arm).to_owned(), established: true }).collect(),
         primary_metric: CONVERSION.to_owned(),
         secondary_metrics: vec![REVENUE.to_owned()],
         policy: policy.into(),
         cool_down_seconds: Some(0),
         seed: 1,
-        ..v1::Experiment::default()
+        ..experiment_of_arms(key)
     };
-    let mut experiments = ExperimentServiceClient::new(channel.clone());
-    let request = v1::CreateExperimentRequest {
-        experiment: Some(experiment),
-        ..v1::CreateExperimentRequest::default()
-    };
-    experiments.create_experiment(request).await.map_err(failed)?;
-    let request = v1::StartExperimentRequest {
-        name,
-        autonomy: AutonomyLevel::A4Bounded.into(),
-        ..v1::StartExperimentRequest::default()
-    };
-    experiments.start_experiment(request).await.map_err(failed)?;
-    Ok(())
+    launch(channel, experiment, AutonomyLevel::A4Bounded).await
+}
+
+/// Creates an experiment and starts it.
+pub async fn launch(
+    channel: &Channel,
+    experiment: v1::Experiment,
+    autonomy: AutonomyLevel,
+) -> Result<(), Failure> {
+    let (name, autonomy) = (experiment.name.clone(), autonomy.into());
+    call(channel, v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() }).await?;
+    call(channel, v1::StartExperimentRequest { name, autonomy, ..Default::default() }).await.map(drop)
 }
 
 /// Distinct units whose exposure is in the log.
 pub async fn exposed_units(channel: &Channel, key: &str) -> Result<u64, Failure> {
     let request = v1::GetExperimentStatusRequest { name: format!("{ENVIRONMENT}/experiments/{key}") };
-    let status = ExperimentServiceClient::new(channel.clone()).get_experiment_status(request).await;
-    Ok(status.map_err(failed)?.into_inner().exposed_units)
+    Ok(call(channel, request).await?.exposed_units)
 }
 
 /// Waits until no more exposures arrive, and says how many units there are. At most ten seconds.
@@ -176,4 +168,67 @@ pub async fn settled_units(channel: &Channel, key: &str) -> Result<u64, Failure>
         seen = now;
     }
     Ok(seen)
+}
+
+/// Calls the method that takes this request, once.
+pub async fn call<R: Rpc + Default>(channel: &Channel, request: R) -> Result<R::Response, Failure> {
+    Ok(unary(channel.clone(), tonic::Request::new(request)).await.map_err(failed)?.into_inner())
+}
+
+/// What all tasks return. `prefix` begins the message for one that did not end by itself.
+pub async fn joined<T: 'static>(
+    mut tasks: JoinSet<Result<T, Failure>>,
+    prefix: &str,
+) -> Result<Vec<T>, Failure> {
+    let mut all = Vec::new();
+    while let Some(task) = tasks.join_next().await {
+        all.push(task.map_err(|error| Failure::internal(format!("{prefix}{error}")))??);
+    }
+    Ok(all)
+}
+
+pub fn evaluation(flag: &str, unit: &str) -> v1::EvaluateRequest {
+    v1::EvaluateRequest {
+        environment: ENVIRONMENT.to_owned(),
+        flag: flag.to_owned(),
+        context: Some(context_of(unit)),
+        ..v1::EvaluateRequest::default()
+    }
+}
+
+pub fn setting(flag: v1::Flag) -> v1::SetFlagRequest {
+    v1::SetFlagRequest { flag: Some(flag), ..v1::SetFlagRequest::default() }
+}
+
+/// A flag whose only variant is `on`.
+pub fn flag_that_is_on(key: &str) -> v1::Flag {
+    v1::Flag {
+        name: format!("{ENVIRONMENT}/flags/{key}"),
+        r#type: v1::ValueType::Boolean.into(),
+        variants: [("on".to_owned(), true.into())].into(),
+        default_variant: Some("on".to_owned()),
+        ..v1::Flag::default()
+    }
+}
+
+/// A flag whose variants are [`ARMS`].
+pub fn flag_of_arms(key: &str) -> v1::Flag {
+    v1::Flag {
+        name: format!("{ENVIRONMENT}/flags/{key}"),
+        r#type: v1::ValueType::String.into(),
+        variants: ARMS.iter().map(|arm| ((*arm).to_owned(), (*arm).into())).collect(),
+        default_variant: ARMS.first().map(|arm| (*arm).to_owned()),
+        safe_variant: ARMS.first().map(|arm| (*arm).to_owned()),
+        ..v1::Flag::default()
+    }
+}
+
+/// An experiment on the flag of the same key, still without metrics.
+pub fn experiment_of_arms(key: &str) -> v1::Experiment {
+    v1::Experiment {
+        name: format!("{ENVIRONMENT}/experiments/{key}"),
+        flag: key.to_owned(),
+        arms: ARMS.iter().map(|arm| v1::Arm { variant: (*arm).to_owned(), established: true }).collect(),
+        ..v1::Experiment::default()
+    }
 }

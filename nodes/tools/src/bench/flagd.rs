@@ -15,9 +15,9 @@ use tonic::{Request, Response, Status};
 
 use super::Plan;
 use super::echo::Echo;
-use super::fixture::{ENVIRONMENT, Fixture, connect, context_of, failed, one_of};
+use super::fixture::{ENVIRONMENT, Fixture, call, connect, context_of, failed, one_of, setting};
 use super::flight::{self, Caller, IN_FLIGHT, Run, Slices};
-use super::report::{Figure, Target, median};
+use super::report::{Figure, Target};
 use crate::failure::Failure;
 use featureops_api::flagd::evaluation::v2::service_client::ServiceClient;
 use featureops_api::flagd::evaluation::v2::service_server::{Service, ServiceServer};
@@ -26,7 +26,6 @@ use featureops_api::flagd::evaluation::v2::{
     ResolveFloatRequest, ResolveFloatResponse, ResolveIntRequest, ResolveIntResponse, ResolveObjectRequest,
     ResolveObjectResponse, ResolveStringRequest, ResolveStringResponse,
 };
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_server::services::Streamed;
 
 const FLAG: &str = "resolved";
@@ -39,8 +38,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let fixture = Fixture::start(&plan.data).await?;
     let node = fixture.connect(CONNECTIONS).await?;
     let control = one_of(&node, 0)?;
-    let request = v1::SetFlagRequest { flag: Some(flag()), ..v1::SetFlagRequest::default() };
-    FlagServiceClient::new(control.clone()).set_flag(request).await.map_err(failed)?;
+    call(&control, setting(flag())).await?;
 
     let answer = ServiceClient::new(control).resolve_string(asked(0)?).await.map_err(failed)?.into_inner();
     if answer.reason != "TARGETING_MATCH" {
@@ -62,17 +60,14 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     drop(echo);
     fixture.stop().await;
 
-    let latency = |slices: &Slices| {
-        format!("p50 {:.2} ms, p99 {:.2} ms", median(&slices.p50_ms), median(&slices.p99_ms))
-    };
     Ok(vec![
         Figure::beside("flagd ResolveString", "/s", &ours.rates, "bare gRPC echo", &echoes.rates)
             .target(Target::Share(0.90))
             .note(format!(
                 "{CONNECTIONS} connections, {IN_FLIGHT} in flight, answers of {bytes} bytes; {}; echo {}; processor time \
                  of a call, client included: {:.1} us, echo {:.1} us",
-                latency(&ours),
-                latency(&echoes),
+                ours.latency(),
+                echoes.latency(),
                 ours.processor_us(),
                 echoes.processor_us()
             )),

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::fixture::{failed, one_of};
+use super::fixture::{failed, joined, one_of};
 use super::processor_seconds;
+use super::report::median;
 use crate::failure::Failure;
 
 /// Calls that wait for their answers at any time.
@@ -50,6 +51,10 @@ impl Slices {
         self.p99_ms.push(run.p99_ms);
     }
 
+    pub fn latency(&self) -> String {
+        format!("p50 {:.2} ms, p99 {:.2} ms", median(&self.p50_ms), median(&self.p99_ms))
+    }
+
     pub fn processor_us(&self) -> f64 {
         self.processor_seconds * 1e6 / self.calls.max(1) as f64
     }
@@ -75,17 +80,12 @@ pub async fn unary<C: Caller>(
                 if start >= until {
                     return Ok(latencies_us);
                 }
-                caller.call(turns.fetch_add(1, Ordering::Relaxed)).await?;
+                caller.call(turns.fetch_add(1, Ordering::Relaxed)).await.map_err(failed)?;
                 latencies_us.push(u32::try_from(start.elapsed().as_micros()).unwrap_or(u32::MAX));
             }
         });
     }
-    let mut latencies_us = Vec::new();
-    while let Some(joined) = tasks.join_next().await {
-        let task: Result<Vec<u32>, Status> =
-            joined.map_err(|error| Failure::internal(format!("a caller ended early: {error}")))?;
-        latencies_us.extend(task.map_err(failed)?);
-    }
+    let mut latencies_us = joined(tasks, "a caller ended early: ").await?.concat();
     let seconds = began.elapsed().as_secs_f64();
     latencies_us.sort_unstable();
     let at_ms = |percent: usize| {

@@ -20,12 +20,10 @@ use tonic::transport::Channel;
 
 use super::Plan;
 use super::fixture::{
-    ARMS, CONVERSION, ENVIRONMENT, Fixture, context_of, define_metrics, failed, one_of, start_experiment,
+    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, define_metrics, evaluation, one_of, start_experiment,
 };
 use super::report::{Figure, Target, median};
 use crate::failure::Failure;
-use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops_api::rpc::fact_service_client::FactServiceClient;
 
 const REPEATS: usize = 10;
 /// Units of each arm.
@@ -109,30 +107,20 @@ async fn expose(channel: &Channel, key: &str, repeat: usize) -> Result<(), Failu
         sequence: 1,
         exposures: exposures.collect(),
     };
-    FactServiceClient::new(channel.clone()).report_exposures(request).await.map_err(failed)?;
-    Ok(())
+    call(channel, request).await.map(drop)
 }
 
 /// Share of traffic of the arm that a bystander is served.
-async fn propensity(
-    client: &mut EvaluationServiceClient<Channel>,
-    key: &str,
-) -> Result<Option<u32>, Failure> {
-    let request = EvaluateRequest {
-        environment: ENVIRONMENT.to_owned(),
-        flag: key.to_owned(),
-        context: Some(context_of("bystander")),
-        no_exposure: true,
-        ..EvaluateRequest::default()
-    };
-    Ok(client.evaluate(request).await.map_err(failed)?.into_inner().propensity_basis_points)
+async fn propensity(channel: &Channel, key: &str) -> Result<Option<u32>, Failure> {
+    let request = EvaluateRequest { no_exposure: true, ..evaluation(key, "bystander") };
+    Ok(call(channel, request).await?.propensity_basis_points)
 }
 
 /// The time until evaluations show new weights, and whether they did.
 async fn lag(channel: &Channel, repeat: usize) -> Result<(Duration, bool), Failure> {
     let key = key(repeat);
-    let mut evaluations = EvaluationServiceClient::new(channel.clone());
-    let before = propensity(&mut evaluations, &key).await?;
+
+    let before = propensity(channel, &key).await?;
     let outcomes = SUCCESSES.iter().enumerate().flat_map(|(arm, successes)| {
         (0..*successes).map(move |number| Outcome {
             metric: CONVERSION.to_owned(),
@@ -147,14 +135,14 @@ async fn lag(channel: &Channel, repeat: usize) -> Result<(Duration, bool), Failu
         outcomes: outcomes.collect(),
     };
     let sent: usize = SUCCESSES.iter().sum();
-    let answer = FactServiceClient::new(channel.clone()).report_outcomes(request).await.map_err(failed)?;
+    let counted = call(channel, request).await?.counted;
     let acknowledged = Instant::now();
-    let counted = answer.into_inner().counted;
+
     if counted as usize != sent {
         return Err(Failure::internal(format!("{counted} of {sent} outcomes were counted")));
     }
     loop {
-        let now = propensity(&mut evaluations, &key).await?;
+        let now = propensity(channel, &key).await?;
         let lag = acknowledged.elapsed();
         if now != before {
             return Ok((lag, true));

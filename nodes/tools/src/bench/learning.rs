@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_learning::{Kind, Model, generate, impact};
 use featureops_proto::v1;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::fixture::{ENVIRONMENT, Fixture, context_of, failed, one_of};
+use super::fixture::{ENVIRONMENT, Fixture, call, context_of, flag_that_is_on, one_of, setting};
 use super::flight::{self, Caller, Slices};
 use super::report::{Figure, Target, median};
 use crate::failure::Failure;
@@ -42,15 +41,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let fixture = Fixture::start(&plan.data).await?;
     let (channels, host) = (fixture.connect(4).await?, fixture.node.host());
     for number in 0..FLAGS {
-        let flag = v1::Flag {
-            name: format!("{ENVIRONMENT}/flags/flag-{number}"),
-            r#type: v1::ValueType::Boolean.into(),
-            variants: [("on".to_owned(), true.into())].into(),
-            default_variant: Some("on".to_owned()),
-            ..v1::Flag::default()
-        };
-        let request = v1::SetFlagRequest { flag: Some(flag), ..v1::SetFlagRequest::default() };
-        FlagServiceClient::new(one_of(&channels, 0)?).set_flag(request).await.map_err(failed)?;
+        call(&one_of(&channels, 0)?, setting(flag_that_is_on(&format!("flag-{number}")))).await?;
     }
     let turns = Arc::new(AtomicU64::new(0));
     let caller = |channel| Evaluator(EvaluationServiceClient::new(channel), Arc::clone(&turns));

@@ -1,12 +1,11 @@
 //! Search over 10,000 imported experiments, through gRPC.
 
-use featureops_api::rpc::memory_service_client::MemoryServiceClient;
 use featureops_memory::patterns::PATTERNS;
 use featureops_proto::v1;
 use tokio::time::Instant;
 
 use super::Plan;
-use super::fixture::{ENVIRONMENT, Fixture, failed, one_of};
+use super::fixture::{ENVIRONMENT, Fixture, call, one_of};
 use super::report::{Figure, Target, median};
 use crate::failure::Failure;
 
@@ -22,7 +21,7 @@ fn descriptions() -> impl Iterator<Item = String> {
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let fixture = Fixture::start(&plan.data).await?;
-    let mut client = MemoryServiceClient::new(one_of(&fixture.connect(1).await?, 0)?);
+    let channel = one_of(&fixture.connect(1).await?, 0)?;
     let entry = |(number, description): (u32, String)| {
         let lift = f64::from(number * 37 % 101) / 500.0 - 0.1;
         let effects = vec![v1::MemoryEffect {
@@ -35,15 +34,12 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     };
     let (name, entries) =
         (format!("{ENVIRONMENT}/memory-imports/bench"), (0..10_000).zip(descriptions()).map(entry).collect());
-    client
-        .import_memory(v1::ImportMemoryRequest { name, entries, ..Default::default() })
-        .await
-        .map_err(failed)?;
+    call(&channel, v1::ImportMemoryRequest { name, entries, ..Default::default() }).await?;
     let mut times = Vec::new();
     for query in descriptions().take(51) {
         let start = Instant::now();
         let request = v1::SearchMemoryRequest { parent: ENVIRONMENT.to_owned(), query, ..Default::default() };
-        if client.search_memory(request).await.map_err(failed)?.get_ref().matches.is_empty() {
+        if call(&channel, request).await?.matches.is_empty() {
             return Err(Failure::internal("a search found nothing"));
         }
         times.push(start.elapsed().as_secs_f64() * 1e3);

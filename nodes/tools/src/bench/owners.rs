@@ -11,23 +11,17 @@
 
 use std::time::Duration;
 
-use featureops_proto::v1::{
-    Arm, AutonomyLevel, CreateExperimentRequest, Experiment, Flag, Metric, SetFlagRequest, SetMetricRequest,
-    StartExperimentRequest, ValueType, metric,
-};
+use featureops_proto::v1::{Arm, AutonomyLevel, Experiment, Flag, ValueType, metric};
 use featureops_state::liveness::DOWN_AFTER_MS;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::Plan;
-use super::fixture::{ENVIRONMENT, failed, folder};
+use super::fixture::{ENVIRONMENT, call, define_metric, experiment_of_arms, folder, joined, launch, setting};
 use super::report::{Figure, Target, median};
 use super::seats::{Seat, found, settled};
 use crate::failure::Failure;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
 
 const NODES: usize = 5;
 pub const EXPERIMENTS: usize = 1_000;
@@ -79,14 +73,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
 /// Flags, metrics, and an experiment on each flag that runs.
 pub async fn run_experiments(channel: Channel, autonomy: AutonomyLevel) -> Result<(), Failure> {
     for number in 0..EXPERIMENTS.div_ceil(PER_METRIC) {
-        let metric = Metric {
-            name: format!("{ENVIRONMENT}/metrics/ordered-{number}"),
-            kind: metric::Kind::Proportion.into(),
-            direction: metric::Direction::HigherIsBetter.into(),
-            ..Metric::default()
-        };
-        let request = SetMetricRequest { metric: Some(metric), ..SetMetricRequest::default() };
-        MetricServiceClient::new(channel.clone()).set_metric(request).await.map_err(failed)?;
+        define_metric(&channel, &format!("ordered-{number}"), metric::Kind::Proportion).await?;
     }
     let mut tasks = JoinSet::new();
     for writer in 0..WRITERS {
@@ -98,18 +85,10 @@ pub async fn run_experiments(channel: Channel, autonomy: AutonomyLevel) -> Resul
             Ok(())
         });
     }
-    while let Some(joined) = tasks.join_next().await {
-        let task: Result<(), tonic::Status> = joined.map_err(|error| Failure::internal(error.to_string()))?;
-        task.map_err(failed)?;
-    }
-    Ok(())
+    joined(tasks, "").await.map(drop)
 }
 
-async fn run_experiment(
-    channel: &Channel,
-    number: usize,
-    autonomy: AutonomyLevel,
-) -> Result<(), tonic::Status> {
+async fn run_experiment(channel: &Channel, number: usize, autonomy: AutonomyLevel) -> Result<(), Failure> {
     let key = format!("owned-{number}");
     let flag = Flag {
         name: format!("{ENVIRONMENT}/flags/{key}"),
@@ -119,24 +98,14 @@ async fn run_experiment(
         safe_variant: Some("off".to_owned()),
         ..Flag::default()
     };
-    let request = SetFlagRequest { flag: Some(flag), ..SetFlagRequest::default() };
-    FlagServiceClient::new(channel.clone()).set_flag(request).await?;
-    let name = format!("{ENVIRONMENT}/experiments/{key}");
+    call(channel, setting(flag)).await?;
     let arm = |variant: &str| Arm { variant: variant.to_owned(), established: true };
     let experiment = Experiment {
-        name: name.clone(),
-        flag: key,
         arms: vec![arm("off"), arm("on")],
         primary_metric: format!("ordered-{}", number / PER_METRIC),
-        ..Experiment::default()
+        ..experiment_of_arms(&key)
     };
-    let mut client = ExperimentServiceClient::new(channel.clone());
-    let request = CreateExperimentRequest { experiment: Some(experiment), ..Default::default() };
-    client.create_experiment(request).await?;
-    client
-        .start_experiment(StartExperimentRequest { name, autonomy: autonomy.into(), ..Default::default() })
-        .await?;
-    Ok(())
+    launch(channel, experiment, autonomy).await
 }
 
 /// Waits until all nodes are up and every owner runs where it should; the most of a node over the mean.

@@ -11,14 +11,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{self, SetFlagRequest};
+use featureops_proto::v1;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::etcd::{Etcds, Putting};
-use super::events::{self, Engine, Producers, UNITS};
-use super::fixture::{ENVIRONMENT, connect, define_metrics, folder, one_of, settled_units, start_experiment};
+use super::events::{self, Engine, Producers};
+use super::fixture::{connect, flag_that_is_on, folder, one_of, setting};
 use super::flight::{self, Caller, IN_FLIGHT, Slices};
 use super::report::{Figure, Target, median};
 use super::seats::{NODES, Seat, found, settled};
@@ -53,13 +52,7 @@ async fn over(addresses: &[SocketAddr]) -> Result<Vec<Channel>, Failure> {
 }
 
 async fn events(plan: &Plan, channels: &[Channel], control: &Channel) -> Result<Figure, Failure> {
-    define_metrics(control).await?;
-    start_experiment(control, events::EXPERIMENT, Policy::Fixed).await?;
-    let receipts = events::expose(control).await?;
-    let exposed = settled_units(control, events::EXPERIMENT).await?;
-    if exposed < UNITS as u64 {
-        return Err(Failure::internal(format!("{exposed} of {UNITS} exposures arrived in the log")));
-    }
+    let receipts = events::prepare(control).await?;
     let producers = Producers::new("replicated", events::outcomes(&receipts, false));
     let engine = Engine::open(&plan.data)?;
     let slice = plan.slice(2 * ROUNDS as u32);
@@ -86,16 +79,9 @@ struct Writing(FlagServiceClient<Channel>);
 
 impl Caller for Writing {
     async fn call(&mut self, turn: u64) -> Result<(), Status> {
-        let flag = v1::Flag {
-            name: format!("{ENVIRONMENT}/flags/written-{}", turn % IN_FLIGHT as u64),
-            r#type: v1::ValueType::Boolean.into(),
-            variants: [("on".to_owned(), true.into())].into(),
-            default_variant: Some("on".to_owned()),
-            description: format!("{turn:0>VALUE_BYTES$}"),
-            ..v1::Flag::default()
-        };
-        let request = SetFlagRequest { flag: Some(flag), ..SetFlagRequest::default() };
-        self.0.set_flag(request).await.map(drop)
+        let key = format!("written-{}", turn % IN_FLIGHT as u64);
+        let flag = v1::Flag { description: format!("{turn:0>VALUE_BYTES$}"), ..flag_that_is_on(&key) };
+        self.0.set_flag(setting(flag)).await.map(drop)
     }
 }
 

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use featureops_proto::v1::{
-    Condition, EvaluateAllRequest, Flag, Rule, SetFlagRequest, ValueType, condition::Operator, rule::Serve,
+    Condition, EvaluateAllRequest, Flag, Rule, ValueType, condition::Operator, rule::Serve,
 };
 use prost_types::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Plan;
-use super::fixture::{ENVIRONMENT, connect, context_of, failed, folder, one_of};
+use super::fixture::{ENVIRONMENT, connect, context_of, failed, folder, joined, one_of, setting};
 use super::report::{Figure, Target};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
@@ -143,13 +143,7 @@ impl Process {
 
     /// Memory that the process holds.
     fn resident_bytes(&self) -> u64 {
-        std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
-            .ok()
-            .and_then(|text| {
-                let line = text.lines().find(|line| line.starts_with("VmRSS:"))?.to_owned();
-                line.split_whitespace().nth(1)?.parse::<u64>().ok()
-            })
-            .map_or(0, |kibibytes| kibibytes.saturating_mul(1_024))
+        super::memory_bytes(&self.child.id().to_string(), "VmRSS")
     }
 }
 
@@ -173,17 +167,12 @@ pub(super) async fn fill(address: SocketAddr) -> Result<(), Failure> {
         let mut client = FlagServiceClient::new(one_of(&channels, writer)?);
         tasks.spawn(async move {
             for number in (writer..FLAGS).step_by(WRITERS) {
-                let request = SetFlagRequest { flag: Some(flag(number)), ..SetFlagRequest::default() };
-                client.set_flag(request).await?;
+                client.set_flag(setting(flag(number))).await.map_err(failed)?;
             }
             Ok(())
         });
     }
-    while let Some(joined) = tasks.join_next().await {
-        let task: Result<(), tonic::Status> = joined.map_err(|error| Failure::internal(error.to_string()))?;
-        task.map_err(failed)?;
-    }
-    Ok(())
+    joined(tasks, "").await.map(drop)
 }
 
 /// A flag as services have them: three variants, a rule, a description.

@@ -1,6 +1,6 @@
 //! Nodes, each a process of its own on this machine, that are one cluster, and all of them vote.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use featureops_proto::v1::{Cluster, GetClusterRequest, PromoteMemberRequest};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::fixture::{connect, failed, one_of};
+use super::etcd::free_ports;
+use super::fixture::{call, connect, failed, one_of};
 use super::scale::Process;
 use crate::failure::Failure;
 use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
@@ -47,23 +48,13 @@ impl Seat {
 
     /// The cluster as it knows it.
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
-        let mut client = ClusterServiceClient::new(self.channel().await?);
-        Ok(client.get_cluster(GetClusterRequest::default()).await.map_err(failed)?.into_inner())
+        call(&self.channel().await?, GetClusterRequest::default()).await
     }
 }
 
 /// So many voters.
 pub async fn found(place: &Path, nodes: usize) -> Result<Vec<Seat>, Failure> {
-    let mut peers = Vec::with_capacity(nodes);
-    let mut held = Vec::with_capacity(nodes);
-    for _ in 0..nodes {
-        let free = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let free = free.map_err(|error| Failure::internal(format!("no free port: {error}")))?;
-        peers.push(free.local_addr().map_err(|error| Failure::internal(error.to_string()))?.to_string());
-        // Held until all are chosen, so that no port is chosen twice.
-        held.push(free);
-    }
-    drop(held);
+    let peers: Vec<String> = free_ports(nodes)?.iter().map(SocketAddr::to_string).collect();
     let mut seats: Vec<Seat> = Vec::with_capacity(nodes);
     for (node, peer) in (1_u64..).zip(&peers) {
         let mut arguments =

@@ -14,12 +14,10 @@ use featureops_proto::v1::{Exposure, GetExperimentStatusRequest, ReportExposures
 use tonic::transport::Channel;
 
 use super::events::{EXPERIMENT, Engine, Producers, UNITS, command_bytes, unit};
-use super::fixture::{ARMS, ENVIRONMENT, failed, one_of, start_experiment};
+use super::fixture::{ARMS, ENVIRONMENT, call, one_of, start_experiment};
 use super::processor_seconds;
 use super::report::{Figure, Target};
 use crate::failure::Failure;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::fact_service_client::FactServiceClient;
 
 /// Experiments a metric, and what their rows are called.
 const ROWS: [(usize, &str, &str); 2] = [
@@ -94,7 +92,6 @@ impl Cost {
 
 /// Shows every unit an arm of the experiment.
 async fn expose(channel: &Channel, experiment: &str) -> Result<(), Failure> {
-    let mut client = FactServiceClient::new(channel.clone());
     let numbers: Vec<usize> = (0..UNITS).collect();
     let mut counted = 0;
     for (sequence, numbers) in (1..).zip(numbers.chunks(BATCH)) {
@@ -110,7 +107,7 @@ async fn expose(channel: &Channel, experiment: &str) -> Result<(), Failure> {
             sequence,
             exposures: numbers.iter().map(exposure).collect(),
         };
-        counted += client.report_exposures(request).await.map_err(failed)?.into_inner().counted as usize;
+        counted += call(channel, request).await?.counted as usize;
     }
     if counted == UNITS {
         return Ok(());
@@ -121,8 +118,6 @@ async fn expose(channel: &Channel, experiment: &str) -> Result<(), Failure> {
 /// Events that the experiment counted, exposures among them.
 async fn counted(channel: &Channel, experiment: &str) -> Result<u64, Failure> {
     let name = format!("{ENVIRONMENT}/experiments/{experiment}");
-    let mut client = ExperimentServiceClient::new(channel.clone());
-    let request = GetExperimentStatusRequest { name };
-    let status = client.get_experiment_status(request).await.map_err(failed)?.into_inner();
+    let status = call(channel, GetExperimentStatusRequest { name }).await?;
     Ok(status.verdicts.get("COUNTED").copied().unwrap_or(0))
 }

@@ -1,7 +1,5 @@
 //! The state machine alone, fed encoded entries: what the ledger's measurements share.
 
-use std::collections::BTreeMap;
-
 use featureops_proto::log::{
     self, Batch, Entry, ExposureFact, Ingest, Initialize, OutcomeFact, ReceiptKey, assign_owners, entry,
     reply,
@@ -11,6 +9,7 @@ use featureops_state::State;
 use prost::Message as _;
 use tokio::time::Instant;
 
+use super::fixture::{experiment_of_arms, flag_of_arms};
 use crate::failure::Failure;
 
 /// Events of an entry.
@@ -100,43 +99,19 @@ impl StateMachine {
 
     /// A running experiment of two arms, on a flag of its own, with metrics of its own; its number, and theirs.
     pub fn experiment(&mut self, id: &str, kinds: &[Kind]) -> Result<(u32, Vec<u32>), Failure> {
-        let arms = ["control", "treatment"];
-        let variants: BTreeMap<_, _> = arms.iter().map(|arm| ((*arm).to_owned(), (*arm).into())).collect();
-        self.command(entry::Command::SetFlag(log::SetFlag {
-            flag: Some(v1::Flag {
-                name: format!("environments/bench/flags/{id}"),
-                r#type: v1::ValueType::String.into(),
-                variants,
-                default_variant: Some("control".to_owned()),
-                safe_variant: Some("control".to_owned()),
-                ..v1::Flag::default()
-            }),
-            etag: String::new(),
-        }))?;
+        let flag = Some(flag_of_arms(id));
+        self.command(entry::Command::SetFlag(log::SetFlag { flag, etag: String::new() }))?;
         let metrics: Vec<String> = (0..kinds.len()).map(|at| format!("{id}-{at}")).collect();
         for (metric, kind) in metrics.iter().zip(kinds) {
-            self.command(entry::Command::SetMetric(log::SetMetric {
-                metric: Some(v1::Metric {
-                    name: format!("environments/bench/metrics/{metric}"),
-                    kind: (*kind).into(),
-                    direction: v1::metric::Direction::HigherIsBetter.into(),
-                    ..v1::Metric::default()
-                }),
-                etag: String::new(),
-            }))?;
+            let metric = Some(super::fixture::metric(metric, *kind));
+            self.command(entry::Command::SetMetric(log::SetMetric { metric, etag: String::new() }))?;
         }
         let name = format!("environments/bench/experiments/{id}");
         self.command(entry::Command::CreateExperiment(log::CreateExperiment {
             experiment: Some(v1::Experiment {
-                name: name.clone(),
-                flag: id.to_owned(),
-                arms: arms
-                    .iter()
-                    .map(|arm| v1::Arm { variant: (*arm).to_owned(), established: true })
-                    .collect(),
                 primary_metric: metrics.first().cloned().unwrap_or_default(),
                 secondary_metrics: metrics.iter().skip(1).cloned().collect(),
-                ..v1::Experiment::default()
+                ..experiment_of_arms(id)
             }),
         }))?;
         let etag = String::new();

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_proto::v1::{self, experiment::Policy};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::Plan;
 use super::fixture::{
-    ARMS, CONVERSION, ENVIRONMENT, Fixture, context_of, define_metrics, failed, one_of, start_experiment,
+    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, define_metrics, one_of, start_experiment,
 };
 use super::flight::{self, Caller, Slices};
 use super::report::{Figure, Target};
@@ -73,7 +72,7 @@ async fn enroll(channel: &Channel, flag: &str) -> Result<(), Failure> {
             sequence: batch + 1,
             exposures: (batch * BATCH..(batch + 1) * BATCH).map(exposure).collect(),
         };
-        FactServiceClient::new(channel.clone()).report_exposures(request).await.map_err(failed)?;
+        call(channel, request).await?;
     }
     Ok(())
 }
@@ -91,12 +90,9 @@ async fn reallocate(channel: &Channel) -> Result<(), Failure> {
         sequence: 1,
         outcomes: (0..BATCH).step_by(2).map(outcome).collect(),
     };
-    FactServiceClient::new(channel.clone()).report_outcomes(request).await.map_err(failed)?;
-    let mut client = EvaluationServiceClient::new(channel.clone());
+    call(channel, request).await?;
     for _ in 0..100 {
-        if client.evaluate(evaluation(STICKY, 0)).await.map_err(failed)?.get_ref().propensity_basis_points()
-            != 5_000
-        {
+        if call(channel, evaluation(STICKY, 0)).await?.propensity_basis_points() != 5_000 {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -106,13 +102,7 @@ async fn reallocate(channel: &Channel) -> Result<(), Failure> {
 
 /// Without exposures: their cost is the same on both sides and would hide that of the lookup.
 fn evaluation(flag: &str, user: u64) -> v1::EvaluateRequest {
-    v1::EvaluateRequest {
-        environment: ENVIRONMENT.to_owned(),
-        flag: flag.to_owned(),
-        context: Some(context_of(&user.to_string())),
-        no_exposure: true,
-        ..v1::EvaluateRequest::default()
-    }
+    v1::EvaluateRequest { no_exposure: true, ..super::fixture::evaluation(flag, &user.to_string()) }
 }
 
 struct Returning {
