@@ -131,12 +131,7 @@ fn row(record: &v1::AuditRecord) -> Vec<Cell> {
 }
 
 async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
-    let mut stream = session
-        .client
-        .stream(v1::TailAuditRequest { from }, |channel, request| async move {
-            AdministrationServiceClient::new(channel).tail_audit(request).await
-        })
-        .await?;
+    let mut stream = records_from(session, from).await?;
     loop {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => return Ok(()),
@@ -216,4 +211,10 @@ async fn verify(session: &Session) -> Result<(), Failure> {
     Err(Failure::refused(format!("the audit chain is broken: {}", answer.fault)).note(
         "records were changed outside the log, or storage is damaged; keep a copy of the data directory",
     ))
+}
+
+async fn records_from(session: &Session, from: u64) -> Result<tonic::Streaming<v1::AuditRecord>, Failure> {
+    let call =
+        |channel, request| async move { AdministrationServiceClient::new(channel).tail_audit(request).await };
+    session.client.stream(v1::TailAuditRequest { from }, call).await
 }

@@ -12,7 +12,6 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, share_text};
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::internal::unary;
 use featureops_text::span::{moment_text, parse_moment, parse_span};
 
 /// Who may act without a person.
@@ -144,7 +143,7 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
             let oversight = oversight(session).await?;
             session.show(&oversight, |page| describe(page, &oversight))
         }
-        AutonomyCommand::Set { flag, levels, request } => {
+        AutonomyCommand::Set { flag, levels, request: write } => {
             if levels.is_empty() {
                 return Err(Failure::usage("nothing to set: give --growth, --protection or both"));
             }
@@ -154,14 +153,13 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
             } else {
                 super::flag::fetch(session, &flag).await?.autonomy
             };
-            let (id, write) = (request.id()?, request);
+            let writer = session.writer(&write)?;
             let request = v1::SetFlagAutonomyRequest {
                 name: session.name(Flags, &flag)?,
                 autonomy: Some(levels.over(now)),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
+                ..Default::default()
             };
-            let flag = session.client.change(&id, request, unary).await?;
+            let flag = writer.change(request).await?;
             session.show(&flag, |page| {
                 describe_flag(page, &flag);
                 rehearsed(page, &write);
@@ -195,8 +193,8 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
 
 pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(), Failure> {
     let mut now = oversight(session).await?;
-    match command {
-        FreezeCommand::List => session.show(&now, |page| freezes(page, &now)),
+    let request = match command {
+        FreezeCommand::List => return session.show(&now, |page| freezes(page, &now)),
         FreezeCommand::Add { from, until, span, reason, request } => {
             let start = match from {
                 Some(start) => start,
@@ -219,11 +217,7 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
                 ));
             }
             now.freezes.push(v1::FreezeWindow { start: Some(start), end: Some(end), reason });
-            let written = write(session, now, &request).await?;
-            session.show(&written, |page| {
-                freezes(page, &written);
-                rehearsed(page, &request);
-            })
+            request
         }
         FreezeCommand::Remove { number, request } => {
             if number == 0 || number > now.freezes.len() {
@@ -232,13 +226,14 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
                 )));
             }
             now.freezes.remove(number - 1);
-            let written = write(session, now, &request).await?;
-            session.show(&written, |page| {
-                freezes(page, &written);
-                rehearsed(page, &request);
-            })
+            request
         }
-    }
+    };
+    let written = write(session, now, &request).await?;
+    session.show(&written, |page| {
+        freezes(page, &written);
+        rehearsed(page, &request);
+    })
 }
 
 async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {
@@ -319,7 +314,7 @@ fn describe(page: &mut Page, oversight: &v1::Oversight) {
         ),
         ("etag", oversight.etag.clone()),
     ]);
-    page.list_under("Limits by action", oversight.action_limits.iter(), |(action, level)| {
+    page.list_under("Limits by action", &oversight.action_limits, |(action, level)| {
         let level = v1::AutonomyLevel::try_from(*level).unwrap_or_default();
         [("ACTION", Cell::new(action)), ("LIMIT", level_text(level).into())]
     });

@@ -136,7 +136,7 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
         return;
     }
     page.heading("Units dropped permanently");
-    page.list(status.thinned.iter(), "", |one| {
+    page.list(&status.thinned, "", |one| {
         [
             ("EXPERIMENT", Cell::new(&one.name)),
             ("UNITS", Cell::number(count_text(one.units))),

@@ -244,7 +244,7 @@ async fn list(
     })
     .await?;
     session.show(&all, |page| {
-        page.list(all.decisions.iter(), "no decisions", |decision| {
+        page.list(&all.decisions, "no decisions", |decision| {
             let (status, tone) = status_of(decision);
             [
                 ("NUMBER", Cell::number(key_of(&decision.name))),

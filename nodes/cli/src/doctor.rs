@@ -22,7 +22,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
             ("memory", format!("{} MiB", count_text(health.resident_bytes / 1_048_576))),
         ]);
         page.heading("Checks");
-        page.list(health.checks.iter(), "the node reports no checks", |check| {
+        page.list(&health.checks, "the node reports no checks", |check| {
             let (word, tone) = if check.ok { ("ok", Tone::Good) } else { ("FAILED", Tone::Bad) };
             [
                 ("CHECK", Cell::new(&check.name)),

@@ -147,7 +147,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     })
     .await?;
     session.show(&all, |page| {
-        page.list(all.environments.iter(), "no environments", |environment| {
+        page.list(&all.environments, "no environments", |environment| {
             [
                 ("ENVIRONMENT", Cell::new(key_of(&environment.name))),
                 ("SOURCE", Cell::new(source(environment))),

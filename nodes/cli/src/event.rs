@@ -51,7 +51,7 @@ fn verdict_text(verdict: v1::Verdict) -> String {
 }
 
 fn describe(page: &mut Page, listed: &v1::ListEventsResponse) {
-    page.list(listed.events.iter(), "no events have arrived in this environment", |event| {
+    page.list(&listed.events, "no events have arrived in this environment", |event| {
         [
             ("EVENT", Cell::new(&event.name)),
             ("RECEIVED", Cell::number(count_text(event.received))),
@@ -60,25 +60,18 @@ fn describe(page: &mut Page, listed: &v1::ListEventsResponse) {
             ("METRICS", Cell::new(event.metrics.join(", "))),
         ]
     });
-    if listed.events.iter().any(|event| !event.reasons.is_empty()) {
-        page.heading("Not counted on arrival");
-    }
-    for event in &listed.events {
-        for reason in &event.reasons {
-            let (events, verdict) = (count_text(reason.events), verdict_text(reason.verdict()));
-            page.line(Tone::Plain, format!("{}: {events} {verdict}: {}", event.name, reason.detail));
-        }
-    }
-    let partly_kept: Vec<_> =
-        listed.events.iter().filter(|event| !event.properties_not_kept.is_empty()).collect();
-    if !partly_kept.is_empty() {
-        page.heading(
-            "Properties that the history does not keep (add one with: featureops history set --keep NAME)",
-        );
-    }
-    for event in partly_kept {
-        page.line(Tone::Plain, format!("{}: {}", event.name, event.properties_not_kept.join(", ")));
-    }
+    let reasons = listed.events.iter().flat_map(|event| event.reasons.iter().map(move |own| (event, own)));
+    let reasons = reasons.map(|(event, reason)| {
+        let (events, verdict) = (count_text(reason.events), verdict_text(reason.verdict()));
+        format!("{}: {events} {verdict}: {}", event.name, reason.detail)
+    });
+    page.section("Not counted on arrival", Tone::Plain, reasons);
+    let partly_kept = listed.events.iter().filter(|event| !event.properties_not_kept.is_empty());
+    page.section(
+        "Properties that the history does not keep (add one with: featureops history set --keep NAME)",
+        Tone::Plain,
+        partly_kept.map(|event| format!("{}: {}", event.name, event.properties_not_kept.join(", "))),
+    );
     if listed.evicted_names > 0 {
         page.line(
             Tone::Warn,

@@ -224,14 +224,20 @@ async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> 
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
+    let none =
+        "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT";
     session.show(&all, |page| {
-        let none = "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT";
-page.list(all
-            .experiments
-            .iter(), none, |experiment| {
-                let (state, tone) = state(experiment);
-                [("EXPERIMENT", Cell::new(key_of(&experiment.name))), ("STATE", Cell::new(state).tone(tone)), ("FLAG", Cell::new(&experiment.flag)), ("PRIMARY METRIC", Cell::new(&experiment.primary_metric)), ("ALLOCATION", Cell::new(allocation_text(experiment))), ("STARTED", Cell::new(moment_text(experiment.start_time.as_ref())))]
-            });
+        page.list(all.experiments.iter(), none, |experiment| {
+            let (state, tone) = state(experiment);
+            [
+                ("EXPERIMENT", Cell::new(key_of(&experiment.name))),
+                ("STATE", Cell::new(state).tone(tone)),
+                ("FLAG", Cell::new(&experiment.flag)),
+                ("PRIMARY METRIC", Cell::new(&experiment.primary_metric)),
+                ("ALLOCATION", Cell::new(allocation_text(experiment))),
+                ("STARTED", Cell::new(moment_text(experiment.start_time.as_ref()))),
+            ]
+        });
     })
 }
 
@@ -312,7 +318,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ]
     });
     ramp::steps(page, &experiment.ramp_steps);
-    page.list_under("Guardrails", experiment.guardrails.iter(), |guardrail| {
+    page.list_under("Guardrails", &experiment.guardrails, |guardrail| {
         let limit = if guardrail.limit_basis_points == 0 { 500 } else { guardrail.limit_basis_points };
         let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
             1_000

@@ -311,14 +311,14 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         page.line(Tone::Plain, &flag.targeting);
         page.lines(Tone::Warn, &flag.warnings);
     }
-    page.list_under("User overrides", flag.forced.iter(), |(unit, variant)| {
+    page.list_under("User overrides", &flag.forced, |(unit, variant)| {
         [("UNIT", Cell::new(unit)), ("VARIANT", Cell::new(variant))]
     });
     if !flag.dependent_flags.is_empty() {
         page.heading("Required by");
         page.line(Tone::Plain, flag.dependent_flags.join(", "));
     }
-    page.list_under("Prerequisites (all must be met)", flag.prerequisites.iter(), |p| {
+    page.list_under("Prerequisites (all must be met)", &flag.prerequisites, |p| {
         [("FLAG", Cell::new(&p.flag)), ("SERVES", Cell::new(p.variants.join(", ")))]
     });
     if flag.targeting.is_empty() || !flag.rules.is_empty() {
@@ -369,33 +369,31 @@ fn show_written(session: &Session, flag: &v1::Flag, verb: &str) -> Result<(), Fa
 impl ContextArgs {
     /// The context of `--context`, `--attribute` and `--unit`, the later overruling the earlier.
     pub fn context(&self) -> Result<prost_types::Struct, Failure> {
-        context(self)
-    }
-}
-
-fn context(args: &ContextArgs) -> Result<prost_types::Struct, Failure> {
-    let mut fields = match &args.context {
-        Some(text) => match serde_json::from_str(text) {
-            Ok(serde_json::Value::Object(fields)) => fields,
-            Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
-            Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
-        },
-        None => serde_json::Map::new(),
-    };
-    for text in &args.attributes {
-        let Some((name, value)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--attribute '{text}' must be NAME=VALUE, e.g. country=DE")));
+        let mut fields = match &self.context {
+            Some(text) => match serde_json::from_str(text) {
+                Ok(serde_json::Value::Object(fields)) => fields,
+                Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
+                Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
+            },
+            None => serde_json::Map::new(),
         };
-        let value =
-            serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
-        fields.insert(name.to_owned(), value);
+        for text in &self.attributes {
+            let Some((name, value)) = text.split_once('=') else {
+                return Err(Failure::usage(format!(
+                    "--attribute '{text}' must be NAME=VALUE, e.g. country=DE"
+                )));
+            };
+            let value =
+                serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
+            fields.insert(name.to_owned(), value);
+        }
+        if let Some(unit) = &self.unit {
+            fields.insert("targetingKey".to_owned(), serde_json::Value::String(unit.clone()));
+        }
+        Ok(prost_types::Struct {
+            fields: fields.iter().map(|(key, value)| (key.clone(), value_of_json(value))).collect(),
+        })
     }
-    if let Some(unit) = &args.unit {
-        fields.insert("targetingKey".to_owned(), serde_json::Value::String(unit.clone()));
-    }
-    Ok(prost_types::Struct {
-        fields: fields.iter().map(|(key, value)| (key.clone(), value_of_json(value))).collect(),
-    })
 }
 
 async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
@@ -470,7 +468,7 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
     // A node of an earlier release has no change requests.
     let requests = session.read(request).await.map_or(Vec::new(), |own| own.changes);
     session.show(&all, |page| {
-        page.list(all.versions.iter(), "no versions", |version| {
+        page.list(&all.versions, "no versions", |version| {
             [
                 ("VERSION", Cell::number(version.flag_version.to_string())),
                 ("TIME", Cell::new(moment_text(version.time.as_ref()))),

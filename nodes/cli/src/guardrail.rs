@@ -185,7 +185,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     })
     .await?;
     session.show(&all, |page| {
-        page.list(all.guards.iter(), "no guarded flags", |guard| {
+        page.list(&all.guards, "no guarded flags", |guard| {
             let status = guard.status.clone().unwrap_or_default();
             let rules: Vec<_> = guard
                 .rules

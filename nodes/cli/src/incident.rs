@@ -118,10 +118,7 @@ async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure
 }
 
 fn section<T>(page: &mut Page, heading: &str, items: &[T], line: impl Fn(&T) -> String) {
-    if !items.is_empty() {
-        page.heading(heading);
-        items.iter().for_each(|item| page.line(Tone::Plain, format!("- {}", line(item))));
-    }
+    page.section(heading, Tone::Plain, items.iter().map(|item| format!("- {}", line(item))));
 }
 
 fn describe(page: &mut Page, incident: &v1::Incident) {

@@ -203,7 +203,7 @@ fn describe(page: &mut Page, layer: &v1::Layer) {
         ("etag", layer.etag.clone()),
     ]);
     page.heading("Experiments");
-    page.list(layer.occupants.iter(), "no experiment is in it now", |occupant| {
+    page.list(&layer.occupants, "no experiment is in it now", |occupant| {
         let slots = occupant.slots.iter().map(|range| {
             let last = range.start.saturating_add(range.length).saturating_sub(1);
             format!("{}-{last}", range.start)

@@ -362,25 +362,8 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
     }
 }
 
-async fn dispatch(cli: Cli) -> Result<(), Failure> {
+async fn dispatch(Cli { global, command: request }: Cli) -> Result<(), Failure> {
     // These talk to no server that is there already, and a node's configuration file is not the client's.
-    let request = match cli.command {
-        Command::Completions(args) => return completions::run(&args, command()),
-        Command::Reference(args) => return reference::run(&args, command()),
-        Command::Demo(args) => return demo::run(args).await,
-        Command::Bench(args) => return bench::run(cli.global.output, args).await,
-        Command::Serve(args) => return serve::run(cli.global.config.as_deref(), *args).await,
-        Command::Relay(args) => return Box::pin(relay::run(&cli.global, *args)).await,
-        Command::Analyze(args) => return analyze::run(cli.global.output, &args),
-        Command::Detect(args) => return detection::detect::run(cli.global.output, &args),
-        Command::Rca(args) => return detection::rca::run(cli.global.output, &args),
-        Command::Localize(args) => return detection::localize::run(cli.global.output, &args),
-        Command::Uplift(args) => return uplift::run(cli.global.output, &args),
-        Command::Design(command) => return Box::pin(design::run(&cli.global, command)).await,
-        Command::Bandit(command) => return bandit::run(cli.global.output, &command),
-        Command::Srm(args) => return srm::run(cli.global.output, &args),
-        request => request,
-    };
     let default_timeout = match request {
         Command::Ask(_) | Command::Mcp(_) => Some(ask::DEFAULT_TIMEOUT),
         Command::Event(event::EventCommand::Load(_))
@@ -389,71 +372,72 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         }
         _ => None,
     };
-    let session = Session::new(Settings::resolve(&GlobalArgs { default_timeout, ..cli.global })?)?;
+    // Only the commands that talk to a node read the settings.
+    let session = || Session::new(Settings::resolve(&GlobalArgs { default_timeout, ..global.clone() })?);
     match request {
-        Command::Ask(args) => Box::pin(ask::run(&session, args)).await,
-        Command::Mcp(args) => mcp::run(&session, args).await,
-        Command::Flag(command) => flag::run(&session, command).await,
-        Command::Stale(command) => stale::run(&session, command).await,
-        Command::Export(args) => as_code::export(&session, args).await,
-        Command::Plan(args) => as_code::plan(&session, args).await,
-        Command::Apply(args) => as_code::apply(&session, args).await,
-        Command::Environment(command) => environment::run(&session, command).await,
-        Command::Segment(command) => segment::run(&session, command).await,
-        Command::Schedule(command) => schedule::run(&session, command).await,
-        Command::Change(command) => Box::pin(change::run(&session, command)).await,
-        Command::Metric(command) => metric::run(&session, command).await,
-        Command::Guardrail(command) => Box::pin(guardrail::run(&session, command)).await,
-        Command::Rollout(command) => Box::pin(rollout::run(&session, command)).await,
-        Command::Incident(command) => Box::pin(incident::run(&session, command)).await,
-        Command::Experiment(command) => experiment::run(&session, command).await,
-        Command::Impact(command) => impact::run(&session, command).await,
-        Command::Model(command) => model::run(&session, command).await,
-        Command::Memory(command) => Box::pin(memory::run(&session, command)).await,
-        Command::Variation(command) => Box::pin(memory::variation::run(&session, command)).await,
-        Command::Layer(command) => layer::run(&session, command).await,
-        Command::Holdout(command) => layer::run_holdout(&session, command).await,
-        Command::Campaign(command) => Box::pin(campaign::run(&session, command)).await,
-        Command::Telemetry(command) => Box::pin(telemetry::run(&session, command)).await,
-        Command::Webhook(command) => Box::pin(webhook::run(&session, command)).await,
-        Command::Event(command) => Box::pin(event::run(&session, command)).await,
-        Command::History(command) => Box::pin(history::run(&session, command)).await,
-        Command::Unit(command) => unit::run(&session, command).await,
-        Command::Exposure(command) => exposure::run(&session, command).await,
-        Command::Outcome(command) => facts::run_outcome(&session, command).await,
-        Command::Replay(args) => replay::run(&session, args).await,
-        Command::Trip(args) => trip::trip(&session, args).await,
-        Command::Resume(args) => trip::resume(&session, args).await,
-        Command::Alarm(args) => alarm::run(&session, args).await,
-        Command::Decision(command) => decision::run(&session, command).await,
-        Command::Autonomy(command) => autonomy::run(&session, command).await,
-        Command::Freeze(command) => autonomy::run_freeze(&session, command).await,
-        Command::Budget(command) => budget::run(&session, command).await,
-        Command::Team(command) => team::run(&session, command).await,
-        Command::Token(command) => token::run(&session, command).await,
-        Command::Audit(command) => audit::run(&session, command).await,
-        Command::Cluster(command) => cluster::run(&session, command).await,
-        Command::Clock(command) => clock::run(&session, command).await,
-        Command::Connector(command) => connector::run(&session, command).await,
-        Command::Backup(command) => backup::run(&session, command).await,
-        Command::Restore(args) => backup::run_restore(&session, args).await,
-        Command::Upgrade(command) => upgrade::run(&session, command).await,
-        Command::Status => status::run(&session).await,
-        Command::Doctor => doctor::run(&session).await,
-        Command::Serve(_)
-        | Command::Relay(_)
-        | Command::Completions(_)
-        | Command::Reference(_)
-        | Command::Demo(_)
-        | Command::Detect(_)
-        | Command::Rca(_)
-        | Command::Localize(_)
-        | Command::Bench(_)
-        | Command::Analyze(_)
-        | Command::Uplift(_)
-        | Command::Bandit(_)
-        | Command::Design(_)
-        | Command::Srm(_) => Ok(()),
+        Command::Completions(args) => completions::run(&args, command()),
+        Command::Reference(args) => reference::run(&args, command()),
+        Command::Demo(args) => demo::run(args).await,
+        Command::Bench(args) => bench::run(global.output, args).await,
+        Command::Serve(args) => serve::run(global.config.as_deref(), *args).await,
+        Command::Relay(args) => Box::pin(relay::run(&global, *args)).await,
+        Command::Analyze(args) => analyze::run(global.output, &args),
+        Command::Detect(args) => detection::detect::run(global.output, &args),
+        Command::Rca(args) => detection::rca::run(global.output, &args),
+        Command::Localize(args) => detection::localize::run(global.output, &args),
+        Command::Uplift(args) => uplift::run(global.output, &args),
+        Command::Design(command) => Box::pin(design::run(&global, command)).await,
+        Command::Bandit(command) => bandit::run(global.output, &command),
+        Command::Srm(args) => srm::run(global.output, &args),
+        Command::Ask(args) => Box::pin(ask::run(&session()?, args)).await,
+        Command::Mcp(args) => mcp::run(&session()?, args).await,
+        Command::Flag(command) => flag::run(&session()?, command).await,
+        Command::Stale(command) => stale::run(&session()?, command).await,
+        Command::Export(args) => as_code::export(&session()?, args).await,
+        Command::Plan(args) => as_code::plan(&session()?, args).await,
+        Command::Apply(args) => as_code::apply(&session()?, args).await,
+        Command::Environment(command) => environment::run(&session()?, command).await,
+        Command::Segment(command) => segment::run(&session()?, command).await,
+        Command::Schedule(command) => schedule::run(&session()?, command).await,
+        Command::Change(command) => Box::pin(change::run(&session()?, command)).await,
+        Command::Metric(command) => metric::run(&session()?, command).await,
+        Command::Guardrail(command) => Box::pin(guardrail::run(&session()?, command)).await,
+        Command::Rollout(command) => Box::pin(rollout::run(&session()?, command)).await,
+        Command::Incident(command) => Box::pin(incident::run(&session()?, command)).await,
+        Command::Experiment(command) => experiment::run(&session()?, command).await,
+        Command::Impact(command) => impact::run(&session()?, command).await,
+        Command::Model(command) => model::run(&session()?, command).await,
+        Command::Memory(command) => Box::pin(memory::run(&session()?, command)).await,
+        Command::Variation(command) => Box::pin(memory::variation::run(&session()?, command)).await,
+        Command::Layer(command) => layer::run(&session()?, command).await,
+        Command::Holdout(command) => layer::run_holdout(&session()?, command).await,
+        Command::Campaign(command) => Box::pin(campaign::run(&session()?, command)).await,
+        Command::Telemetry(command) => Box::pin(telemetry::run(&session()?, command)).await,
+        Command::Webhook(command) => Box::pin(webhook::run(&session()?, command)).await,
+        Command::Event(command) => Box::pin(event::run(&session()?, command)).await,
+        Command::History(command) => Box::pin(history::run(&session()?, command)).await,
+        Command::Unit(command) => unit::run(&session()?, command).await,
+        Command::Exposure(command) => exposure::run(&session()?, command).await,
+        Command::Outcome(command) => facts::run_outcome(&session()?, command).await,
+        Command::Replay(args) => replay::run(&session()?, args).await,
+        Command::Trip(args) => trip::trip(&session()?, args).await,
+        Command::Resume(args) => trip::resume(&session()?, args).await,
+        Command::Alarm(args) => alarm::run(&session()?, args).await,
+        Command::Decision(command) => decision::run(&session()?, command).await,
+        Command::Autonomy(command) => autonomy::run(&session()?, command).await,
+        Command::Freeze(command) => autonomy::run_freeze(&session()?, command).await,
+        Command::Budget(command) => budget::run(&session()?, command).await,
+        Command::Team(command) => team::run(&session()?, command).await,
+        Command::Token(command) => token::run(&session()?, command).await,
+        Command::Audit(command) => audit::run(&session()?, command).await,
+        Command::Cluster(command) => cluster::run(&session()?, command).await,
+        Command::Clock(command) => clock::run(&session()?, command).await,
+        Command::Connector(command) => connector::run(&session()?, command).await,
+        Command::Backup(command) => backup::run(&session()?, command).await,
+        Command::Restore(args) => backup::run_restore(&session()?, args).await,
+        Command::Upgrade(command) => upgrade::run(&session()?, command).await,
+        Command::Status => status::run(&session()?).await,
+        Command::Doctor => doctor::run(&session()?).await,
     }
 }
 

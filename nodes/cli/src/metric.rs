@@ -261,7 +261,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
     session.show(&all, |page| {
         let none = "no metrics in this environment; create one with: featureops metric set";
-        page.list(all.metrics.iter(), none, |metric| {
+        page.list(&all.metrics, none, |metric| {
             [
                 ("METRIC", Cell::new(key_of(&metric.name))),
                 ("KIND", Cell::new(kind_text(metric))),

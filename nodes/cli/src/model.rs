@@ -116,7 +116,7 @@ async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) ->
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = session.read(v1::ListModelsRequest {}).await?;
     session.show(&all, |page| {
-        page.list(all.models.iter(), "no models", |model| {
+        page.list(&all.models, "no models", |model| {
             [
                 ("MODEL", Cell::new(key_of(&model.name))),
                 ("VERSION", Cell::number(model.serving_version.to_string())),

@@ -152,7 +152,7 @@ async fn list(session: &Session, flag: String, show_finished: bool) -> Result<()
         let mut sorted: Vec<&v1::Schedule> = all.schedules.iter().collect();
         sorted.sort_by_key(|schedule| schedule.time.map(|time| (time.seconds, time.nanos)));
         let none = "nothing is scheduled; see: featureops schedule create --help";
-        page.list(sorted.into_iter(), none, |schedule| {
+        page.list(sorted, none, |schedule| {
             [
                 ("TIME", Cell::new(moment_text(schedule.time.as_ref()))),
                 ("SCHEDULE", Cell::new(key_of(&schedule.name))),

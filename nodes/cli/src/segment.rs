@@ -116,7 +116,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     let all = fetch_all(session).await?;
     session.show(&all, |page| {
         let none = "no segments in this environment; create one with: featureops segment set";
-        page.list(all.segments.iter(), none, |segment| {
+        page.list(&all.segments, none, |segment| {
             [
                 ("SEGMENT", Cell::new(key_of(&segment.name))),
                 ("CLAUSES", Cell::number(segment.clauses.len().to_string())),

@@ -98,7 +98,7 @@ fn describe(page: &mut Page, report: &v1::TelemetryReport) {
     let number =
         |value: Option<f64>| Cell::number(value.map_or_else(|| "-".to_owned(), |value| digits(value, 4)));
     let none = "no matching telemetry; send OTLP to the server's address, or remote write to /api/v1/write";
-    page.list(report.series.iter(), none, |series| {
+    page.list(&report.series, none, |series| {
         let count = if series.mean.is_some() { series.count } else { series.sum };
         [
             ("TRAFFIC", traffic(&series.flag, &series.variant, &series.segment)),
@@ -115,7 +115,7 @@ fn describe(page: &mut Page, report: &v1::TelemetryReport) {
     }
     if !report.logs.is_empty() {
         page.blank();
-        page.list(report.logs.iter(), "", |log| {
+        page.list(&report.logs, "", |log| {
             [
                 ("TRAFFIC", traffic(&log.flag, &log.variant, "")),
                 ("LINES", Cell::number(count_text(log.count))),

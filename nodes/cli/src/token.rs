@@ -289,7 +289,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     let all = all_tokens(session).await?;
     session.show(&all, |page| {
         let none = "no tokens; create the first with: featureops token create NAME --role admin";
-        page.list(all.tokens.iter(), none, |token| {
+        page.list(&all.tokens, none, |token| {
             let tone = if token.expired { Tone::Warn } else { Tone::Plain };
             [
                 ("TOKEN", Cell::new(id_of(token))),

@@ -59,7 +59,7 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     for level in plan.levels.iter().filter(|level| level.feature_level > plan.feature_level) {
         page.line(Tone::Plain, format!("level {} adds: {}", level.feature_level, level.brings));
     }
-    page.list(plan.members.iter(), "the node is not in a cluster", |member| {
+    page.list(&plan.members, "the node is not in a cluster", |member| {
         let level = if member.feature_level == 0 { "-".to_owned() } else { member.feature_level.to_string() };
         [
             ("NODE", Cell::new(member.node.to_string())),

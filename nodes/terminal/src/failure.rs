@@ -148,27 +148,17 @@ impl Failure {
                 }
             }
         }
-        if let Some(precondition) = details.precondition_failure() {
-            for violation in &precondition.violations {
-                add(
-                    &mut failure,
-                    format!("{} {}", violation.subject, violation.description).trim().to_owned(),
-                );
-            }
-        }
-        if let Some(quota) = details.quota_failure() {
-            for violation in &quota.violations {
-                add(
-                    &mut failure,
-                    format!("{} {}", violation.subject, violation.description).trim().to_owned(),
-                );
-            }
+        let preconditions = details.precondition_failure().into_iter().flat_map(|own| &own.violations);
+        let quotas = details.quota_failure().into_iter().flat_map(|own| &own.violations);
+        let violations = preconditions.map(|own| (&own.subject, &own.description));
+        for (subject, description) in violations.chain(quotas.map(|own| (&own.subject, &own.description))) {
+            add(&mut failure, format!("{subject} {description}").trim().to_owned());
         }
         if let Some(resource) = details.resource_info() {
             add(&mut failure, resource.resource_name.clone());
         }
         if let Some(info) = details.error_info() {
-            for (key, value) in sorted(&info.metadata) {
+            for (key, value) in std::collections::BTreeMap::from_iter(&info.metadata) {
                 if !value.is_empty() && !failure.message.contains(value) {
                     add(&mut failure, format!("{key}: {value}"));
                 }
@@ -185,11 +175,6 @@ impl Failure {
         }
         failure
     }
-}
-
-/// A map's entries in order, so that equal errors read equal.
-fn sorted(map: &std::collections::HashMap<String, String>) -> std::collections::BTreeMap<&String, &String> {
-    map.iter().collect()
 }
 
 /// The reason decides where there is one: it is finer than the status.

@@ -2,7 +2,6 @@
 //! hash and that of the record before. What was changed, left out or put in breaks the chain; what was cut off at the end
 //! does not, so the head is printed, to be kept elsewhere and compared.
 
-use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -14,7 +13,6 @@ use super::super::failure::Failure;
 use super::super::page::Tone;
 use super::super::render::{count_text, json_line, parse_message, word_of};
 use super::super::session::{Session, progress};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_datafile::reading::{open, shown};
 use featureops_server::backup::hex;
 
@@ -162,15 +160,11 @@ fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
         resource: field(7).to_owned(),
         detail: field(8).to_owned(),
         refused: field(9).to_owned(),
-        previous_hash: unhex(field(10)).ok_or("previous_hash is not a valid hash")?,
-        hash: unhex(field(11)).ok_or("hash is not a valid hash")?,
+        previous_hash: hex::decode(field(10)).ok().ok_or("previous_hash is not a valid hash")?,
+        hash: hex::decode(field(11)).ok().ok_or("hash is not a valid hash")?,
         title: field(12).to_owned(),
         flags: field(13).split_whitespace().map(str::to_owned).collect(),
     })
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    hex::decode(text).ok()
 }
 
 /// Writes the records, from the first that is kept to the last of now.
@@ -219,13 +213,7 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
         put(&csv_line(&COLUMNS)?)?;
     }
     if kept.last > 0 {
-        let request = v1::TailAuditRequest { from: kept.first.max(1) };
-        let mut records = session
-            .client
-            .stream(request, |channel, request| async move {
-                AdministrationServiceClient::new(channel).tail_audit(request).await
-            })
-            .await?;
+        let mut records = super::records_from(session, kept.first.max(1)).await?;
         while chain.last < kept.last {
             let record = match records.message().await {
                 Ok(Some(record)) => record,
@@ -326,8 +314,7 @@ fn checked(source: impl Read) -> Result<Chain, String> {
         let mut reader = csv::ReaderBuilder::new().from_reader(source.take(u64::MAX));
         let names = reader.headers().map_err(|error| error.to_string())?;
         if !names.iter().eq(COLUMNS) && !names.iter().eq(COLUMNS.into_iter().take(FIRST_COLUMNS)) {
-            let mut wanted = String::new();
-            let _ = write!(wanted, "{}", COLUMNS.join(","));
+            let wanted = COLUMNS.join(",");
             return Err(format!(
                 "not an audit export: its first line is neither a record in JSON nor {wanted}"
             ));

@@ -136,8 +136,5 @@ pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
         rows.collect(),
         "no promotions, trips or reverts",
     );
-    if !digest.pending.is_empty() {
-        page.heading("Waiting for approval");
-    }
-    page.lines(Tone::Warn, &digest.pending);
+    page.section("Waiting for approval", Tone::Warn, &digest.pending);
 }

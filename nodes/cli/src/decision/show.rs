@@ -104,22 +104,13 @@ pub(super) fn describe(page: &mut Page, decision: &v1::Decision) {
         ("expected effect", expected.unwrap_or_default()),
         ("traffic moved", moved),
     ]);
-    if !decision.narrative.is_empty() {
-        page.heading("Why");
-        for sentence in &decision.narrative {
-            page.line(Tone::Plain, stored::display(&sentence.text));
-        }
-    }
+    page.section("Why", Tone::Plain, decision.narrative.iter().map(|own| stored::display(&own.text)));
     allocation(page, decision);
     numbers(page, "Numbers", &decision.statistics);
     numbers(page, "Thresholds", &decision.thresholds);
-    if !decision.bounds.is_empty() {
-        page.heading("Limits that applied");
-        for bound in &decision.bounds {
-            page.line(Tone::Plain, format!("- {}", stored::display(bound)));
-        }
-    }
-    page.list_under("Alternatives considered", decision.alternatives.iter(), |alternative| {
+    let bounds = decision.bounds.iter().map(|bound| format!("- {}", stored::display(bound)));
+    page.section("Limits that applied", Tone::Plain, bounds);
+    page.list_under("Alternatives considered", &decision.alternatives, |alternative| {
         let weights: Vec<String> = alternative.weights.iter().map(|w| share_text(*w)).collect();
         [
             ("WEIGHTS", Cell::new(weights.join(" / "))),

@@ -1,7 +1,6 @@
 //! `experiment create|edit|discard`: an experiment before its start.
 
 use clap::{Args, ValueEnum};
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 use featureops_text::draft::remove_generated_arms;
@@ -131,15 +130,14 @@ pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
         return Err(Failure::refused(message)
             .note("its results rest on its definition; to test another design, create a new experiment"));
     }
-    let (id, dry_run) = (args.change.write.request.id()?, args.change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&args.change.write)?, args.change.write.dry_run);
     let request = v1::UpdateExperimentRequest {
         // Without an etag, a concurrent edit would be lost.
         etag: args.change.etag.clone().unwrap_or_else(|| stored.etag.clone()),
         experiment: Some(args.applied_to(stored)?),
-        request_id: id.clone(),
-        validate_only: dry_run,
+        ..Default::default()
     };
-    let edited = session.client.change(&id, request, unary).await?;
+    let edited = writer.change(request).await?;
     show_written(session, &edited, verb(dry_run, "edited", "would edit"))?;
     layer::warn_of_place(session, &edited).await
 }

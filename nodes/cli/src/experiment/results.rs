@@ -53,20 +53,11 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
         page.heading(text::AFTER_STOP);
         table(page, &result.after_stop);
     }
-    section(page, "Other variants", text::other_variants(result).map(|own| &own.text));
-    section(page, "Outlook", text::outlook(result));
-    section(page, text::SEGMENTS, result.segments.iter().flat_map(text::segment_lines));
+    page.section("Other variants", Tone::Plain, text::other_variants(result).map(|own| &own.text));
+    page.section("Outlook", Tone::Plain, text::outlook(result));
+    page.section(text::SEGMENTS, Tone::Plain, result.segments.iter().flat_map(text::segment_lines));
     let source = Some(text::source_text(result, now)).filter(|source| !source.is_empty());
-    section(page, "Notes", result.notes.iter().map(|note| &note.text).chain(&source));
-}
-
-fn section(page: &mut Page, heading: &str, lines: impl Iterator<Item = impl AsRef<str>>) {
-    for (index, line) in lines.enumerate() {
-        if index == 0 {
-            page.heading(heading);
-        }
-        page.line(Tone::Plain, line);
-    }
+    page.section("Notes", Tone::Plain, result.notes.iter().map(|note| &note.text).chain(&source));
 }
 
 fn table(page: &mut Page, metrics: &[MetricResult]) {

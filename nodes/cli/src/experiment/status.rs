@@ -92,12 +92,8 @@ fn holds(page: &mut Page, status: &v1::ExperimentStatus, result: &v1::Experiment
         return;
     }
     let reasons = status.blocked.iter().chain([&status.promotion]);
-    for (index, reason) in reasons.filter(|own| !own.is_empty() && !says(result, own)).enumerate() {
-        if index == 0 {
-            page.heading("Automatic decisions");
-        }
-        page.line(Tone::Plain, format!("- {reason}"));
-    }
+    let reasons = reasons.filter(|own| !own.is_empty() && !says(result, own));
+    page.section("Automatic decisions", Tone::Plain, reasons.map(|reason| format!("- {reason}")));
 }
 
 fn is_running(status: &v1::ExperimentStatus) -> bool {
@@ -108,6 +104,10 @@ fn details(page: &mut Page, status: &v1::ExperimentStatus, experiment: &v1::Expe
     page.heading("Details");
     let autonomy = status.autonomy.map(|levels| crate::autonomy::levels_text(&levels)).unwrap_or_default();
     let some = |count: u64| if count == 0 { String::new() } else { count_text(count) };
+    let of_exposed = |count: u64| match count {
+        0 => String::new(),
+        _ => format!("{} ({})", count_text(count), part_text(share_of(count, status.exposed_units))),
+    };
     page.facts([
         ("flag", experiment.flag.clone()),
         ("primary metric", experiment.primary_metric.clone()),
@@ -117,30 +117,8 @@ fn details(page: &mut Page, status: &v1::ExperimentStatus, experiment: &v1::Expe
         ("tuned for", if tuned_users == 0 { String::new() } else { plural(tuned_users, "user") }),
         ("shipped", experiment.shipped_variant.clone()),
         ("sample ratio", status.sample_ratio_p.map(|p| format!("p = {}", digits(p, 2))).unwrap_or_default()),
-        (
-            "marked",
-            if status.marked_units == 0 {
-                String::new()
-            } else {
-                format!(
-                    "{} ({})",
-                    count_text(status.marked_units),
-                    part_text(share_of(status.marked_units, status.exposed_units))
-                )
-            },
-        ),
-        (
-            "crossed arms",
-            if status.crossed_units == 0 {
-                String::new()
-            } else {
-                format!(
-                    "{} ({})",
-                    count_text(status.crossed_units),
-                    part_text(share_of(status.crossed_units, status.exposed_units))
-                )
-            },
-        ),
+        ("marked", of_exposed(status.marked_units)),
+        ("crossed arms", of_exposed(status.crossed_units)),
         ("lost", some(status.lost_units)),
         ("cohorts", some(status.strata)),
         ("kept", if status.thinned_units == 0 { String::new() } else { kept(status) }),
@@ -151,7 +129,7 @@ fn details(page: &mut Page, status: &v1::ExperimentStatus, experiment: &v1::Expe
         ("sample", status.sample.as_ref().map(series::size_text).unwrap_or_default()),
         ("last decision", key_of(&status.last_decision).to_owned()),
     ]);
-    page.list_under("Events by verdict", status.verdicts.iter(), |(verdict, count)| {
+    page.list_under("Events by verdict", &status.verdicts, |(verdict, count)| {
         [("VERDICT", Cell::new(verdict.to_lowercase())), ("EVENTS", Cell::number(count_text(*count)))]
     });
 }

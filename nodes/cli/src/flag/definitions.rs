@@ -157,14 +157,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
             unknown_lists: Vec::new(),
         });
     }
-    let given = match render::parse_object(text)? {
-        Json::Array(flags) => flags,
-        Json::Object(mut fields) => match fields.remove("flags") {
-            Some(Json::Array(flags)) => flags,
-            _ => vec![Json::Object(fields)],
-        },
-        _ => return Err("must hold a flagd document, a flag or a list of flags".to_owned()),
-    };
+    let given = items(text, "flags", "must hold a flagd document, a flag or a list of flags")?;
     let mut flags = Vec::with_capacity(given.len());
     for (at, mut given) in given.into_iter().enumerate() {
         easier(&mut given);
@@ -181,14 +174,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
 
 /// Segments, and the hashes of those on their lists.
 fn parse_segments(text: &str, id: &str) -> Result<(Vec<v1::Segment>, Units), String> {
-    let given = match render::parse_object(text)? {
-        Json::Array(segments) => segments,
-        Json::Object(mut fields) => match fields.remove("segments") {
-            Some(Json::Array(segments)) => segments,
-            _ => vec![Json::Object(fields)],
-        },
-        _ => return Err("must hold a segment or a list of segments".to_owned()),
-    };
+    let given = items(text, "segments", "must hold a segment or a list of segments")?;
     let (mut segments, mut units) = (Vec::with_capacity(given.len()), BTreeMap::new());
     for (at, mut given) in given.into_iter().enumerate() {
         let listed = given.as_object_mut().and_then(|fields| fields.remove("units"));
@@ -301,6 +287,18 @@ impl Definitions {
 /// The hint for whoever asks about a segment that a file does not hold.
 pub const WITH_SEGMENTS: &str = "pass them with --segments FILE, in the format of `segment list -o yaml`; list members with `units: \
  [user-1]`";
+
+/// A list, the list in an object's `field`, or else the object itself. Anything else is the `problem`.
+fn items(text: &str, field: &str, problem: &str) -> Result<Vec<Json>, String> {
+    match render::parse_object(text)? {
+        Json::Array(items) => Ok(items),
+        Json::Object(mut fields) => match fields.remove(field) {
+            Some(Json::Array(items)) => Ok(items),
+            _ => Ok(vec![Json::Object(fields)]),
+        },
+        _ => Err(problem.to_owned()),
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -232,7 +232,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     };
     page.line(Tone::Faint, format!("Replayed {replayed}. Ranges are 90% intervals."));
     page.blank();
-    page.list(assessed.stages.iter(), "", |stage| {
+    page.list(&assessed.stages, "", |stage| {
         [
             ("STAGE", Cell::number(percent(stage.share))),
             ("AFFECTED", interval(stage.affected_share, percent)),
@@ -241,7 +241,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     });
     if assessed.stages.iter().any(|stage| stage.exposed_revenue.is_some()) {
         page.heading("Revenue per day");
-        page.list(assessed.stages.iter(), "", |stage| {
+        page.list(&assessed.stages, "", |stage| {
             [
                 ("STAGE", Cell::number(percent(stage.share))),
                 (
@@ -333,7 +333,7 @@ fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
     ]);
     page.blank();
     let none = "Guard an error rate and a business metric. Limits are suggested once an experiment has measured them.";
-    page.list(assessed.recommended_guardrails.iter(), none, |guardrail| {
+    page.list(&assessed.recommended_guardrails, none, |guardrail| {
         [
             ("GUARDRAIL", Cell::new(&guardrail.metric)),
             ("MAXIMUM HARM", Cell::number(percent(guardrail.limit))),

@@ -60,7 +60,7 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
     let design = session.read(request).await?;
     let Some(number) = args.start.or(args.create) else {
         return session.show(&design, |page| {
-            super::write_text(page, &text::design(&design));
+            page.lines(Tone::Plain, text::design(&design).lines());
             page.line(Tone::Faint, "Add --create NUMBER for a draft, or --start NUMBER to run one.");
         });
     };

@@ -65,10 +65,6 @@ pub struct MatchArgs {
     limit: u32,
 }
 
-fn write_text(page: &mut Page, text: &str) {
-    text.lines().for_each(|line| page.line(Tone::Plain, line));
-}
-
 fn import_name(session: &Session, source: &str) -> String {
     format!("{}/memory-imports/{source}", session.parent())
 }
@@ -100,7 +96,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Forget { source, write } => return forget(session, &source, &write).await,
         MemoryCommand::Meta(args) => return meta::run(Some(session.settings.output), &args),
     };
-    session.show(&found, |page| write_text(page, &text::matches(&found)))
+    session.show(&found, |page| page.lines(Tone::Plain, text::matches(&found).lines()))
 }
 
 async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<(), Failure> {
@@ -143,8 +139,7 @@ fn describe(page: &mut Page, stats: &v1::MemoryStats) {
         ("imports", imports.join(", ")),
         ("calibration", calibration.unwrap_or_default()),
     ]);
-    page.heading("By pattern");
-    page.list(stats.overall.iter().chain(&stats.patterns), "no results", |group| {
+    let row = |group: &v1::MemoryGroup| {
         let [variants, wins, losses] =
             [group.variants, group.wins, group.losses].map(|count| Cell::number(count.to_string()));
         [
@@ -156,14 +151,12 @@ fn describe(page: &mut Page, stats: &v1::MemoryStats) {
             ("SUCCESS RATE", success_rate(group).into()),
             ("MEAN IMPROVEMENT", improvement(group).into()),
         ]
-    });
+    };
+    page.heading("By pattern");
+    page.list(stats.overall.iter().chain(&stats.patterns), "no results", row);
     page.heading("By pattern and metric");
-    page.table(
-        &headings,
-        stats.graph.iter().filter(|edge| !edge.metric.is_empty()).map(row).collect(),
-        "no results",
-    );
-    page.list_under("Mean improvement against benchmarks", stats.benchmarks.iter(), |comparison| {
+    page.list(stats.graph.iter().filter(|edge| !edge.metric.is_empty()), "no results", row);
+    page.list_under("Mean improvement against benchmarks", &stats.benchmarks, |comparison| {
         let [own, other] =
             [&comparison.own, &comparison.benchmark].map(|group| group.clone().unwrap_or_default());
         [

@@ -122,7 +122,7 @@ pub async fn run(
     // Not retried, because a model charges for every call.
     let set = session.client.stream(request, call).await?;
     session.show(&set, |page| {
-        super::write_text(page, &text::variations(&set));
+        page.lines(Tone::Plain, text::variations(&set).lines());
         if !args.apply {
             page.line(
                 Tone::Faint,

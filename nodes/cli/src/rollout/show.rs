@@ -79,9 +79,7 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
             Tone::Bad,
             format!("the rollout of {flag} was undone, and its rule is back to {}", served(rollout)),
         ),
-        State::Running if is_troubled => {
-            page.line(Tone::Warn, format!("the rollout of {flag} is {state}: {}", served(rollout)))
-        }
+
         State::RolledBack => page.line(
             Tone::Bad,
             format!("the rollout of {flag} was rolled back at {}", words::basis_points(rollout.basis_points)),
@@ -94,10 +92,11 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
                 rollout.note
             ),
         ),
-        State::Paused => {
-            page.line(Tone::Warn, format!("the rollout of {flag} is {state}: {}", served(rollout)))
+        other => {
+            let warns = other == State::Paused || other == State::Running && is_troubled;
+            let tone = if warns { Tone::Warn } else { Tone::Good };
+            page.line(tone, format!("the rollout of {flag} is {state}: {}", served(rollout)));
         }
-        _ => page.line(Tone::Good, format!("the rollout of {flag} is {state}: {}", served(rollout))),
     }
     let status = rollout.status.clone().unwrap_or_default();
     let expected = status.expected_time.zip(rollout.stage_time).map(|(end, start)| {

@@ -120,17 +120,8 @@ pub fn describe(page: &mut Page, report: &Value) {
         ("lookalikes", "Similar names, which do not count"),
         ("uploadedReferences", "References in the uploaded scans of all repositories"),
     ] {
-        let all: Vec<&str> = report
-            .get(name)
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        if !all.is_empty() {
-            page.heading(heading);
-            all.into_iter().for_each(|line| page.line(Tone::Plain, line));
-        }
+        let all = report.get(name).and_then(Value::as_array).into_iter().flatten();
+        page.section(heading, Tone::Plain, all.filter_map(Value::as_str));
     }
 }
 

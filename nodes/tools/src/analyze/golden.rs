@@ -120,11 +120,7 @@ fn analysis(data: &Value, to: &mut Comparer) -> Result<(), String> {
                 for (name, theirs) in fields.as_object().into_iter().flatten() {
                     let ours =
                         answer.get(scale).and_then(|all| all.get(method)).and_then(|all| all.get(name));
-                    let ours = match (ours, name.as_str()) {
-                        // The peer writes both ends of an undefined interval as 0, and so do we.
-                        (Some(ours), _) => ours.clone(),
-                        (None, _) => Value::Null,
-                    };
+                    let ours = ours.cloned().unwrap_or_default();
                     let before = to.all.len();
                     to.compare(format!("{id}.{scale}.{method}.{name}"), ours, theirs);
                     if let Some(last) = to.all.get_mut(before..) {
@@ -161,13 +157,9 @@ fn srm(data: &Value, to: &mut Comparer) {
     for (at, case) in list(data, "cases").iter().enumerate() {
         let units: Vec<u64> = list(case, "users").iter().filter_map(Value::as_u64).collect();
         let p = p_value(&[Shares { units: &units, expected: &numbers(case, "weights") }]);
-        to.compare(format!("{at}.p_value"), json!(p), case.get("p_value").unwrap_or(&Value::Null));
+        to.compare(format!("{at}.p_value"), json!(p), &case["p_value"]);
         let flag = p.is_some_and(|p| p < 0.001);
-        to.compare(
-            format!("{at}.flag_at_0_001"),
-            json!(flag),
-            case.get("flag_at_0_001").unwrap_or(&Value::Null),
-        );
+        to.compare(format!("{at}.flag_at_0_001"), json!(flag), &case["flag_at_0_001"]);
     }
 }
 
@@ -188,7 +180,7 @@ fn multiplicity(data: &Value, to: &mut Comparer) {
     }
     for (at, case) in list(data, "ebh").iter().enumerate() {
         let reject = e_benjamini_hochberg(&numbers(case, "e"), number(case, "alpha"));
-        to.compare(format!("ebh[{at}].reject"), json!(reject), case.get("reject").unwrap_or(&Value::Null));
+        to.compare(format!("ebh[{at}].reject"), json!(reject), &case["reject"]);
     }
 }
 
@@ -285,18 +277,10 @@ fn sequences(data: &Value, to: &mut Comparer) {
             } else {
                 bounded::empirical_bernstein(head, 0.05)
             };
-            to.compare_within(
-                format!("{name} n={n}.lower"),
-                json!(lower),
-                case["lower"].get(at).unwrap_or(&Value::Null),
-                tolerance,
-            );
-            to.compare_within(
-                format!("{name} n={n}.upper"),
-                json!(upper),
-                case["upper"].get(at).unwrap_or(&Value::Null),
-                tolerance,
-            );
+            for (end, ours) in [("lower", lower), ("upper", upper)] {
+                let theirs = case[end].get(at).unwrap_or(&Value::Null);
+                to.compare_within(format!("{name} n={n}.{end}"), json!(ours), theirs, tolerance);
+            }
         }
     }
 }

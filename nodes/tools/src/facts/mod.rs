@@ -105,28 +105,24 @@ pub struct SourceArgs {
 
 #[inline(never)]
 pub fn run_outcome(session: &Session, command: OutcomeCommand) -> crate::Running<'_> {
-    Box::pin(send_outcomes(session, command))
-}
-
-async fn send_outcomes(session: &Session, command: OutcomeCommand) -> Result<(), Failure> {
     let OutcomeCommand::Send(args) = command;
-    let spool = read(session, &args.source, OUTCOME_COLUMNS, |columns, row| {
-        columns.outcome(row, args.metric.as_deref())
-    })?;
-    send(session, &args.source, spool, Facts::Outcomes).await
+    Box::pin(async move {
+        let spool = read(session, &args.source, OUTCOME_COLUMNS, |columns, row| {
+            columns.outcome(row, args.metric.as_deref())
+        })?;
+        send(session, &args.source, spool, Facts::Outcomes).await
+    })
 }
 
 #[inline(never)]
 pub fn run_exposure(session: &Session, command: ExposureCommand) -> crate::Running<'_> {
-    Box::pin(send_exposures(session, command))
-}
-
-async fn send_exposures(session: &Session, command: ExposureCommand) -> Result<(), Failure> {
     let ExposureCommand::Send(args) = command;
-    let spool = read(session, &args.source, EXPOSURE_COLUMNS, |columns, row| {
-        columns.exposure(row, args.experiment.as_deref())
-    })?;
-    send(session, &args.source, spool, Facts::Exposures).await
+    Box::pin(async move {
+        let spool = read(session, &args.source, EXPOSURE_COLUMNS, |columns, row| {
+            columns.exposure(row, args.experiment.as_deref())
+        })?;
+        send(session, &args.source, spool, Facts::Exposures).await
+    })
 }
 
 /// Reads everything before anything is sent: an error in line 90,000 should not leave 89,999 lines counted.

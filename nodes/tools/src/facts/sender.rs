@@ -146,7 +146,7 @@ impl Summary {
             Tone::Strong,
             format!("{} events in {} batches", count_text(self.events), count_text(self.batches)),
         );
-        page.list(self.verdicts.iter(), "", |(name, count)| {
+        page.list(&self.verdicts, "", |(name, count)| {
             let verdict = v1::Verdict::from_str_name(name).unwrap_or_default();
             let tone = if is_fine(verdict) { Tone::Good } else { Tone::Bad };
             [
@@ -237,23 +237,13 @@ pub(super) async fn send_judged(
 
 /// One batch, repeated under the same name until answered.
 async fn report(client: &Client, batch: Batch) -> Result<v1::ReportFactsResponse, Failure> {
-    let events = batch.facts;
+    let v1::FactBatch { environment, producer, sequence, exposures, outcomes } = batch.facts;
     let intent = Intent::Write { repeat_with: "" };
-    if events.outcomes.is_empty() {
-        let request = v1::ReportExposuresRequest {
-            environment: events.environment,
-            producer: events.producer,
-            sequence: events.sequence,
-            exposures: events.exposures,
-        };
+    if outcomes.is_empty() {
+        let request = v1::ReportExposuresRequest { environment, producer, sequence, exposures };
         return client.call(intent, request, unary).await;
     }
-    let request = v1::ReportOutcomesRequest {
-        environment: events.environment,
-        producer: events.producer,
-        sequence: events.sequence,
-        outcomes: events.outcomes,
-    };
+    let request = v1::ReportOutcomesRequest { environment, producer, sequence, outcomes };
     client.call(intent, request, unary).await
 }
 

@@ -176,7 +176,7 @@ impl Comparison {
 
     pub fn describe(&self, page: &mut Page) {
         page.heading("Results from the node and from the file");
-        page.list(self.pairs.iter(), "nothing to compare", |pair| {
+        page.list(&self.pairs, "nothing to compare", |pair| {
             let (word, tone) = match (pair.compared, pair.agrees()) {
                 (false, _) => ("not compared", Tone::Faint),
                 (true, true) => ("agrees", Tone::Good),

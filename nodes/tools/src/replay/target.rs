@@ -7,7 +7,7 @@ use super::ReplayArgs;
 use super::source::{Kind, Source};
 use crate::calls;
 use crate::client::new_request_id;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, present};
 use crate::render::{key_of, value_of_json};
 use crate::session::{Session, progress};
 
@@ -113,10 +113,8 @@ async fn create(session: &Session, args: &ReplayArgs, source: &Source) -> Result
         source.arms.clone()
     };
     let key = args.flag.as_deref().unwrap_or_else(|| key_of(&args.experiment));
-    match calls::flag(session, key).await {
-        Ok(_) => {}
-        Err(failure) if failure.exit == Exit::NotFound => create_flag(session, args, key, &arms).await?,
-        Err(failure) => return Err(failure),
+    if present(calls::flag(session, key).await)?.is_none() {
+        create_flag(session, args, key, &arms).await?;
     }
     let mut metrics = source.outcomes.iter().map(|outcome| outcome.metric.clone());
     let experiment = v1::Experiment {

@@ -71,7 +71,7 @@ pub fn describe(page: &mut Page, report: &UpliftReport) {
         segments(page, "Effect by quintile of predicted uplift", &report.quintiles);
         segments(page, "Effect by segment", &report.segments);
         page.heading("Look-alikes of the most responsive fifth");
-        page.list(report.look_alikes.iter(), "no single trait stands out", |found| {
+        page.list(&report.look_alikes, "no single trait stands out", |found| {
             let [own, other] =
                 [found.responders_mean, found.others_mean].map(|mean| Cell::number(format!("{mean:.2}")));
             [("TRAIT", Cell::new(&found.name)), ("RESPONDERS", own), ("OTHERS", other)]
