@@ -158,6 +158,7 @@ impl Failure {
             add(&mut failure, resource.resource_name.clone());
         }
         if let Some(info) = details.error_info() {
+            // In order, so that equal errors read equal.
             for (key, value) in std::collections::BTreeMap::from_iter(&info.metadata) {
                 if !value.is_empty() && !failure.message.contains(value) {
                     add(&mut failure, format!("{key}: {value}"));

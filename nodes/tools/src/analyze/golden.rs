@@ -120,6 +120,7 @@ fn analysis(data: &Value, to: &mut Comparer) -> Result<(), String> {
                 for (name, theirs) in fields.as_object().into_iter().flatten() {
                     let ours =
                         answer.get(scale).and_then(|all| all.get(method)).and_then(|all| all.get(name));
+                    // The peer writes both ends of an undefined interval as 0, and so do we.
                     let ours = ours.cloned().unwrap_or_default();
                     let before = to.all.len();
                     to.compare(format!("{id}.{scale}.{method}.{name}"), ours, theirs);
