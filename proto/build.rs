@@ -36,6 +36,15 @@ fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
     code.into_values().collect()
 }
 
+/// A `FullName` for each public message.
+fn full_names(descriptors: &prost_types::FileDescriptorSet) -> String {
+    let files = descriptors.file.iter().filter(|file| file.package() == "featureops.v1");
+    let code = |name| {
+        format!("impl FullName for v1::{name} {{ const FULL_NAME: &str = \"featureops.v1.{name}\"; }}\n")
+    };
+    files.flat_map(|file| &file.message_type).map(|message| message.name()).map(code).collect()
+}
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut files = Vec::new();
     for folder in ["featureops/v1", "featureops/log/v1"] {
@@ -53,7 +62,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut compact = descriptors.clone();
     compact.file.iter_mut().for_each(|file| file.source_code_info = None);
     std::fs::write(out.join("compact_descriptors.bin"), compact.encode_to_vec())?;
-    std::fs::write(out.join("methods.rs"), methods(&descriptors))?;
+    std::fs::write(out.join("methods.rs"), methods(&descriptors) + &full_names(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.btree_map(["."]);
     config.enable_type_names();

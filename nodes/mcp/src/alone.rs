@@ -1,7 +1,6 @@
 //! What an agent may do without a person: apply edits where no approval is required, withdraw its request, and read code.
 
 use serde_json::{Value, json};
-use tonic::metadata::AsciiMetadataValue;
 
 use crate::calls::field;
 use crate::{Agent, Server, rpc};
@@ -12,20 +11,13 @@ const ALLOWED: &str = "setflag editflag archiveflag revertflag createschedule ca
     startrollout changerollout announce";
 
 /// Refuses steps that a person must see first.
-pub async fn check_may_apply(
-    (agent, server): (&Agent, &Server),
-    steps: &[Value],
-    authorization: Option<AsciiMetadataValue>,
-) -> Result<(), String> {
+pub async fn check_may_apply((agent, server): (&Agent, &Server), steps: &[Value]) -> Result<(), String> {
     let refuse = |reason: String| Err(format!("nothing was applied, because {reason}; use queue_change"));
     if !agent.applies_in.contains(&server.environment) {
         return refuse(format!("this server applies changes only in {}", agent.applies_in.join(", ")));
     }
     let request = json!({"parent": format!("environments/{}", server.environment)});
-    if field(
-        &rpc::call(server, "ChangeService/GetChangePolicy", request, authorization).await?,
-        "/requireApproval",
-    ) != false
+    if field(&rpc::call(server, "ChangeService/GetChangePolicy", request).await?, "/requireApproval") != false
     {
         return refuse(format!("{} requires approval", server.environment));
     }
@@ -49,15 +41,9 @@ pub async fn check_may_apply(
 }
 
 /// A person's token could cancel other people's requests too.
-pub async fn check_is_author(
-    server: &Server,
-    name: &Value,
-    authorization: Option<AsciiMetadataValue>,
-) -> Result<(), String> {
-    let change =
-        rpc::call(server, "ChangeService/GetChange", json!({"name": name}), authorization.clone()).await?;
-    let caller =
-        field(&rpc::call(server, "OverviewService/GetCaller", json!({}), authorization).await?, "/id");
+pub async fn check_is_author(server: &Server, name: &Value) -> Result<(), String> {
+    let change = rpc::call(server, "ChangeService/GetChange", json!({"name": name})).await?;
+    let caller = field(&rpc::call(server, "OverviewService/GetCaller", json!({})).await?, "/id");
     let me = caller.as_str().filter(|id| !id.is_empty()).unwrap_or(&server.agent);
     match field(&change, "/author/id")
         .as_str()

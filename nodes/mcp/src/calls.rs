@@ -40,19 +40,15 @@ async fn change(
     (agent, server): (&Agent, &Server),
     tool: &Tool,
     (operations, reason): (&[Value], &str),
-    authorization: Option<AsciiMetadataValue>,
 ) -> Result<Value, String> {
     let parent = format!("environments/{}", server.environment);
     let steps = operations.iter().map(|own| catalogue::step(&server.environment, own).map(|(_, step)| step));
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
     if tool.name == "apply_change" {
-        alone::check_may_apply((agent, server), &steps, authorization.clone()).await?;
+        alone::check_may_apply((agent, server), &steps).await?;
     }
     let preview = json!({"change": {"name": format!("{parent}/changes/preview"), "reason": reason, "operations": steps}});
-    let review = field(
-        &rpc::call(server, "ChangeService/PreviewChange", preview, authorization.clone()).await?,
-        "/review",
-    );
+    let review = field(&rpc::call(server, "ChangeService/PreviewChange", preview).await?, "/review");
     let shares = |own: &Value| {
         featureops_text::words::shares(&serde_json::from_value(own.clone()).unwrap_or_default())
     };
@@ -66,7 +62,7 @@ async fn change(
     let mut done = Value::Null;
     if APPLYING.contains(&tool.name) {
         let request = json!({"parent": parent, "plan": {"steps": steps, "reason": reason}, "request_approval": tool.name == "queue_change"});
-        done = rpc::call(server, "AskService/ApplyPlan", request, authorization).await?;
+        done = rpc::call(server, "AskService/ApplyPlan", request).await?;
     }
     let mut reply = json!({
         "summary": field(&review, "/summary"),
@@ -81,15 +77,11 @@ async fn change(
 }
 
 /// Adds the comments of the requests that still wait. The field's name tells the agent that others wrote them.
-async fn add_comments(
-    server: &Server,
-    reply: &mut Value,
-    authorization: Option<AsciiMetadataValue>,
-) -> Result<(), String> {
+async fn add_comments(server: &Server, reply: &mut Value) -> Result<(), String> {
     let changes = reply.get_mut("changes").and_then(Value::as_array_mut).into_iter().flatten();
     for change in changes.filter(|own| field(own, "/state") == "PENDING").filter_map(Value::as_object_mut) {
         let request = json!({"name": change.get("name")});
-        let whole = rpc::call(server, "ChangeService/GetChange", request, authorization.clone()).await?;
+        let whole = rpc::call(server, "ChangeService/GetChange", request).await?;
         change.insert("untrustedComments".to_owned(), field(&whole, "/comments"));
     }
     Ok(())
@@ -100,16 +92,14 @@ async fn create_everywhere(
     (agent, server): (&Agent, &Server),
     tool: &Tool,
     operations: &[Value],
-    authorization: Option<AsciiMetadataValue>,
 ) -> Result<Value, String> {
-    let caller = rpc::call(server, "OverviewService/GetCaller", json!({}), authorization.clone()).await?;
+    let caller = rpc::call(server, "OverviewService/GetCaller", json!({})).await?;
     let mut all: Vec<String> = serde_json::from_value(field(&caller, "/environments")).unwrap_or_default();
     all.retain(|id| *id != server.environment);
     let mut replies = JsonObject::new();
     for environment in [server.environment.clone()].into_iter().chain(all) {
         let there = Server { environment, ..server.clone() };
-        let reply = match change((agent, &there), tool, (operations, "New flag"), authorization.clone()).await
-        {
+        let reply = match change((agent, &there), tool, (operations, "New flag")).await {
             Err(error) if replies.is_empty() => return Err(error),
             reply => reply.unwrap_or_else(|error| json!({"notCreated": error})),
         };
@@ -130,7 +120,7 @@ pub async fn run(
         Some(Value::String(id)) if featureops_proto::check_id(&id).is_ok() => id,
         Some(_) => return Err("environment must be an environment's id, such as staging".to_owned()),
     };
-    let server = &Server { environment, ..server.clone() };
+    let server = &Server { environment, authorization, ..server.clone() };
     let text = |name: &str| {
         arguments.get(name).and_then(Value::as_str).filter(|own| !own.is_empty()).map(str::to_owned)
     };
@@ -145,11 +135,9 @@ pub async fn run(
     match (tool.name, operations, by) {
         ("describe_operations", ..) => return describe(&request),
         ("check_removal", ..) => return alone::read_code(agent, code, None).await,
-        ("withdraw_change", ..) => {
-            alone::check_is_author(server, &field(&request, "/name"), authorization.clone()).await?
-        }
+        ("withdraw_change", ..) => alone::check_is_author(server, &field(&request, "/name")).await?,
         (_, Some(operations), _) if is_everywhere => {
-            return create_everywhere((agent, server), tool, &operations, authorization).await;
+            return create_everywhere((agent, server), tool, &operations).await;
         }
         ("propose_change" | "queue_change" | "apply_change", operations, _)
             if operations.is_some() == has_text =>
@@ -158,7 +146,7 @@ pub async fn run(
         }
         (_, Some(operations), _) => {
             let reason = reason.as_deref().unwrap_or("Requested by an agent");
-            return change((agent, server), tool, (&operations, reason), authorization).await;
+            return change((agent, server), tool, (&operations, reason)).await;
         }
         (_, _, Some(by)) => {
             (method, request) =
@@ -166,7 +154,7 @@ pub async fn run(
         }
         _ => {}
     }
-    let mut reply = rpc::call(server, method, request, authorization.clone()).await?;
+    let mut reply = rpc::call(server, method, request).await?;
     if tool.name == "get_removal_task" {
         return alone::read_code(agent, code, Some(reply)).await;
     }
@@ -183,11 +171,11 @@ pub async fn run(
             let there =
                 Server { environment: named.unwrap_or(&server.environment).to_owned(), ..server.clone() };
             let steps = plan.get("steps").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-            alone::check_may_apply((agent, &there), steps, authorization.clone()).await?;
+            alone::check_may_apply((agent, &there), steps).await?;
         }
         plan.extend(reason.map(|reason| ("reason".to_owned(), reason.into())));
         let request = json!({"parent": format!("environments/{}", server.environment), "plan": plan, "request_approval": tool.name == "queue_change"});
-        let done = rpc::call(server, "AskService/ApplyPlan", request, authorization.clone()).await?;
+        let done = rpc::call(server, "AskService/ApplyPlan", request).await?;
         reply = json!({
             "applied": field(&done, "/applied"),
             "pendingChange": field(&done, "/pendingChange"),
@@ -206,7 +194,7 @@ pub async fn run(
         });
     }
     if tool.name == "list_changes" {
-        add_comments(server, &mut reply, authorization).await?;
+        add_comments(server, &mut reply).await?;
     }
     if COMPACT.contains(&tool.name) {
         drop_empty(&mut reply);

@@ -42,7 +42,7 @@ pub struct Server {
     pub environment: String,
     /// The agent's name in the audit log of a cluster without tokens.
     pub agent: String,
-    /// Used over stdio only.
+    /// Used over stdio only. Over HTTP, each call has its own.
     pub authorization: Option<AsciiMetadataValue>,
     pub timeout: Duration,
     pub allow_writes: bool,

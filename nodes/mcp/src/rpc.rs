@@ -6,7 +6,6 @@ use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
 use crate::Server;
@@ -21,12 +20,7 @@ pub fn method(name: &str) -> Option<MethodDescriptor> {
     service.methods().find(|method| method.name() == name)
 }
 
-pub async fn call(
-    server: &Server,
-    name: &str,
-    json: Value,
-    authorization: Option<AsciiMetadataValue>,
-) -> Result<Value, String> {
+pub async fn call(server: &Server, name: &str, json: Value) -> Result<Value, String> {
     let method = method(name).ok_or("unknown method")?;
     let message = DynamicMessage::deserialize(method.input(), json)
         .map_err(|error| format!("invalid arguments: {error}"))?;
@@ -36,8 +30,8 @@ pub async fn call(
         "featureops-principal",
         format!("agent:{}", server.agent).parse().map_err(|_| "the agent's name must be ASCII")?,
     );
-    if let Some(authorization) = authorization {
-        request.metadata_mut().insert("authorization", authorization);
+    if let Some(authorization) = server.authorization.clone() {
+        request.metadata_mut().insert("authorization");
     }
     let path = format!("/featureops.v1.{name}").parse().map_err(|_| "unknown method")?;
     let mut client = tonic::client::Grpc::new(server.channel.clone());

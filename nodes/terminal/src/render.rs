@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use featureops_proto::v1;
+use featureops_proto::internal::FullName;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
@@ -19,121 +19,9 @@ pub trait Named: Message + Default {
     const NAME: &'static str;
 }
 
-macro_rules! named {
-    ($($message:ident),* $(,)?) => {
-        $(impl Named for v1::$message {
-            const NAME: &'static str = concat!("featureops.v1.", stringify!($message));
-        })*
-    };
+impl<M: FullName + Message + Default> Named for M {
+    const NAME: &'static str = M::FULL_NAME;
 }
-
-named!(
-    AskResponse,
-    TripReach,
-    AuditRecord,
-    History,
-    QueryResult,
-    ListEventsResponse,
-    TailEventsResponse,
-    RecentEvent,
-    BackupManifest,
-    BackupManifests,
-    UpgradePlan,
-    BudgetsStatus,
-    Campaign,
-    ListCampaignsResponse,
-    DecisionDigest,
-    TelemetryReport,
-    TelemetrySettings,
-    ChangeRequest,
-    ChangePolicy,
-    ListChangesResponse,
-    Webhook,
-    ListWebhooksResponse,
-    ClockStatus,
-    CreateTokenResponse,
-    ListConnectorsResponse,
-    ResetConnectorResponse,
-    ListTeamsResponse,
-    Team,
-    DeleteTeamResponse,
-    AssignTeamResponse,
-    DeleteEnvironmentResponse,
-    ListTokensResponse,
-    RebalanceOwnersResponse,
-    RevokeTokenResponse,
-    Token,
-    Inbox,
-    Cluster,
-    ListSchedulesResponse,
-    Schedule,
-    FlagUsage,
-    ListFlagUsageResponse,
-    Model,
-    ListModelsResponse,
-    StaleReport,
-    StaleAssessment,
-    CleanupDecision,
-    DeleteCodeScanResponse,
-    ImpactAssessment,
-    ContextSample,
-    Decision,
-    Guard,
-    ListGuardsResponse,
-    GuardSettings,
-    Rollout,
-    ListRolloutsResponse,
-    DeleteGuardResponse,
-    Incident,
-    IncidentEvent,
-    ListIncidentsResponse,
-    DeleteHoldoutResponse,
-    DeleteLayerResponse,
-    DeleteSegmentResponse,
-    Environment,
-    Experiment,
-    EraseUnitResponse,
-    ExperimentSample,
-    ExperimentSeries,
-    ExperimentStatus,
-    ExperimentSummary,
-    GoalDesign,
-    MemoryMatches,
-    MemorySource,
-    MemoryStats,
-    Uplift,
-    UpliftReport,
-    VariationSet,
-    ListExperimentSummariesResponse,
-    ExplainResponse,
-    Flag,
-    Holdout,
-    ImportFlagsResponse,
-    Layer,
-    PromoteFlagsResponse,
-    ListAuditResponse,
-    ListDecisionsResponse,
-    ListEnvironmentsResponse,
-    ListExperimentsResponse,
-    ListFlagsResponse,
-    ListFlagVersionsResponse,
-    ListHoldoutsResponse,
-    ListLayersResponse,
-    ListMetricsResponse,
-    ListSegmentsResponse,
-    Metric,
-    NodeHealth,
-    Oversight,
-    RaiseAlarmResponse,
-    ReplayDecisionResponse,
-    Segment,
-    TestSegmentResponse,
-    UpdateSegmentUnitsResponse,
-    VerifyAuditResponse,
-    ExperimentAnalysis,
-    ExperimentCheck,
-    DiscardExperimentResponse,
-);
 
 fn descriptor(name: &str) -> Result<MessageDescriptor, Failure> {
     static POOL: OnceLock<Option<DescriptorPool>> = OnceLock::new();
@@ -320,6 +208,7 @@ pub fn parse_share(text: &str) -> Result<u32, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use featureops_proto::v1;
 
     fn flag() -> v1::Flag {
         v1::Flag {

@@ -87,14 +87,7 @@ pub fn parse_rule(text: &str, default_id: &str) -> Result<v1::Rule, RuleError> {
 /// # Errors
 /// With the place of the first character that cannot be read.
 pub fn parse_named_rule(text: &str) -> Result<(Option<String>, v1::Rule), RuleError> {
-    if text.len() > MAX_RULE_BYTES {
-        return Err(RuleError {
-            text: text.chars().take(60).collect(),
-            at: 0,
-            message: format!("a rule has at most {MAX_RULE_BYTES} bytes; use --file for longer ones"),
-        });
-    }
-    let mut parser = Parser { text, tokens: tokens(text)?, next: 0 };
+    let mut parser = Parser::new(text, "rule")?;
     let id = parser.id();
     let conditions = parser.conditions()?;
     parser.symbol("->", "'->' and what to serve, e.g. country = \"DE\" -> on")?;
@@ -112,14 +105,7 @@ pub fn parse_named_rule(text: &str) -> Result<(Option<String>, v1::Rule), RuleEr
 /// # Errors
 /// With the place of the first character that cannot be read.
 pub fn parse_clause(text: &str) -> Result<Vec<v1::Condition>, RuleError> {
-    if text.len() > MAX_RULE_BYTES {
-        return Err(RuleError {
-            text: text.chars().take(60).collect(),
-            at: 0,
-            message: format!("a clause has at most {MAX_RULE_BYTES} bytes; use --file for longer ones"),
-        });
-    }
-    let mut parser = Parser { text, tokens: tokens(text)?, next: 0 };
+    let mut parser = Parser::new(text, "clause")?;
     let conditions = parser.conditions()?;
     match parser.peek().token {
         Token::End if conditions.is_empty() => Err(parser.error("a clause needs at least one condition")),
@@ -259,7 +245,15 @@ struct Parser<'a> {
     next: usize,
 }
 
-impl Parser<'_> {
+impl<'a> Parser<'a> {
+    fn new(text: &'a str, noun: &str) -> Result<Self, RuleError> {
+        if text.len() > MAX_RULE_BYTES {
+            let message = format!("a {noun} has at most {MAX_RULE_BYTES} bytes; use --file for longer ones");
+            return Err(RuleError { text: text.chars().take(60).collect(), at: 0, message });
+        }
+        Ok(Self { text, tokens: tokens(text)?, next: 0 })
+    }
+
     fn peek(&self) -> Placed {
         self.ahead(0)
     }
@@ -283,19 +277,20 @@ impl Parser<'_> {
         RuleError { text: self.text.to_owned(), at, message: message.into() }
     }
 
+    /// Takes the symbol if it comes next.
+    fn skip(&mut self, symbol: &'static str) -> bool {
+        let found = self.peek().token == Token::Symbol(symbol);
+        self.next = self.next.saturating_add(usize::from(found));
+        found
+    }
+
     fn symbol(&mut self, symbol: &'static str, wanted: &str) -> Result<(), RuleError> {
-        if self.peek().token == Token::Symbol(symbol) {
-            self.next = self.next.saturating_add(1);
-            return Ok(());
-        }
-        Err(self.error(format!("expected {wanted}")))
+        if self.skip(symbol) { Ok(()) } else { Err(self.error(format!("expected {wanted}"))) }
     }
 
     fn keyword(&mut self, keyword: &str) -> bool {
         let found = matches!(self.peek().token, Token::Word(word) if word.eq_ignore_ascii_case(keyword));
-        if found {
-            self.next = self.next.saturating_add(1);
-        }
+        self.next = self.next.saturating_add(usize::from(found));
         found
     }
 
@@ -405,14 +400,8 @@ impl Parser<'_> {
             if values.len() > MAX_VALUES {
                 return Err(self.error(format!("a list has at most {MAX_VALUES} segments")));
             }
-            if self.peek().token == Token::Symbol(")") {
-                self.next = self.next.saturating_add(1);
-                return Ok(v1::Condition {
-                    attribute: String::new(),
-                    operator: operator.into(),
-                    values,
-                    options: None,
-                });
+            if self.skip(")") {
+                return Ok(v1::Condition { operator: operator.into(), values, ..Default::default() });
             }
             self.symbol(",", "',' or ')'")?;
         }
@@ -449,17 +438,14 @@ impl Parser<'_> {
     fn list(&mut self) -> Result<Vec<prost_types::Value>, RuleError> {
         self.symbol("[", "a list, e.g. [\"pro\",\"team\"]")?;
         let mut values = vec![self.value()?];
-        loop {
-            if self.peek().token == Token::Symbol("]") {
-                self.next = self.next.saturating_add(1);
-                return Ok(values);
-            }
+        while !self.skip("]") {
             self.symbol(",", "',' or ']'")?;
             values.push(self.value()?);
             if values.len() > MAX_VALUES {
                 return Err(self.error(format!("a list has at most {MAX_VALUES} values")));
             }
         }
+        Ok(values)
     }
 
     fn variant(&mut self) -> Result<String, RuleError> {
@@ -489,10 +475,9 @@ impl Parser<'_> {
             if variants.len() > MAX_SPLIT {
                 return Err(self.error(format!("a split has at most {MAX_SPLIT} variants")));
             }
-            if self.peek().token != Token::Symbol(",") {
+            if !self.skip(",") {
                 break;
             }
-            self.next = self.next.saturating_add(1);
         }
         let sum: u64 = variants.iter().map(|v| u64::from(v.weight_basis_points)).sum();
         if sum == 100 {

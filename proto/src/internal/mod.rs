@@ -25,6 +25,11 @@ pub trait WriteRpc: Rpc {
     fn set_validate_only(&mut self, only: bool);
 }
 
+/// A public message's name with its package, which `prost::Name` has only at run time.
+pub trait FullName {
+    const FULL_NAME: &'static str;
+}
+
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
 /// The event under which the history keeps the traits of an `identify` call.

@@ -101,7 +101,6 @@ impl Etcds {
 
 pub fn free_ports(count: usize) -> Result<Vec<SocketAddr>, Failure> {
     // Held all at once, so that they differ.
-    // Held until all are chosen, so that no port is chosen twice.
     let mut held = Vec::with_capacity(count);
     for _ in 0..count {
         let free = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)));
