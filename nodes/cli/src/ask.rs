@@ -134,11 +134,7 @@ async fn apply(
                 "add --yes to apply it, or --plan-only to only see it"
             }));
         }
-        progress("Apply this plan? [y/N]");
-        let mut reply = String::new();
-        if std::io::stdin().read_line(&mut reply).is_err()
-            || !matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
-        {
+        if !agrees("Apply this plan?") {
             return Err(refused);
         }
     }
@@ -182,4 +178,12 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
         }
     }
     response.notes.iter().for_each(|note| page.line(Tone::Warn, format!("note: {note}")));
+}
+
+/// Asks a question on the terminal. Anything but a yes is a no.
+pub(crate) fn agrees(question: &str) -> bool {
+    progress(&format!("{question} [y/N]"));
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply).is_ok()
+        && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
 }

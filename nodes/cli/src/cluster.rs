@@ -179,11 +179,9 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             write(session, request.id()?, message).await?
         }
         ClusterCommand::Drain { node, undo, wait, request } => {
-            let validate_only = request.dry_run;
-            let message =
-                v1::DrainMemberRequest { node, undo, validate_only, ..v1::DrainMemberRequest::default() };
-            let cluster = write(session, request.id()?, message).await?;
-            if undo || validate_only {
+            let message = v1::DrainMemberRequest { node, undo, ..v1::DrainMemberRequest::default() };
+            let cluster = session.write(&request, message).await?;
+            if undo || request.dry_run {
                 return session.show(&cluster, |page| {
                     members(page, &cluster);
                     rehearsed(page, &request);
@@ -192,24 +190,15 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             return drained(session, node, Duration::from_secs(wait), cluster).await;
         }
         ClusterCommand::Weight { node, weight, request } => {
-            let message = v1::SetOwnerWeightRequest {
-                node,
-                owner_weight: weight,
-                validate_only: request.dry_run,
-                ..v1::SetOwnerWeightRequest::default()
-            };
-            let cluster = write(session, request.id()?, message).await?;
+            let message = v1::SetOwnerWeightRequest { node, owner_weight: weight, ..Default::default() };
+            let cluster = session.write(&request, message).await?;
             return session.show(&cluster, |page| {
                 members(page, &cluster);
                 rehearsed(page, &request);
             });
         }
         ClusterCommand::Rebalance { request } => {
-            let message = v1::RebalanceOwnersRequest {
-                validate_only: request.dry_run,
-                ..v1::RebalanceOwnersRequest::default()
-            };
-            let response = write(session, request.id()?, message).await?;
+            let response = session.write(&request, v1::RebalanceOwnersRequest::default()).await?;
             return session.show(&response, |page| moves(page, &response, request.dry_run));
         }
         ClusterCommand::Members => {

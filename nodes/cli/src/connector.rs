@@ -35,9 +35,7 @@ pub async fn run(session: &Session, command: ConnectorCommand) -> Result<(), Fai
             let request =
                 v1::ResetConnectorRequest { name: format!("connectors/{id}"), ..Default::default() };
             let done = session.writer(&write)?.write(request).await?;
-            session.show(&done, |page| {
-                page.line(Tone::Good, format!("{} {id}", verb(write.dry_run, "reset", "would reset")))
-            })
+            session.show_done(&done, format!("{} {id}", verb(write.dry_run, "reset", "would reset")))
         }
     }
 }

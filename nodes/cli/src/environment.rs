@@ -118,7 +118,7 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
                 true => format!("would delete {id}, and archive {flags}"),
                 false => format!("deleted {id}, and archived {flags}"),
             };
-            session.show(&answer, |page| page.line(Tone::Good, text))
+            session.show_done(&answer, text)
         }
     }
 }
@@ -200,9 +200,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let environment = match &args.file {
         Some(path) => {
             let environment: v1::Environment = render::read_message(path)?;
-            if !environment.name.is_empty() && environment.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", environment.name)));
-            }
+            crate::check_defines(&environment.name, &name)?;
             v1::Environment { name, ..environment }
         }
         None => changed(fetch(session, &name).await?, &args)?,
@@ -211,12 +209,10 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let etag = args.etag.unwrap_or_else(|| environment.etag.clone());
     let request = v1::SetEnvironmentRequest { environment: Some(environment), etag, ..Default::default() };
     let environment = session.writer(&args.write)?.change(request).await?;
-    session.show(&environment, |page| {
-        let verb = verb(args.write.dry_run, "set", "would set");
-        let key = key_of(&environment.name);
-        let (version, etag) = (environment.environment_version, &environment.etag);
-        page.line(Tone::Good, format!("{verb} environment {key}, version {version}, etag {etag}"));
-    })
+    let verb = verb(args.write.dry_run, "set", "would set");
+    let key = key_of(&environment.name);
+    let (version, etag) = (environment.environment_version, &environment.etag);
+    session.show_done(&environment, format!("{verb} environment {key}, version {version}, etag {etag}"))
 }
 
 /// The environment with what the options name.

@@ -358,12 +358,10 @@ pub fn metadata_text(metadata: &prost_types::Struct) -> String {
 }
 
 fn show_written(session: &Session, flag: &v1::Flag, verb: &str) -> Result<(), Failure> {
-    session.show(flag, |page| {
-        page.line(
-            Tone::Good,
-            format!("{verb} flag {}, version {}, etag {}", key_of(&flag.name), flag.flag_version, flag.etag),
-        );
-    })
+    session.show_done(
+        flag,
+        format!("{verb} flag {}, version {}, etag {}", key_of(&flag.name), flag.flag_version, flag.etag),
+    )
 }
 
 impl ContextArgs {

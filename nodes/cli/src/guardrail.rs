@@ -169,12 +169,10 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
     let writer = session.writer(write)?;
     let request = v1::DeleteGuardRequest { name: name(session, flag)?, etag, ..Default::default() };
     let response = writer.change(request).await?;
-    session.show(&response, |page| {
-        page.line(
-            Tone::Good,
-            format!("{} the guardrails of {flag}", verb(write.dry_run, "removed", "would remove")),
-        )
-    })
+    session.show_done(
+        &response,
+        format!("{} the guardrails of {flag}", verb(write.dry_run, "removed", "would remove")),
+    )
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

@@ -69,9 +69,7 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
             let request = v1::ResolveIncidentRequest { name: name(number), resolution, ..Default::default() };
             let incident = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "resolved", "would resolve");
-            session.show(&incident, |page| {
-                page.line(Tone::Good, format!("{verb} incident {}", key_of(&incident.name)))
-            })
+            session.show_done(&incident, format!("{verb} incident {}", key_of(&incident.name)))
         }
         IncidentCommand::Event { kind, description, write } => {
             let (writer, event) =
@@ -80,7 +78,7 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
                 v1::RecordIncidentEventRequest { parent: session.parent(), event, ..Default::default() };
             let event = writer.write(request).await?;
             let verb = verb(write.dry_run, "recorded", "would record");
-            session.show(&event, |page| page.line(Tone::Good, format!("{verb} the {}", event.kind)))
+            session.show_done(&event, format!("{verb} the {}", event.kind))
         }
     }
 }

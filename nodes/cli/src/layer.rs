@@ -159,9 +159,7 @@ pub async fn run(session: &Session, command: LayerCommand) -> Result<(), Failure
             let request =
                 v1::DeleteLayerRequest { name, etag: change.etag.unwrap_or_default(), ..Default::default() };
             let deleted = writer.change(request).await?;
-            session.show(&deleted, |page| {
-                page.line(Tone::Good, format!("{} layer {key}", verb(dry_run, "deleted", "would delete")));
-            })
+            session.show_done(&deleted, format!("{} layer {key}", verb(dry_run, "deleted", "would delete")))
         }
     }
 }
@@ -233,11 +231,9 @@ async fn set(
     let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
     let request = v1::SetLayerRequest { layer: Some(layer), etag, ..Default::default() };
     let layer = writer.change(request).await?;
-    session.show(&layer, |page| {
-        let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&layer.name));
-        let free = share_text(layer.free_basis_points);
-        page.line(Tone::Good, format!("{verb} layer {key}: {free} free, etag {}", layer.etag));
-    })
+    let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&layer.name));
+    let free = share_text(layer.free_basis_points);
+    session.show_done(&layer, format!("{verb} layer {key}: {free} free, etag {}", layer.etag))
 }
 
 pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(), Failure> {

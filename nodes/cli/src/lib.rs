@@ -441,6 +441,14 @@ async fn dispatch(Cli { global, command: request }: Cli) -> Result<(), Failure> 
     }
 }
 
+/// A definition in a file has no name, or the one that the command gives.
+fn check_defines(defined: &str, name: &str) -> Result<(), Failure> {
+    if !defined.is_empty() && defined != name {
+        return Err(Failure::usage(format!("the file defines {defined}, not {name}")));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

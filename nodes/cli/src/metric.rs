@@ -322,9 +322,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let mut metric = match &args.file {
         Some(path) => {
             let metric: v1::Metric = render::read_message(path)?;
-            if !metric.name.is_empty() && metric.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", metric.name)));
-            }
+            crate::check_defines(&metric.name, &name)?;
             metric
         }
         None => definition(&args)?,

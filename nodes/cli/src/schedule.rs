@@ -94,10 +94,8 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
                 ..Default::default()
             };
             let schedule = writer.change(request).await?;
-            session.show(&schedule, |page| {
-                let verb = verb(write.dry_run, "cancelled", "would cancel");
-                page.line(Tone::Good, format!("{verb} {}: {}", key_of(&schedule.name), what(&schedule)));
-            })
+            let verb = verb(write.dry_run, "cancelled", "would cancel");
+            session.show_done(&schedule, format!("{verb} {}: {}", key_of(&schedule.name), what(&schedule)))
         }
     }
 }
@@ -132,11 +130,9 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let schedule = writer.change(request).await?;
-    session.show(&schedule, |page| {
-        let verb = verb(args.write.dry_run, "scheduled", "would schedule");
-        let (id, when) = (key_of(&schedule.name), moment_text(schedule.time.as_ref()));
-        page.line(Tone::Good, format!("{verb} {id} at {when}: {}", what(&schedule)));
-    })
+    let verb = verb(args.write.dry_run, "scheduled", "would schedule");
+    let (id, when) = (key_of(&schedule.name), moment_text(schedule.time.as_ref()));
+    session.show_done(&schedule, format!("{verb} {id} at {when}: {}", what(&schedule)))
 }
 
 async fn list(session: &Session, flag: String, show_finished: bool) -> Result<(), Failure> {

@@ -155,9 +155,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let segment = match &args.file {
         Some(path) => {
             let segment: v1::Segment = render::read_message(path)?;
-            if !segment.name.is_empty() && segment.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", segment.name)));
-            }
+            crate::check_defines(&segment.name, &name)?;
             v1::Segment { name, ..segment }
         }
         None => {
@@ -169,14 +167,12 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let etag = args.etag.unwrap_or_else(|| segment.etag.clone());
     let request = v1::SetSegmentRequest { segment: Some(segment), etag, ..Default::default() };
     let segment = session.writer(&args.write)?.change(request).await?;
-    session.show(&segment, |page| {
-        let verb = verb(args.write.dry_run, "set", "would set");
-        let (version, etag) = (segment.segment_version, &segment.etag);
-        page.line(
-            Tone::Good,
-            format!("{verb} segment {}, version {version}, etag {etag}", key_of(&segment.name)),
-        );
-    })
+    let verb = verb(args.write.dry_run, "set", "would set");
+    let (version, etag) = (segment.segment_version, &segment.etag);
+    session.show_done(
+        &segment,
+        format!("{verb} segment {}, version {version}, etag {etag}", key_of(&segment.name)),
+    )
 }
 
 /// The segment with what the options name.
@@ -210,10 +206,8 @@ async fn delete(
     let (name, writer) = (session.name(Segments, key)?, session.writer(write)?);
     let request = v1::DeleteSegmentRequest { name, etag: etag.unwrap_or_default(), ..Default::default() };
     let deleted = writer.change(request).await?;
-    session.show(&deleted, |page| {
-        let verb = verb(write.dry_run, "deleted", "would delete");
-        page.line(Tone::Good, format!("{verb} segment {} and its list", key_of(key)));
-    })
+    let verb = verb(write.dry_run, "deleted", "would delete");
+    session.show_done(&deleted, format!("{verb} segment {} and its list", key_of(key)))
 }
 
 async fn test(session: &Session, key: &str, context: &ContextArgs) -> Result<(), Failure> {

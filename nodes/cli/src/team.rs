@@ -5,7 +5,7 @@ use featureops_proto::v1;
 use featureops_text::format::plural;
 
 use crate::failure::Failure;
-use crate::page::{Cell, Page, Tone};
+use crate::page::{Cell, Page};
 use crate::render::{count_text, key_of};
 use crate::session::{Session, WriteArgs, rehearsed, verb};
 
@@ -76,13 +76,13 @@ pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure>
             let (verb, flags) =
                 (verb(write.dry_run, "gave", "would give"), plural(answer.changed.into(), "flag"));
             let to = if team.is_empty() { "no team" } else { &team };
-            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {flags} to {to}")))
+            session.show_done(&answer, format!("{verb} {flags} to {to}"))
         }
         TeamCommand::Delete { team, write } => {
             let request = v1::DeleteTeamRequest { name: format!("teams/{team}"), ..Default::default() };
             let answer = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
-            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} the team {team}")))
+            session.show_done(&answer, format!("{verb} the team {team}"))
         }
     }
 }

@@ -218,7 +218,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
             let answer = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "revoked", "would revoke");
             let effect = if disable_auth { ", turning authentication off" } else { "" };
-            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {id}{effect}")))
+            session.show_done(&answer, format!("{verb} {id}{effect}"))
         }
     }
 }

@@ -150,6 +150,12 @@ impl Session {
         print(&text)
     }
 
+    /// Prints the answer to a write, whose table form is one line that says what was done.
+    #[doc(hidden)]
+    pub fn show_done<M: Named>(&self, message: &M, done: impl AsRef<str>) -> Result<(), Failure> {
+        self.show(message, |page| page.line(Tone::Good, done))
+    }
+
     /// Prints what is no message of the API in the form asked for.
     pub fn show_value(
         &self,

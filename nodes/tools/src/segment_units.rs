@@ -15,7 +15,6 @@ use featureops_proto::Collection::Segments;
 use featureops_proto::v1;
 
 use crate::failure::Failure;
-use crate::page::Tone;
 use crate::render::{count_text, key_of, plural};
 use crate::session::{Session, WriteArgs, progress, verb};
 use crate::table_args::{TableArgs, in_file, print_notes};
@@ -97,21 +96,16 @@ async fn apply_change(session: &Session, args: UnitsArgs, change: Change) -> Res
         return Err(Failure::usage("there are no units in the file"));
     }
     let Sending { told, sent, dry_run, .. } = sending;
-    session.show(&told, |page| {
-        let (count, what, sign) = match change {
-            Change::Add => (told.added, "added", "already"),
-            Change::Remove => (told.removed, "removed", "not"),
-        };
-        let verb = verb(dry_run, what, if change == Change::Add { "would add" } else { "would remove" });
-        let others = sent.saturating_sub(u64::from(count));
-        let (count, others, now) =
-            (plural(count.into(), "unit"), count_text(others), count_text(told.unit_count));
-        let key = key_of(&args.key);
-        page.line(
-            Tone::Good,
-            format!("{verb} {count}; {others} {sign} on the list of {key}, which has {now}"),
-        );
-    })
+    let (count, what, sign) = match change {
+        Change::Add => (told.added, "added", "already"),
+        Change::Remove => (told.removed, "removed", "not"),
+    };
+    let verb = verb(dry_run, what, if change == Change::Add { "would add" } else { "would remove" });
+    let others = sent.saturating_sub(u64::from(count));
+    let (count, others, now) =
+        (plural(count.into(), "unit"), count_text(others), count_text(told.unit_count));
+    let key = key_of(&args.key);
+    session.show_done(&told, format!("{verb} {count}; {others} {sign} on the list of {key}, which has {now}"))
 }
 
 struct Sending<'s> {

@@ -38,10 +38,8 @@ pub async fn add(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
 pub async fn remove(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
     let request = v1::ChangeAddedMetricsRequest { remove: args.metrics.clone(), ..request(session, &args)? };
     let changed = send(session, request).await?;
-    session.show(&changed, |page| {
-        let verb = verb(args.change.write.dry_run, "removed", "would remove");
-        page.line(Tone::Good, format!("{verb} {} from experiment {}", args.metrics.join(", "), args.key));
-    })
+    let verb = verb(args.change.write.dry_run, "removed", "would remove");
+    session.show_done(&changed, format!("{verb} {} from experiment {}", args.metrics.join(", "), args.key))
 }
 
 fn request(session: &Session, args: &MetricsArgs) -> Result<v1::ChangeAddedMetricsRequest, Failure> {

@@ -99,9 +99,7 @@ impl DefinitionArgs {
     pub fn read_file(&self, name: &str) -> Result<Option<v1::Experiment>, Failure> {
         let Some(path) = &self.file else { return Ok(None) };
         let experiment: v1::Experiment = render::read_message(path)?;
-        if !experiment.name.is_empty() && experiment.name != name {
-            return Err(Failure::usage(format!("the file defines {}, not {name}", experiment.name)));
-        }
+        crate::check_defines(&experiment.name, name)?;
         Ok(Some(v1::Experiment { name: name.to_owned(), ..experiment }))
     }
 

@@ -9,7 +9,6 @@ use super::definition::DefinitionArgs;
 use super::{ChangeArgs, fetch, show_written, state};
 use crate::failure::Failure;
 use crate::layer;
-use crate::page::Tone;
 use crate::session::{Session, WriteArgs, progress, verb};
 
 #[derive(Debug, Args)]
@@ -150,7 +149,5 @@ pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result
         ..Default::default()
     };
     let discarded = writer.change(request).await?;
-    session.show(&discarded, |page| {
-        page.line(Tone::Good, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")));
-    })
+    session.show_done(&discarded, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")))
 }

@@ -57,15 +57,11 @@ pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -
     progress(&format!(
         "warning: {key} has {uses}; once it is archived, callers get the default in their code"
     ));
-    if is_confirmed || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    if is_confirmed || !can_ask || crate::ask::agrees("Archive it?") {
         return Ok(());
     }
-    progress("Archive it? [y/N]");
-    let mut reply = String::new();
-    match std::io::stdin().read_line(&mut reply).map(|_| reply.trim().to_lowercase()).as_deref() {
-        Ok("y" | "yes") => Ok(()),
-        _ => Err(Failure::refused("the archive was not confirmed; nothing was changed")),
-    }
+    Err(Failure::refused("the archive was not confirmed; nothing was changed"))
 }
 
 #[cfg(test)]

@@ -151,9 +151,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let (flag, mask) = match &args.file {
         Some(path) => {
             let mut flag = read_flag(path)?;
-            if !flag.name.is_empty() && flag.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", flag.name)));
-            }
+            crate::check_defines(&flag.name, &name)?;
             flag.name = name;
             // What `flag get` printed carries the etag of what was read: between reading and writing nobody else's
             // change is lost. A file kept as the truth has none.

@@ -14,7 +14,6 @@ use prost::Message as _;
 use super::sheet::{self, Counts, Measure, find};
 use crate::constraints::parse_value;
 use crate::failure::Failure;
-use crate::page::Tone;
 use crate::session::{Session, WriteArgs, progress, verb};
 use crate::table_args::{RowReport, TableArgs, in_file};
 
@@ -186,7 +185,5 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
     };
     let stored = writer.write(request).await?;
     let done = verb(args.write.dry_run, "Imported", "Would import");
-    session.show(&stored, |page| {
-        page.line(Tone::Good, format!("{done} {} experiments as {source}", stored.experiments))
-    })
+    session.show_done(&stored, format!("{done} {} experiments as {source}", stored.experiments))
 }

@@ -102,9 +102,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
 async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<(), Failure> {
     let request = v1::DeleteMemoryImportRequest { name: import_name(session, source), ..Default::default() };
     let removed = session.writer(write)?.write(request).await?;
-    session.show(&removed, |page| {
-        page.line(Tone::Good, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
-    })
+    session.show_done(&removed, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
 }
 
 fn or_all(name: &str) -> Cell {

@@ -66,16 +66,14 @@ pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure>
             };
             let kept = writer.write(request).await?;
             let verb = verb(write.dry_run, "marked", "would mark");
-            session.show(&kept, |page| {
-                page.line(Tone::Good, format!("{verb} {} as needed for 90 days", kept.flag))
-            })
+            session.show_done(&kept, format!("{verb} {} as needed for 90 days", kept.flag))
         }
         LiveCommand::DeleteScan { repository, write } => {
             let request =
                 v1::DeleteCodeScanRequest { name: scan_name(session, &repository), ..Default::default() };
             let deleted = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
-            session.show(&deleted, |page| page.line(Tone::Good, format!("{verb} the scan of {repository}")))
+            session.show_done(&deleted, format!("{verb} the scan of {repository}"))
         }
     }
 }
