@@ -180,7 +180,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
         }
         ClusterCommand::Drain { node, undo, wait, request } => {
             let message = v1::DrainMemberRequest { node, undo, ..v1::DrainMemberRequest::default() };
-            let cluster = session.write(&request, message).await?;
+            let cluster = session.writer(&request)?.write(message).await?;
             if undo || request.dry_run {
                 return session.show(&cluster, |page| {
                     members(page, &cluster);
@@ -191,14 +191,14 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
         }
         ClusterCommand::Weight { node, weight, request } => {
             let message = v1::SetOwnerWeightRequest { node, owner_weight: weight, ..Default::default() };
-            let cluster = session.write(&request, message).await?;
+            let cluster = session.writer(&request)?.write(message).await?;
             return session.show(&cluster, |page| {
                 members(page, &cluster);
                 rehearsed(page, &request);
             });
         }
         ClusterCommand::Rebalance { request } => {
-            let response = session.write(&request, v1::RebalanceOwnersRequest::default()).await?;
+            let response = session.writer(&request)?.write(v1::RebalanceOwnersRequest::default()).await?;
             return session.show(&response, |page| moves(page, &response, request.dry_run));
         }
         ClusterCommand::Members => {
