@@ -31,7 +31,7 @@ pub async fn call(server: &Server, name: &str, json: Value) -> Result<Value, Str
         format!("agent:{}", server.agent).parse().map_err(|_| "the agent's name must be ASCII")?,
     );
     if let Some(authorization) = server.authorization.clone() {
-        request.metadata_mut().insert("authorization");
+        request.metadata_mut().insert("authorization", authorization);
     }
     let path = format!("/featureops.v1.{name}").parse().map_err(|_| "unknown method")?;
     let mut client = tonic::client::Grpc::new(server.channel.clone());
