@@ -13,9 +13,9 @@ fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
             else {
                 continue;
             };
-            let mut messages = files().flat_map(|file| &file.message_type).filter(|own| own.name() == input);
-            let has_id = messages.any(|own| own.field.iter().any(|field| field.name() == "request_id"));
-            let setter = if has_id {
+            let message = files().flat_map(|file| &file.message_type).find(|own| own.name() == input);
+            let has = |name| message.is_some_and(|own| own.field.iter().any(|field| field.name() == name));
+            let setter = if has("request_id") {
                 "fn set_request_id(&mut self, id: String) { self.request_id = id; }"
             } else {
                 ""
@@ -24,11 +24,25 @@ fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
                 let path = format!("{}/{}", service.name(), method.name());
                 let items =
                     format!("const METHOD: &'static str = {path:?}; type Response = v1::{output}; {setter}");
-                code.insert(input, format!("impl Rpc for v1::{input} {{ {items} }}\n"));
+                let mut impls = format!("impl Rpc for v1::{input} {{ {items} }}\n");
+                if has("request_id") && has("validate_only") {
+                    let setter = "fn set_validate_only(&mut self, only: bool) { self.validate_only = only; }";
+                    impls += &format!("impl WriteRpc for v1::{input} {{ {setter} }}\n");
+                }
+                code.insert(input, impls);
             }
         }
     }
     code.into_values().collect()
+}
+
+/// A `FullName` for each public message.
+fn full_names(descriptors: &prost_types::FileDescriptorSet) -> String {
+    let files = descriptors.file.iter().filter(|file| file.package() == "featureops.v1");
+    let code = |name| {
+        format!("impl FullName for v1::{name} {{ const FULL_NAME: &str = \"featureops.v1.{name}\"; }}\n")
+    };
+    files.flat_map(|file| &file.message_type).map(|message| message.name()).map(code).collect()
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,7 +62,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut compact = descriptors.clone();
     compact.file.iter_mut().for_each(|file| file.source_code_info = None);
     std::fs::write(out.join("compact_descriptors.bin"), compact.encode_to_vec())?;
-    std::fs::write(out.join("methods.rs"), methods(&descriptors))?;
+    std::fs::write(out.join("methods.rs"), methods(&descriptors) + &full_names(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.btree_map(["."]);
     config.enable_type_names();

@@ -71,7 +71,7 @@ async fn turn(
         no_model: args.no_model,
         history: history.clone(),
     };
-    let response = session.client.read(request, unary).await?;
+    let response = session.read(request).await?;
     history.push(v1::AskTurn { request: text, response: response.text.clone() });
     history.drain(..history.len().saturating_sub(REMEMBERED_TURNS));
     session.say(|page| describe(page, &response))?;
@@ -126,7 +126,7 @@ async fn apply(
     has_yes: bool,
 ) -> Result<v1::ApplyPlanResponse, Failure> {
     if !is_confirmed {
-        let refused = Failure::new(Exit::Refused, "the plan was not confirmed; nothing was changed");
+        let refused = Failure::refused("the plan was not confirmed; nothing was changed");
         if !std::io::stdin().is_terminal() || session.settings.output != Output::Table {
             return Err(refused.note(if has_yes {
                 "this plan came from a language model: confirm it in a terminal, or add --trust-model"
@@ -134,11 +134,7 @@ async fn apply(
                 "add --yes to apply it, or --plan-only to only see it"
             }));
         }
-        progress("Apply this plan? [y/N]");
-        let mut reply = String::new();
-        if std::io::stdin().read_line(&mut reply).is_err()
-            || !matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
-        {
+        if !agrees("Apply this plan?") {
             return Err(refused);
         }
     }
@@ -177,9 +173,17 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
         }
         page.blank();
         if !plan.audiences.is_empty() {
-            plan.audiences.iter().for_each(|line| page.line(Tone::Plain, line));
+            page.lines(Tone::Plain, &plan.audiences);
             page.blank();
         }
     }
     response.notes.iter().for_each(|note| page.line(Tone::Warn, format!("note: {note}")));
+}
+
+/// Asks a question on the terminal. Anything but a yes is a no.
+pub(crate) fn agrees(question: &str) -> bool {
+    progress(&format!("{question} [y/N]"));
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply).is_ok()
+        && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
 }

@@ -10,12 +10,11 @@ use featureops_proto::v1;
 use featureops_text::stored;
 use prost_types::Timestamp;
 
-use super::failure::{Exit, Failure};
-use super::listing::{listed, parse_limit};
+use super::failure::Failure;
+use super::listing::{parse_limit, read_pages};
 use super::page::{Cell, Tone};
 use super::render::count_text;
 use super::session::{Session, principal_text};
-use featureops_api::internal::unary;
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_text::span::{moment_text, parse_moment};
 
@@ -132,12 +131,7 @@ fn row(record: &v1::AuditRecord) -> Vec<Cell> {
 }
 
 async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
-    let mut stream = session
-        .client
-        .stream(v1::TailAuditRequest { from }, |channel, request| async move {
-            AdministrationServiceClient::new(channel).tail_audit(request).await
-        })
-        .await?;
+    let mut stream = records_from(session, from).await?;
     loop {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => return Ok(()),
@@ -179,9 +173,10 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
     };
     let empty =
         if filters == v1::ListAuditRequest::default() { "no records yet" } else { "no record matches" };
-    let all = listed(args.limit, 500, async |page_size, page_token| {
-        let request = v1::ListAuditRequest { page_size, page_token, ..filters.clone() };
-        session.client.read(request, unary).await
+    let all = read_pages(session, args.limit, 500, |page_size, page_token| v1::ListAuditRequest {
+        page_size,
+        page_token,
+        ..filters.clone()
     })
     .await?;
     if args.csv {
@@ -197,7 +192,7 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
 }
 
 async fn verify(session: &Session) -> Result<(), Failure> {
-    let answer = session.client.read(v1::VerifyAuditRequest {}, unary).await?;
+    let answer = session.read(v1::VerifyAuditRequest {}).await?;
     let head = hex::encode(&answer.head);
     session.show(&answer, |page| {
         if answer.intact {
@@ -213,7 +208,13 @@ async fn verify(session: &Session) -> Result<(), Failure> {
     if answer.intact {
         return Ok(());
     }
-    Err(Failure::new(Exit::Refused, format!("the audit chain is broken: {}", answer.fault)).note(
+    Err(Failure::refused(format!("the audit chain is broken: {}", answer.fault)).note(
         "records were changed outside the log, or storage is damaged; keep a copy of the data directory",
     ))
+}
+
+async fn records_from(session: &Session, from: u64) -> Result<tonic::Streaming<v1::AuditRecord>, Failure> {
+    let call =
+        |channel, request| async move { AdministrationServiceClient::new(channel).tail_audit(request).await };
+    session.client.stream(v1::TailAuditRequest { from }, call).await
 }

@@ -7,7 +7,6 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::{count_text, share_text};
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum BudgetCommand {
@@ -96,15 +95,13 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
             }
             // Read, changed and written back under its etag: two people at once get a conflict and not a lost change.
             let now = fetch(session).await?;
-            let id = request.id()?;
             let message = v1::SetBudgetsRequest {
                 budgets: Some(budgets.over(now.set.unwrap_or_default())),
-                request_id: id.clone(),
                 etag: now.etag,
-                validate_only: request.dry_run,
                 thin,
+                ..Default::default()
             };
-            let written = session.client.write(&id, message, unary).await?;
+            let written = session.writer(&request)?.write(message).await?;
             session.show(&written, |page| {
                 describe(page, &written);
                 thinned(page, &written);
@@ -115,7 +112,7 @@ pub async fn run(session: &Session, command: BudgetCommand) -> Result<(), Failur
 }
 
 async fn fetch(session: &Session) -> Result<v1::BudgetsStatus, Failure> {
-    session.client.read(v1::GetBudgetsRequest {}, unary).await
+    session.read(v1::GetBudgetsRequest {}).await
 }
 
 fn describe(page: &mut Page, status: &v1::BudgetsStatus) {
@@ -139,14 +136,13 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
         return;
     }
     page.heading("Units dropped permanently");
-    let row = |one: &v1::ThinnedExperiment| {
-        vec![
-            Cell::new(&one.name),
-            Cell::number(count_text(one.units)),
-            Cell::number(share_text((one.kept * 10_000.0).round() as u32)),
+    page.list(&status.thinned, "", |one| {
+        [
+            ("EXPERIMENT", Cell::new(&one.name)),
+            ("UNITS", Cell::number(count_text(one.units))),
+            ("STILL COUNTED", Cell::number(share_text((one.kept * 10_000.0).round() as u32))),
         ]
-    };
-    page.table(&["EXPERIMENT", "UNITS", "STILL COUNTED"], status.thinned.iter().map(row).collect(), "");
+    });
     let more = (status.thinned_count as usize).saturating_sub(status.thinned.len());
     if more > 0 {
         page.line(Tone::Warn, format!("and {more} more experiments"));

@@ -179,11 +179,9 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             write(session, request.id()?, message).await?
         }
         ClusterCommand::Drain { node, undo, wait, request } => {
-            let validate_only = request.dry_run;
-            let message =
-                v1::DrainMemberRequest { node, undo, validate_only, ..v1::DrainMemberRequest::default() };
-            let cluster = write(session, request.id()?, message).await?;
-            if undo || validate_only {
+            let message = v1::DrainMemberRequest { node, undo, ..v1::DrainMemberRequest::default() };
+            let cluster = session.writer(&request)?.write(message).await?;
+            if undo || request.dry_run {
                 return session.show(&cluster, |page| {
                     members(page, &cluster);
                     rehearsed(page, &request);
@@ -192,24 +190,15 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             return drained(session, node, Duration::from_secs(wait), cluster).await;
         }
         ClusterCommand::Weight { node, weight, request } => {
-            let message = v1::SetOwnerWeightRequest {
-                node,
-                owner_weight: weight,
-                validate_only: request.dry_run,
-                ..v1::SetOwnerWeightRequest::default()
-            };
-            let cluster = write(session, request.id()?, message).await?;
+            let message = v1::SetOwnerWeightRequest { node, owner_weight: weight, ..Default::default() };
+            let cluster = session.writer(&request)?.write(message).await?;
             return session.show(&cluster, |page| {
                 members(page, &cluster);
                 rehearsed(page, &request);
             });
         }
         ClusterCommand::Rebalance { request } => {
-            let message = v1::RebalanceOwnersRequest {
-                validate_only: request.dry_run,
-                ..v1::RebalanceOwnersRequest::default()
-            };
-            let response = write(session, request.id()?, message).await?;
+            let response = session.writer(&request)?.write(v1::RebalanceOwnersRequest::default()).await?;
             return session.show(&response, |page| moves(page, &response, request.dry_run));
         }
         ClusterCommand::Members => {
@@ -240,7 +229,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
 }
 
 async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {
-    session.client.read(v1::GetClusterRequest { digest }, unary).await
+    session.read(v1::GetClusterRequest { digest }).await
 }
 
 /// Why a voter must not be stopped although it has nothing to do: the others that are up are no majority.
@@ -283,7 +272,7 @@ async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster)
             // In a rolling restart the one before is marked as up some seconds after its start.
             if Instant::now() >= until {
                 let undo = format!("it stays drained until: featureops cluster drain {node} --undo");
-                return Err(Failure::new(Exit::Refused, format!("{done}, but {why}")).note(undo));
+                return Err(Failure::refused(format!("{done}, but {why}")).note(undo));
             }
         } else if Instant::now() >= until {
             let leads = if cluster.leader == node { ", and is the leader" } else { "" };

@@ -2,7 +2,7 @@
 
 pub use featureops_terminal::calls::health as fetch;
 
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::page::{Cell, Tone};
 use super::render::count_text;
 use super::session::Session;
@@ -22,22 +22,20 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
             ("memory", format!("{} MiB", count_text(health.resident_bytes / 1_048_576))),
         ]);
         page.heading("Checks");
-        let rows = health
-            .checks
-            .iter()
-            .map(|check| {
-                let (word, tone) = if check.ok { ("ok", Tone::Good) } else { ("FAILED", Tone::Bad) };
-                vec![Cell::new(&check.name), Cell::new(word).tone(tone), Cell::new(&check.detail)]
-            })
-            .collect();
-        page.table(&["CHECK", "RESULT", "DETAIL"], rows, "the node reports no checks");
+        page.list(&health.checks, "the node reports no checks", |check| {
+            let (word, tone) = if check.ok { ("ok", Tone::Good) } else { ("FAILED", Tone::Bad) };
+            [
+                ("CHECK", Cell::new(&check.name)),
+                ("RESULT", Cell::new(word).tone(tone)),
+                ("DETAIL", Cell::new(&check.detail)),
+            ]
+        });
     })?;
     let failed: Vec<_> = health.checks.iter().filter(|check| !check.ok).collect();
     if health.ready && failed.is_empty() {
         return Ok(());
     }
-    let mut failure =
-        Failure::new(Exit::Refused, format!("{} of {} checks failed", failed.len(), health.checks.len()));
+    let mut failure = Failure::refused(format!("{} of {} checks failed", failed.len(), health.checks.len()));
     if failed.is_empty() {
         failure.message = "the node is not ready".to_owned();
     }

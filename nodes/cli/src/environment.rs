@@ -10,11 +10,10 @@ use featureops_proto::{environment_of, v1};
 
 use super::failure::Failure;
 use super::flag::{metadata, metadata_text};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::moment_text;
 
 #[derive(Debug, Subcommand)]
@@ -111,19 +110,15 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
         EnvironmentCommand::Set(args) => set(session, *args).await,
         EnvironmentCommand::Promote(args) => promote::promote(session, args).await,
         EnvironmentCommand::Delete { id, write } => {
-            let (name, request_id) = (name(session, Some(&id))?, write.id()?);
-            let request = v1::DeleteEnvironmentRequest {
-                name,
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
-            };
-            let answer = session.client.write(&request_id, request, unary).await?;
+            let (name, writer) = (name(session, Some(&id))?, session.writer(&write)?);
+            let request = v1::DeleteEnvironmentRequest { name, ..Default::default() };
+            let answer = writer.write(request).await?;
             let flags = featureops_text::format::plural(answer.archived_flags.into(), "flag");
             let text = match write.dry_run {
                 true => format!("would delete {id}, and archive {flags}"),
                 false => format!("deleted {id}, and archived {flags}"),
             };
-            session.show(&answer, |page| page.line(Tone::Good, text))
+            session.show_done(&answer, text)
         }
     }
 }
@@ -142,34 +137,27 @@ fn name(session: &Session, id: Option<&str>) -> Result<String, Failure> {
 /// Reads one environment by its name.
 pub async fn fetch(session: &Session, name: &str) -> Result<v1::Environment, Failure> {
     let request = v1::GetEnvironmentRequest { name: name.to_owned() };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let request = v1::ListEnvironmentsRequest { page_size, page_token };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListEnvironmentsRequest {
+        page_size,
+        page_token,
     })
     .await?;
     session.show(&all, |page| {
-        let rows = all
-            .environments
-            .iter()
-            .map(|environment| {
-                vec![
-                    Cell::new(key_of(&environment.name)),
-                    Cell::new(source(environment)),
-                    Cell::new(generation(environment)),
-                    Cell::number(environment.evaluators.len().to_string()),
-                    Cell::new(environment.metadata.as_ref().map(metadata_text).unwrap_or_default()),
-                    Cell::number(environment.environment_version.to_string()),
-                    Cell::new(&environment.description),
-                ]
-            })
-            .collect();
-        let headings =
-            ["ENVIRONMENT", "SOURCE", "FRACTIONAL", "EVALUATORS", "METADATA", "VERSION", "DESCRIPTION"];
-        page.table(&headings, rows, "no environments");
+        page.list(&all.environments, "no environments", |environment| {
+            [
+                ("ENVIRONMENT", Cell::new(key_of(&environment.name))),
+                ("SOURCE", Cell::new(source(environment))),
+                ("FRACTIONAL", Cell::new(generation(environment))),
+                ("EVALUATORS", Cell::number(environment.evaluators.len().to_string())),
+                ("METADATA", Cell::new(environment.metadata.as_ref().map(metadata_text).unwrap_or_default())),
+                ("VERSION", Cell::number(environment.environment_version.to_string())),
+                ("DESCRIPTION", Cell::new(&environment.description)),
+            ]
+        });
     })
 }
 
@@ -212,29 +200,19 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let environment = match &args.file {
         Some(path) => {
             let environment: v1::Environment = render::read_message(path)?;
-            if !environment.name.is_empty() && environment.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", environment.name)));
-            }
+            crate::check_defines(&environment.name, &name)?;
             v1::Environment { name, ..environment }
         }
         None => changed(fetch(session, &name).await?, &args)?,
     };
     // What was read, from the node or from the file, is what is changed: nobody else's change is lost in between.
     let etag = args.etag.unwrap_or_else(|| environment.etag.clone());
-    let id = args.write.request.id()?;
-    let request = v1::SetEnvironmentRequest {
-        environment: Some(environment),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-        etag,
-    };
-    let environment = session.client.change(&id, request, unary).await?;
-    session.show(&environment, |page| {
-        let verb = verb(args.write.dry_run, "set", "would set");
-        let key = key_of(&environment.name);
-        let (version, etag) = (environment.environment_version, &environment.etag);
-        page.line(Tone::Good, format!("{verb} environment {key}, version {version}, etag {etag}"));
-    })
+    let request = v1::SetEnvironmentRequest { environment: Some(environment), etag, ..Default::default() };
+    let environment = session.writer(&args.write)?.change(request).await?;
+    let verb = verb(args.write.dry_run, "set", "would set");
+    let key = key_of(&environment.name);
+    let (version, etag) = (environment.environment_version, &environment.etag);
+    session.show_done(&environment, format!("{verb} environment {key}, version {version}, etag {etag}"))
 }
 
 /// The environment with what the options name.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
 use featureops_tools::facts::load;
@@ -44,7 +43,7 @@ pub async fn run(session: &Session, command: EventCommand) -> Result<(), Failure
 
 /// The event names that have arrived.
 pub async fn received(session: &Session) -> Result<v1::ListEventsResponse, Failure> {
-    session.client.read(v1::ListEventsRequest { parent: session.parent() }, unary).await
+    session.read(v1::ListEventsRequest { parent: session.parent() }).await
 }
 
 fn verdict_text(verdict: v1::Verdict) -> String {
@@ -52,40 +51,27 @@ fn verdict_text(verdict: v1::Verdict) -> String {
 }
 
 fn describe(page: &mut Page, listed: &v1::ListEventsResponse) {
-    let row = |event: &v1::EventSummary| {
-        vec![
-            Cell::new(&event.name),
-            Cell::number(count_text(event.received)),
-            Cell::number(count_text(event.counted)),
-            Cell::new(moment_text(event.last_time.as_ref())),
-            Cell::new(event.metrics.join(", ")),
+    page.list(&listed.events, "no events have arrived in this environment", |event| {
+        [
+            ("EVENT", Cell::new(&event.name)),
+            ("RECEIVED", Cell::number(count_text(event.received))),
+            ("COUNTED", Cell::number(count_text(event.counted))),
+            ("LAST SEEN", Cell::new(moment_text(event.last_time.as_ref()))),
+            ("METRICS", Cell::new(event.metrics.join(", "))),
         ]
-    };
-    let headings = ["EVENT", "RECEIVED", "COUNTED", "LAST SEEN", "METRICS"];
-    page.table(
-        &headings,
-        listed.events.iter().map(row).collect(),
-        "no events have arrived in this environment",
+    });
+    let reasons = listed.events.iter().flat_map(|event| event.reasons.iter().map(move |own| (event, own)));
+    let reasons = reasons.map(|(event, reason)| {
+        let (events, verdict) = (count_text(reason.events), verdict_text(reason.verdict()));
+        format!("{}: {events} {verdict}: {}", event.name, reason.detail)
+    });
+    page.section("Not counted on arrival", Tone::Plain, reasons);
+    let partly_kept = listed.events.iter().filter(|event| !event.properties_not_kept.is_empty());
+    page.section(
+        "Properties that the history does not keep (add one with: featureops history set --keep NAME)",
+        Tone::Plain,
+        partly_kept.map(|event| format!("{}: {}", event.name, event.properties_not_kept.join(", "))),
     );
-    if listed.events.iter().any(|event| !event.reasons.is_empty()) {
-        page.heading("Not counted on arrival");
-    }
-    for event in &listed.events {
-        for reason in &event.reasons {
-            let (events, verdict) = (count_text(reason.events), verdict_text(reason.verdict()));
-            page.line(Tone::Plain, format!("{}: {events} {verdict}: {}", event.name, reason.detail));
-        }
-    }
-    let partly_kept: Vec<_> =
-        listed.events.iter().filter(|event| !event.properties_not_kept.is_empty()).collect();
-    if !partly_kept.is_empty() {
-        page.heading(
-            "Properties that the history does not keep (add one with: featureops history set --keep NAME)",
-        );
-    }
-    for event in partly_kept {
-        page.line(Tone::Plain, format!("{}: {}", event.name, event.properties_not_kept.join(", ")));
-    }
     if listed.evicted_names > 0 {
         page.line(
             Tone::Warn,
@@ -111,8 +97,7 @@ fn event_line(page: &mut Page, event: &v1::RecentEvent) {
 async fn tail(session: &Session, name: Option<&str>, follow: bool) -> Result<(), Failure> {
     let mut after = 0;
     loop {
-        let mut recent =
-            session.client.read(v1::TailEventsRequest { parent: session.parent(), after }, unary).await?;
+        let mut recent = session.read(v1::TailEventsRequest { parent: session.parent(), after }).await?;
         let last = recent.events.last().map_or(after, |event| event.sequence);
         let skipped = (last - after).saturating_sub(recent.events.len() as u64);
         if after > 0 && skipped > 0 {

@@ -28,11 +28,10 @@ pub use self::definition::guardrail;
 use super::autonomy::Level;
 use super::failure::Failure;
 use super::layer::{self, parse_share};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, share_text, word_of};
 use super::session::{Session, WriteArgs, progress, verb};
-use featureops_api::internal::unary;
 use featureops_text::internal::result::planned_users;
 use featureops_text::span::{moment_text, span_text};
 
@@ -184,14 +183,13 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             Ok(())
         }
         ExperimentCommand::Pause { key, change } => {
-            let id = change.write.request.id()?;
+            let writer = session.writer(&change.write)?;
             let request = v1::PauseExperimentRequest {
                 name: session.name(Experiments, &key)?,
-                request_id: id.clone(),
-                validate_only: change.write.dry_run,
                 etag: change.etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let paused = session.client.change(&id, request, unary).await?;
+            let paused = writer.change(request).await?;
             show_written(session, &paused, verb(change.write.dry_run, "paused", "would pause"))
         }
         ExperimentCommand::Close { key, change } => close::run(session, &key, change).await,
@@ -216,37 +214,30 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
 }
 
 async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
-    listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListExperimentsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListExperimentsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
+    let none =
+        "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT";
     session.show(&all, |page| {
-        let rows = all
-            .experiments
-            .iter()
-            .map(|experiment| {
-                let (state, tone) = state(experiment);
-                vec![
-                    Cell::new(key_of(&experiment.name)),
-                    Cell::new(state).tone(tone),
-                    Cell::new(&experiment.flag),
-                    Cell::new(&experiment.primary_metric),
-                    Cell::new(allocation_text(experiment)),
-                    Cell::new(moment_text(experiment.start_time.as_ref())),
-                ]
-            })
-            .collect();
-        let headings = ["EXPERIMENT", "STATE", "FLAG", "PRIMARY METRIC", "ALLOCATION", "STARTED"];
-        page.table(
-            &headings,
-            rows,
-            "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT",
-        );
+        page.list(all.experiments.iter(), none, |experiment| {
+            let (state, tone) = state(experiment);
+            [
+                ("EXPERIMENT", Cell::new(key_of(&experiment.name))),
+                ("STATE", Cell::new(state).tone(tone)),
+                ("FLAG", Cell::new(&experiment.flag)),
+                ("PRIMARY METRIC", Cell::new(&experiment.primary_metric)),
+                ("ALLOCATION", Cell::new(allocation_text(experiment))),
+                ("STARTED", Cell::new(moment_text(experiment.start_time.as_ref()))),
+            ]
+        });
     })
 }
 
@@ -319,42 +310,27 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("etag", experiment.etag.clone()),
     ]);
     page.heading("Arms");
-    let rows = experiment
-        .arms
-        .iter()
-        .enumerate()
-        .map(|(place, arm)| {
-            vec![
-                Cell::new(&arm.variant),
-                Cell::new(if place == 0 { "control" } else { "" }),
-                Cell::new(if arm.established { "established" } else { "new" }),
-            ]
-        })
-        .collect();
-    page.table(&["ARM", "ROLE", "STATUS"], rows, "no arms");
+    page.list(experiment.arms.iter().enumerate(), "no arms", |(place, arm)| {
+        [
+            ("ARM", Cell::new(&arm.variant)),
+            ("ROLE", Cell::new(if place == 0 { "control" } else { "" })),
+            ("STATUS", Cell::new(if arm.established { "established" } else { "new" })),
+        ]
+    });
     ramp::steps(page, &experiment.ramp_steps);
-    if !experiment.guardrails.is_empty() {
-        page.heading("Guardrails");
-        let rows = experiment
-            .guardrails
-            .iter()
-            .map(|guardrail| {
-                let limit =
-                    if guardrail.limit_basis_points == 0 { 500 } else { guardrail.limit_basis_points };
-                let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
-                    1_000
-                } else {
-                    guardrail.minimum_units
-                };
-                vec![
-                    Cell::new(format!("{} {}", guardrail.statistic, guardrail.metric).trim()),
-                    Cell::number(share_text(limit)),
-                    Cell::number(render::count_text(units)),
-                ]
-            })
-            .collect();
-        page.table(&["METRIC", "MAX REGRESSION", "MIN UNITS"], rows, "");
-    }
+    page.list_under("Guardrails", &experiment.guardrails, |guardrail| {
+        let limit = if guardrail.limit_basis_points == 0 { 500 } else { guardrail.limit_basis_points };
+        let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
+            1_000
+        } else {
+            guardrail.minimum_units
+        };
+        [
+            ("METRIC", Cell::new(format!("{} {}", guardrail.statistic, guardrail.metric).trim())),
+            ("MAX REGRESSION", Cell::number(share_text(limit))),
+            ("MIN UNITS", Cell::number(render::count_text(units))),
+        ]
+    });
 }
 
 fn show_written(session: &Session, experiment: &v1::Experiment, verb: &str) -> Result<(), Failure> {

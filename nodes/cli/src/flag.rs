@@ -22,11 +22,10 @@ use featureops_tools::context_table as table;
 pub use definition::{Fields, metadata, named, read_flag};
 
 use super::failure::Failure;
-use super::listing::{MAX_LISTED, listed, parse_limit};
+use super::listing::{MAX_LISTED, listed, parse_limit, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::internal::unary;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
@@ -138,14 +137,13 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive { key, etag, yes, write } => {
             consequences::confirm_archive(session, &key, yes || write.dry_run).await?;
-            let id = write.request.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::ArchiveFlagRequest {
                 name: session.name(Flags, &key)?,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let flag = session.client.change(&id, request, unary).await?;
+            let flag = writer.change(request).await?;
             show_written(session, &flag, verb(write.dry_run, "archived", "would archive"))
         }
         FlagCommand::Explain(args) => explain(session, args).await,
@@ -157,15 +155,14 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Lint(args) => lint::run(session, args).await,
         FlagCommand::History { key, limit } => history(session, &key, limit).await,
         FlagCommand::Revert { key, to, etag, write } => {
-            let id = write.request.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::RevertFlagRequest {
                 name: session.name(Flags, &key)?,
                 to_version: to,
-                request_id: id.clone(),
-                validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let flag = session.client.change(&id, request, unary).await?;
+            let flag = writer.change(request).await?;
             show_written(session, &flag, verb(write.dry_run, "reverted", "would revert"))
         }
     }
@@ -173,10 +170,11 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
 
 /// Reads all flags of the environment.
 pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsResponse, Failure> {
-    listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request =
-            v1::ListFlagsRequest { parent: session.parent(), page_size, page_token, show_archived: archived };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListFlagsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
+        show_archived: archived,
     })
     .await
 }
@@ -311,25 +309,18 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
     if !flag.targeting.is_empty() {
         page.heading("Targeting");
         page.line(Tone::Plain, &flag.targeting);
-        for warning in &flag.warnings {
-            page.line(Tone::Warn, warning);
-        }
+        page.lines(Tone::Warn, &flag.warnings);
     }
-    if !flag.forced.is_empty() {
-        page.heading("User overrides");
-        let rows =
-            flag.forced.iter().map(|(unit, variant)| vec![Cell::new(unit), Cell::new(variant)]).collect();
-        page.table(&["UNIT", "VARIANT"], rows, "none");
-    }
+    page.list_under("User overrides", &flag.forced, |(unit, variant)| {
+        [("UNIT", Cell::new(unit)), ("VARIANT", Cell::new(variant))]
+    });
     if !flag.dependent_flags.is_empty() {
         page.heading("Required by");
         page.line(Tone::Plain, flag.dependent_flags.join(", "));
     }
-    if !flag.prerequisites.is_empty() {
-        page.heading("Prerequisites (all must be met)");
-        let row = |p: &v1::Prerequisite| vec![Cell::new(&p.flag), Cell::new(p.variants.join(", "))];
-        page.table(&["FLAG", "SERVES"], flag.prerequisites.iter().map(row).collect(), "none");
-    }
+    page.list_under("Prerequisites (all must be met)", &flag.prerequisites, |p| {
+        [("FLAG", Cell::new(&p.flag)), ("SERVES", Cell::new(p.variants.join(", ")))]
+    });
     if flag.targeting.is_empty() || !flag.rules.is_empty() {
         page.heading("Rules (first match wins)");
         let has_names = flag.rules.iter().any(|rule| !rule.name.is_empty());
@@ -367,44 +358,40 @@ pub fn metadata_text(metadata: &prost_types::Struct) -> String {
 }
 
 fn show_written(session: &Session, flag: &v1::Flag, verb: &str) -> Result<(), Failure> {
-    session.show(flag, |page| {
-        page.line(
-            Tone::Good,
-            format!("{verb} flag {}, version {}, etag {}", key_of(&flag.name), flag.flag_version, flag.etag),
-        );
-    })
+    session.show_done(
+        flag,
+        format!("{verb} flag {}, version {}, etag {}", key_of(&flag.name), flag.flag_version, flag.etag),
+    )
 }
 
 impl ContextArgs {
     /// The context of `--context`, `--attribute` and `--unit`, the later overruling the earlier.
     pub fn context(&self) -> Result<prost_types::Struct, Failure> {
-        context(self)
-    }
-}
-
-fn context(args: &ContextArgs) -> Result<prost_types::Struct, Failure> {
-    let mut fields = match &args.context {
-        Some(text) => match serde_json::from_str(text) {
-            Ok(serde_json::Value::Object(fields)) => fields,
-            Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
-            Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
-        },
-        None => serde_json::Map::new(),
-    };
-    for text in &args.attributes {
-        let Some((name, value)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--attribute '{text}' must be NAME=VALUE, e.g. country=DE")));
+        let mut fields = match &self.context {
+            Some(text) => match serde_json::from_str(text) {
+                Ok(serde_json::Value::Object(fields)) => fields,
+                Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
+                Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
+            },
+            None => serde_json::Map::new(),
         };
-        let value =
-            serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
-        fields.insert(name.to_owned(), value);
+        for text in &self.attributes {
+            let Some((name, value)) = text.split_once('=') else {
+                return Err(Failure::usage(format!(
+                    "--attribute '{text}' must be NAME=VALUE, e.g. country=DE"
+                )));
+            };
+            let value =
+                serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
+            fields.insert(name.to_owned(), value);
+        }
+        if let Some(unit) = &self.unit {
+            fields.insert("targetingKey".to_owned(), serde_json::Value::String(unit.clone()));
+        }
+        Ok(prost_types::Struct {
+            fields: fields.iter().map(|(key, value)| (key.clone(), value_of_json(value))).collect(),
+        })
     }
-    if let Some(unit) = &args.unit {
-        fields.insert("targetingKey".to_owned(), serde_json::Value::String(unit.clone()));
-    }
-    Ok(prost_types::Struct {
-        fields: fields.iter().map(|(key, value)| (key.clone(), value_of_json(value))).collect(),
-    })
 }
 
 async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
@@ -413,7 +400,7 @@ async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
         flag: key_of(&args.key).to_owned(),
         context: Some(args.context.context()?),
     };
-    let explained = session.client.read(request, unary).await?;
+    let explained = session.read(request).await?;
     session.show(&explained, |page| {
         if let Some(answer) = &explained.evaluation {
             let served = match (&answer.variant, &answer.value) {
@@ -467,7 +454,7 @@ fn served_text(flag: &v1::Flag) -> String {
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {
     let all = listed(limit, 100, async |page_size, page_token| {
         let request = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, page_size, page_token };
-        session.client.read(request, unary).await
+        session.read(request).await
     })
     .await?;
     let request = v1::ListChangesRequest {
@@ -477,28 +464,19 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
         ..Default::default()
     };
     // A node of an earlier release has no change requests.
-    let requests = session.client.read(request, unary).await.map_or(Vec::new(), |own| own.changes);
+    let requests = session.read(request).await.map_or(Vec::new(), |own| own.changes);
     session.show(&all, |page| {
-        let rows = all
-            .versions
-            .iter()
-            .map(|version| {
-                vec![
-                    Cell::number(version.flag_version.to_string()),
-                    Cell::new(moment_text(version.time.as_ref())),
-                    Cell::new(&version.change),
-                    Cell::new(principal_text(version.principal.as_ref())),
-                    Cell::new(key_of(&version.decision)),
-                    Cell::new(if version.definition.is_some() { "yes" } else { "" }),
-                    Cell::new(version.definition.as_ref().map(served_text).unwrap_or_default()),
-                ]
-            })
-            .collect();
-        page.table(
-            &["VERSION", "TIME", "CHANGE", "BY", "DECISION", "REVERTIBLE", "SERVES"],
-            rows,
-            "no versions",
-        );
+        page.list(&all.versions, "no versions", |version| {
+            [
+                ("VERSION", Cell::number(version.flag_version.to_string())),
+                ("TIME", Cell::new(moment_text(version.time.as_ref()))),
+                ("CHANGE", Cell::new(&version.change)),
+                ("BY", Cell::new(principal_text(version.principal.as_ref()))),
+                ("DECISION", Cell::new(key_of(&version.decision))),
+                ("REVERTIBLE", Cell::new(if version.definition.is_some() { "yes" } else { "" })),
+                ("SERVES", Cell::new(version.definition.as_ref().map(served_text).unwrap_or_default())),
+            ]
+        });
         if !requests.is_empty() {
             page.heading("Change requests");
             crate::change::list(page, &requests);

@@ -12,11 +12,10 @@ pub use featureops_terminal::calls::set_metric as write;
 use featureops_text::rule::describe_clause;
 
 use super::failure::Failure;
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, word_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{window_seconds, window_text};
 
@@ -250,9 +249,10 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
 }
 
 pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> {
-    listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListMetricsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListMetricsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await
 }
@@ -260,22 +260,17 @@ pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
     session.show(&all, |page| {
-        let rows = all
-            .metrics
-            .iter()
-            .map(|metric| {
-                vec![
-                    Cell::new(key_of(&metric.name)),
-                    Cell::new(kind_text(metric)),
-                    Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_")),
-                    Cell::new(window_text(metric)),
-                    Cell::new(&metric.unit),
-                    Cell::new(&metric.description),
-                ]
-            })
-            .collect();
-        let headings = ["METRIC", "KIND", "DIRECTION", "WINDOW", "UNIT", "DESCRIPTION"];
-        page.table(&headings, rows, "no metrics in this environment; create one with: featureops metric set");
+        let none = "no metrics in this environment; create one with: featureops metric set";
+        page.list(&all.metrics, none, |metric| {
+            [
+                ("METRIC", Cell::new(key_of(&metric.name))),
+                ("KIND", Cell::new(kind_text(metric))),
+                ("DIRECTION", Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_"))),
+                ("WINDOW", Cell::new(window_text(metric))),
+                ("UNIT", Cell::new(&metric.unit)),
+                ("DESCRIPTION", Cell::new(&metric.description)),
+            ]
+        });
     })
 }
 
@@ -327,9 +322,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let mut metric = match &args.file {
         Some(path) => {
             let metric: v1::Metric = render::read_message(path)?;
-            if !metric.name.is_empty() && metric.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", metric.name)));
-            }
+            crate::check_defines(&metric.name, &name)?;
             metric
         }
         None => definition(&args)?,

@@ -10,11 +10,10 @@ use prost_types::{FieldMask, Timestamp};
 
 use super::failure::Failure;
 use super::flag::{Fields, named};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_api::internal::unary;
 use featureops_text::span::{moment_text, parse_moment_from};
 
 #[derive(Debug, Subcommand)]
@@ -84,22 +83,19 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
         ScheduleCommand::List { flag, finished } => list(session, flag.unwrap_or_default(), finished).await,
         ScheduleCommand::Get { id } => {
             let request = v1::GetScheduleRequest { name: session.name(Schedules, &id)? };
-            let schedule = session.client.read(request, unary).await?;
+            let schedule = session.read(request).await?;
             session.show(&schedule, |page| describe(page, &schedule))
         }
         ScheduleCommand::Cancel { id, etag, write } => {
-            let request_id = write.request.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::CancelScheduleRequest {
                 name: session.name(Schedules, &id)?,
-                request_id: request_id.clone(),
-                validate_only: write.dry_run,
                 etag: etag.unwrap_or_default(),
+                ..Default::default()
             };
-            let schedule = session.client.change(&request_id, request, unary).await?;
-            session.show(&schedule, |page| {
-                let verb = verb(write.dry_run, "cancelled", "would cancel");
-                page.line(Tone::Good, format!("{verb} {}: {}", key_of(&schedule.name), what(&schedule)));
-            })
+            let schedule = writer.change(request).await?;
+            let verb = verb(write.dry_run, "cancelled", "would cancel");
+            session.show_done(&schedule, format!("{verb} {}: {}", key_of(&schedule.name), what(&schedule)))
         }
     }
 }
@@ -121,7 +117,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         }
     };
     let id = args.id.unwrap_or_else(|| format!("{}-{}", args.flag, args.at.seconds));
-    let request_id = args.write.request.id()?;
+    let writer = session.writer(&args.write)?;
     let request = v1::CreateScheduleRequest {
         schedule: Some(v1::Schedule {
             name: session.name(Schedules, &id)?,
@@ -131,48 +127,38 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
             action: Some(action),
             ..v1::Schedule::default()
         }),
-        request_id: request_id.clone(),
-        validate_only: args.write.dry_run,
+        ..Default::default()
     };
-    let schedule = session.client.change(&request_id, request, unary).await?;
-    session.show(&schedule, |page| {
-        let verb = verb(args.write.dry_run, "scheduled", "would schedule");
-        let (id, when) = (key_of(&schedule.name), moment_text(schedule.time.as_ref()));
-        page.line(Tone::Good, format!("{verb} {id} at {when}: {}", what(&schedule)));
-    })
+    let schedule = writer.change(request).await?;
+    let verb = verb(args.write.dry_run, "scheduled", "would schedule");
+    let (id, when) = (key_of(&schedule.name), moment_text(schedule.time.as_ref()));
+    session.show_done(&schedule, format!("{verb} {id} at {when}: {}", what(&schedule)))
 }
 
 async fn list(session: &Session, flag: String, show_finished: bool) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListSchedulesRequest {
-            parent: session.parent(),
-            page_size,
-            page_token,
-            flag: flag.clone(),
-            show_finished,
-        };
-        session.client.read(request, unary).await
+    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListSchedulesRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
+        flag: flag.clone(),
+        show_finished,
     })
     .await?;
     session.show(&all, |page| {
         let mut sorted: Vec<&v1::Schedule> = all.schedules.iter().collect();
         sorted.sort_by_key(|schedule| schedule.time.map(|time| (time.seconds, time.nanos)));
-        let rows = sorted
-            .into_iter()
-            .map(|schedule| {
-                vec![
-                    Cell::new(moment_text(schedule.time.as_ref())),
-                    Cell::new(key_of(&schedule.name)),
-                    Cell::new(&schedule.flag),
-                    Cell::new(state(schedule)).tone(tone(schedule)),
-                    Cell::new(what(schedule)),
-                    Cell::new(principal_text(schedule.author.as_ref())),
-                    Cell::new(stored::detail(&schedule.reason)),
-                ]
-            })
-            .collect();
-        let headings = ["TIME", "SCHEDULE", "FLAG", "STATE", "WHAT", "AUTHOR", "REASON"];
-        page.table(&headings, rows, "nothing is scheduled; see: featureops schedule create --help");
+        let none = "nothing is scheduled; see: featureops schedule create --help";
+        page.list(sorted, none, |schedule| {
+            [
+                ("TIME", Cell::new(moment_text(schedule.time.as_ref()))),
+                ("SCHEDULE", Cell::new(key_of(&schedule.name))),
+                ("FLAG", Cell::new(&schedule.flag)),
+                ("STATE", Cell::new(state(schedule)).tone(tone(schedule))),
+                ("WHAT", Cell::new(what(schedule))),
+                ("AUTHOR", Cell::new(principal_text(schedule.author.as_ref()))),
+                ("REASON", Cell::new(stored::detail(&schedule.reason))),
+            ]
+        });
     })
 }
 

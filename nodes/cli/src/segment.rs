@@ -9,11 +9,10 @@ use featureops_tools::segment_units as units;
 
 use super::failure::{Failure, present};
 use super::flag::{ContextArgs, show_steps};
-use super::listing::{MAX_LISTED, listed};
+use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, count_text, key_of};
 use super::session::{Session, WriteArgs, verb};
-use featureops_api::internal::unary;
 use featureops_text::rule::{describe_clause, parse_clause};
 use featureops_text::span::moment_text;
 
@@ -100,14 +99,15 @@ pub async fn run(session: &Session, command: SegmentCommand) -> Result<(), Failu
 
 async fn fetch(session: &Session, key: &str) -> Result<v1::Segment, Failure> {
     let request = v1::GetSegmentRequest { name: session.name(Segments, key)? };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 /// All of the environment.
 pub async fn fetch_all(session: &Session) -> Result<v1::ListSegmentsResponse, Failure> {
-    listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let request = v1::ListSegmentsRequest { parent: session.parent(), page_size, page_token };
-        session.client.read(request, unary).await
+    read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListSegmentsRequest {
+        parent: session.parent(),
+        page_size,
+        page_token,
     })
     .await
 }
@@ -115,21 +115,19 @@ pub async fn fetch_all(session: &Session) -> Result<v1::ListSegmentsResponse, Fa
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = fetch_all(session).await?;
     session.show(&all, |page| {
-        let row = |segment: &v1::Segment| {
-            vec![
-                Cell::new(key_of(&segment.name)),
-                Cell::number(segment.clauses.len().to_string()),
-                Cell::number(count_text(segment.unit_count)),
-                Cell::number(segment.used_by_flags.len().to_string()),
-                Cell::number(segment.used_by_segments.len().to_string()),
-                Cell::number(segment.segment_version.to_string()),
-                Cell::new(moment_text(segment.update_time.as_ref())),
-                Cell::new(&segment.owner),
-            ]
-        };
-        let headings = ["SEGMENT", "CLAUSES", "UNITS", "FLAGS", "SEGMENTS", "VERSION", "CHANGED", "OWNER"];
         let none = "no segments in this environment; create one with: featureops segment set";
-        page.table(&headings, all.segments.iter().map(row).collect(), none);
+        page.list(&all.segments, none, |segment| {
+            [
+                ("SEGMENT", Cell::new(key_of(&segment.name))),
+                ("CLAUSES", Cell::number(segment.clauses.len().to_string())),
+                ("UNITS", Cell::number(count_text(segment.unit_count))),
+                ("FLAGS", Cell::number(segment.used_by_flags.len().to_string())),
+                ("SEGMENTS", Cell::number(segment.used_by_segments.len().to_string())),
+                ("VERSION", Cell::number(segment.segment_version.to_string())),
+                ("CHANGED", Cell::new(moment_text(segment.update_time.as_ref()))),
+                ("OWNER", Cell::new(&segment.owner)),
+            ]
+        });
     })
 }
 
@@ -147,13 +145,9 @@ fn describe(page: &mut Page, segment: &v1::Segment) {
         ("etag", segment.etag.clone()),
     ]);
     page.heading("Clauses (any may match)");
-    let rows = segment
-        .clauses
-        .iter()
-        .enumerate()
-        .map(|(at, clause)| vec![Cell::number(at.to_string()), describe_clause(&clause.conditions).into()])
-        .collect();
-    page.table(&["CLAUSE", "CONDITIONS"], rows, "no clauses: only the list counts");
+    page.list(segment.clauses.iter().enumerate(), "no clauses: only the list counts", |(at, clause)| {
+        [("CLAUSE", Cell::number(at.to_string())), ("CONDITIONS", describe_clause(&clause.conditions).into())]
+    });
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
@@ -161,9 +155,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let segment = match &args.file {
         Some(path) => {
             let segment: v1::Segment = render::read_message(path)?;
-            if !segment.name.is_empty() && segment.name != name {
-                return Err(Failure::usage(format!("the file defines {}, not {name}", segment.name)));
-            }
+            crate::check_defines(&segment.name, &name)?;
             v1::Segment { name, ..segment }
         }
         None => {
@@ -173,22 +165,14 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     // What was read, from the node or from the file, is what is changed: nobody else's change is lost in between.
     let etag = args.etag.unwrap_or_else(|| segment.etag.clone());
-    let id = args.write.request.id()?;
-    let request = v1::SetSegmentRequest {
-        segment: Some(segment),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-        etag,
-    };
-    let segment = session.client.change(&id, request, unary).await?;
-    session.show(&segment, |page| {
-        let verb = verb(args.write.dry_run, "set", "would set");
-        let (version, etag) = (segment.segment_version, &segment.etag);
-        page.line(
-            Tone::Good,
-            format!("{verb} segment {}, version {version}, etag {etag}", key_of(&segment.name)),
-        );
-    })
+    let request = v1::SetSegmentRequest { segment: Some(segment), etag, ..Default::default() };
+    let segment = session.writer(&args.write)?.change(request).await?;
+    let verb = verb(args.write.dry_run, "set", "would set");
+    let (version, etag) = (segment.segment_version, &segment.etag);
+    session.show_done(
+        &segment,
+        format!("{verb} segment {}, version {version}, etag {etag}", key_of(&segment.name)),
+    )
 }
 
 /// The segment with what the options name.
@@ -219,24 +203,17 @@ async fn delete(
     etag: Option<String>,
     write: &WriteArgs,
 ) -> Result<(), Failure> {
-    let (name, id) = (session.name(Segments, key)?, write.request.id()?);
-    let request = v1::DeleteSegmentRequest {
-        name,
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-        etag: etag.unwrap_or_default(),
-    };
-    let deleted = session.client.change(&id, request, unary).await?;
-    session.show(&deleted, |page| {
-        let verb = verb(write.dry_run, "deleted", "would delete");
-        page.line(Tone::Good, format!("{verb} segment {} and its list", key_of(key)));
-    })
+    let (name, writer) = (session.name(Segments, key)?, session.writer(write)?);
+    let request = v1::DeleteSegmentRequest { name, etag: etag.unwrap_or_default(), ..Default::default() };
+    let deleted = writer.change(request).await?;
+    let verb = verb(write.dry_run, "deleted", "would delete");
+    session.show_done(&deleted, format!("{verb} segment {} and its list", key_of(key)))
 }
 
 async fn test(session: &Session, key: &str, context: &ContextArgs) -> Result<(), Failure> {
     let request =
         v1::TestSegmentRequest { name: session.name(Segments, key)?, context: Some(context.context()?) };
-    let tested = session.client.read(request, unary).await?;
+    let tested = session.read(request).await?;
     session.show(&tested, |page| {
         let (word, tone) = if tested.contained { ("is in", Tone::Good) } else { ("is not in", Tone::Plain) };
         page.line(tone, format!("the unit {word} {}", key_of(key)));

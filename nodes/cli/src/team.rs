@@ -1,12 +1,11 @@
 //! `team list|set|assign|delete`.
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::format::plural;
 
 use crate::failure::Failure;
-use crate::page::{Cell, Page, Tone};
+use crate::page::{Cell, Page};
 use crate::render::{count_text, key_of};
 use crate::session::{Session, WriteArgs, rehearsed, verb};
 
@@ -68,7 +67,7 @@ pub struct SetArgs {
 pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure> {
     match command {
         TeamCommand::List => {
-            let all = session.client.read(v1::ListTeamsRequest {}, unary).await?;
+            let all = session.read(v1::ListTeamsRequest {}).await?;
             session.show(&all, |page| table(page, &all.teams))
         }
         TeamCommand::Set(args) => set(session, args).await,
@@ -77,18 +76,13 @@ pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure>
             let (verb, flags) =
                 (verb(write.dry_run, "gave", "would give"), plural(answer.changed.into(), "flag"));
             let to = if team.is_empty() { "no team" } else { &team };
-            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {flags} to {to}")))
+            session.show_done(&answer, format!("{verb} {flags} to {to}"))
         }
         TeamCommand::Delete { team, write } => {
-            let id = write.id()?;
-            let request = v1::DeleteTeamRequest {
-                name: format!("teams/{team}"),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let answer = session.client.write(&id, request, unary).await?;
+            let request = v1::DeleteTeamRequest { name: format!("teams/{team}"), ..Default::default() };
+            let answer = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
-            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} the team {team}")))
+            session.show_done(&answer, format!("{verb} the team {team}"))
         }
     }
 }
@@ -99,26 +93,13 @@ pub async fn assign(
     (flags, owner): (Vec<String>, String),
     write: &WriteArgs,
 ) -> Result<v1::AssignTeamResponse, Failure> {
-    let id = write.id()?;
-    let request = v1::AssignTeamRequest {
-        team: team.to_owned(),
-        flags,
-        owner,
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    session.client.write(&id, request, unary).await
+    let request = v1::AssignTeamRequest { team: team.to_owned(), flags, owner, ..Default::default() };
+    session.writer(write)?.write(request).await
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
-    let (name, id) = (format!("teams/{}", args.team), args.write.id()?);
-    let held = session
-        .client
-        .read(v1::ListTeamsRequest {}, unary)
-        .await?
-        .teams
-        .into_iter()
-        .find(|own| own.name == name);
+    let (name, writer) = (format!("teams/{}", args.team), session.writer(&args.write)?);
+    let held = session.read(v1::ListTeamsRequest {}).await?.teams.into_iter().find(|own| own.name == name);
     let mut team = v1::Team { name, ..held.unwrap_or_default() };
     if let Some(unknown) =
         args.remove.iter().find(|own| !team.members.contains(own) && !team.reviewers.contains(own))
@@ -137,13 +118,8 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     team.require_reviewer = args.require_reviewer.unwrap_or(team.require_reviewer);
     team.description = args.description.unwrap_or(team.description);
     let etag = std::mem::take(&mut team.etag);
-    let request = v1::SetTeamRequest {
-        team: Some(team),
-        etag,
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-    };
-    let team = session.client.write(&id, request, unary).await?;
+    let request = v1::SetTeamRequest { team: Some(team), etag, ..Default::default() };
+    let team = writer.write(request).await?;
     session.show(&team, |page| {
         table(page, std::slice::from_ref(&team));
         rehearsed(page, &args.write);
@@ -151,20 +127,15 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
 }
 
 fn table(page: &mut Page, teams: &[v1::Team]) {
-    let row = |team: &v1::Team| {
-        vec![
-            Cell::new(key_of(&team.name)),
-            Cell::number(count_text(team.flags)),
-            Cell::new(team.members.join(", ")),
-            Cell::new(team.reviewers.join(", ")),
-            Cell::new(if team.require_reviewer { "its reviewers" } else { "any approver" }),
-            Cell::new(&team.description),
+    let none = "no teams; create one with: featureops team set NAME --member PERSON";
+    page.list(teams.iter(), none, |team| {
+        [
+            ("TEAM", Cell::new(key_of(&team.name))),
+            ("FLAGS", Cell::number(count_text(team.flags))),
+            ("MEMBERS", Cell::new(team.members.join(", "))),
+            ("REVIEWERS", Cell::new(team.reviewers.join(", "))),
+            ("APPROVED BY", Cell::new(if team.require_reviewer { "its reviewers" } else { "any approver" })),
+            ("DESCRIPTION", Cell::new(&team.description)),
         ]
-    };
-    let headings = ["TEAM", "FLAGS", "MEMBERS", "REVIEWERS", "APPROVED BY", "DESCRIPTION"];
-    page.table(
-        &headings,
-        teams.iter().map(row).collect(),
-        "no teams; create one with: featureops team set NAME --member PERSON",
-    );
+    });
 }

@@ -7,7 +7,6 @@ use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::word_of;
 use super::session::{Session, WriteArgs, rehearsed};
-use featureops_api::internal::unary;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -36,13 +35,8 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
             session.show(&plan, |page| describe(page, &plan))
         }
         UpgradeCommand::Raise { to, request } => {
-            let request_id = request.id()?;
-            let message = v1::RaiseLevelRequest {
-                feature_level: to,
-                request_id: request_id.clone(),
-                validate_only: request.dry_run,
-            };
-            let plan = session.client.write(&request_id, message, unary).await?;
+            let message = v1::RaiseLevelRequest { feature_level: to, ..Default::default() };
+            let plan = session.writer(&request)?.write(message).await?;
             session.show(&plan, |page| {
                 describe(page, &plan);
                 rehearsed(page, &request);
@@ -53,7 +47,7 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
 
 /// The plan, for which the node asks every member now.
 pub(super) async fn fetch_plan(session: &Session) -> Result<v1::UpgradePlan, Failure> {
-    session.client.read(v1::GetUpgradePlanRequest {}, unary).await
+    session.read(v1::GetUpgradePlanRequest {}).await
 }
 
 fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
@@ -65,21 +59,16 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     for level in plan.levels.iter().filter(|level| level.feature_level > plan.feature_level) {
         page.line(Tone::Plain, format!("level {} adds: {}", level.feature_level, level.brings));
     }
-    let rows = plan.members.iter().map(|member| {
+    page.list(&plan.members, "the node is not in a cluster", |member| {
         let level = if member.feature_level == 0 { "-".to_owned() } else { member.feature_level.to_string() };
-        vec![
-            Cell::new(member.node.to_string()),
-            Cell::new(word_of(member.role().as_str_name(), "ROLE_")),
-            Cell::new(if member.release.is_empty() { "-" } else { &member.release }),
-            Cell::new(level),
-            Cell::new(&member.fault).tone(Tone::Bad),
+        [
+            ("NODE", Cell::new(member.node.to_string())),
+            ("ROLE", Cell::new(word_of(member.role().as_str_name(), "ROLE_"))),
+            ("RELEASE", Cell::new(if member.release.is_empty() { "-" } else { &member.release })),
+            ("MAX LEVEL", Cell::new(level)),
+            ("FAULT", Cell::new(&member.fault).tone(Tone::Bad)),
         ]
     });
-    page.table(
-        &["NODE", "ROLE", "RELEASE", "MAX LEVEL", "FAULT"],
-        rows.collect(),
-        "the node is not in a cluster",
-    );
     page.heading("Next");
     if plan.steps.is_empty() {
         page.line(

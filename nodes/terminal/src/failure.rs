@@ -82,6 +82,12 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
+    /// The command is not allowed in the current state, or a check failed.
+    #[doc(hidden)]
+    pub fn refused(message: impl Into<String>) -> Self {
+        Self::new(Exit::Refused, message)
+    }
+
     pub fn internal(message: impl Into<String>) -> Self {
         Self::new(Exit::Internal, message)
     }
@@ -142,27 +148,18 @@ impl Failure {
                 }
             }
         }
-        if let Some(precondition) = details.precondition_failure() {
-            for violation in &precondition.violations {
-                add(
-                    &mut failure,
-                    format!("{} {}", violation.subject, violation.description).trim().to_owned(),
-                );
-            }
-        }
-        if let Some(quota) = details.quota_failure() {
-            for violation in &quota.violations {
-                add(
-                    &mut failure,
-                    format!("{} {}", violation.subject, violation.description).trim().to_owned(),
-                );
-            }
+        let preconditions = details.precondition_failure().into_iter().flat_map(|own| &own.violations);
+        let quotas = details.quota_failure().into_iter().flat_map(|own| &own.violations);
+        let violations = preconditions.map(|own| (&own.subject, &own.description));
+        for (subject, description) in violations.chain(quotas.map(|own| (&own.subject, &own.description))) {
+            add(&mut failure, format!("{subject} {description}").trim().to_owned());
         }
         if let Some(resource) = details.resource_info() {
             add(&mut failure, resource.resource_name.clone());
         }
         if let Some(info) = details.error_info() {
-            for (key, value) in sorted(&info.metadata) {
+            // In order, so that equal errors read equal.
+            for (key, value) in std::collections::BTreeMap::from_iter(&info.metadata) {
                 if !value.is_empty() && !failure.message.contains(value) {
                     add(&mut failure, format!("{key}: {value}"));
                 }
@@ -179,11 +176,6 @@ impl Failure {
         }
         failure
     }
-}
-
-/// A map's entries in order, so that equal errors read equal.
-fn sorted(map: &std::collections::HashMap<String, String>) -> std::collections::BTreeMap<&String, &String> {
-    map.iter().collect()
 }
 
 /// The reason decides where there is one: it is finer than the status.

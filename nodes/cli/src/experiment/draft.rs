@@ -1,16 +1,14 @@
 //! `experiment create|edit|discard`: an experiment before its start.
 
 use clap::{Args, ValueEnum};
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 use featureops_text::draft::remove_generated_arms;
 
 use super::definition::DefinitionArgs;
 use super::{ChangeArgs, fetch, show_written, state};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::layer;
-use crate::page::Tone;
 use crate::session::{Session, WriteArgs, progress, verb};
 
 #[derive(Debug, Args)]
@@ -128,32 +126,28 @@ pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
     let stored = fetch(session, &args.key).await?;
     if stored.state() != v1::experiment::State::Draft {
         let message = format!("experiment {} is {}; only a draft can be edited", args.key, state(&stored).0);
-        return Err(Failure::new(Exit::Refused, message)
+        return Err(Failure::refused(message)
             .note("its results rest on its definition; to test another design, create a new experiment"));
     }
-    let (id, dry_run) = (args.change.write.request.id()?, args.change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&args.change.write)?, args.change.write.dry_run);
     let request = v1::UpdateExperimentRequest {
         // Without an etag, a concurrent edit would be lost.
         etag: args.change.etag.clone().unwrap_or_else(|| stored.etag.clone()),
         experiment: Some(args.applied_to(stored)?),
-        request_id: id.clone(),
-        validate_only: dry_run,
+        ..Default::default()
     };
-    let edited = session.client.change(&id, request, unary).await?;
+    let edited = writer.change(request).await?;
     show_written(session, &edited, verb(dry_run, "edited", "would edit"))?;
     layer::warn_of_place(session, &edited).await
 }
 
 pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result<(), Failure> {
-    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let (writer, dry_run) = (session.writer(&change.write)?, change.write.dry_run);
     let request = v1::DiscardExperimentRequest {
         name: session.name(Experiments, key)?,
-        request_id: id.clone(),
-        validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
+        ..Default::default()
     };
-    let discarded = session.client.change(&id, request, unary).await?;
-    session.show(&discarded, |page| {
-        page.line(Tone::Good, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")));
-    })
+    let discarded = writer.change(request).await?;
+    session.show_done(&discarded, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")))
 }

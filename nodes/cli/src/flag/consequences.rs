@@ -2,9 +2,8 @@
 
 use std::io::IsTerminal as _;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::session::{Session, progress};
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_text::format::plural;
 
@@ -41,8 +40,7 @@ pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
 pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -> Result<(), Failure> {
     let name = session.name(featureops_proto::Collection::Flags, key)?;
     // The archive itself reports a missing flag or right.
-    let usage =
-        session.client.read(v1::GetFlagUsageRequest { name, days: 7 }, unary).await.unwrap_or_default();
+    let usage = session.read(v1::GetFlagUsageRequest { name, days: 7 }).await.unwrap_or_default();
     let references = crate::stale::references(session, key).await;
     let uses = [
         (usage.evaluations, "evaluation", "in the last 7 days"),
@@ -59,15 +57,11 @@ pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -
     progress(&format!(
         "warning: {key} has {uses}; once it is archived, callers get the default in their code"
     ));
-    if is_confirmed || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    if is_confirmed || !can_ask || crate::ask::agrees("Archive it?") {
         return Ok(());
     }
-    progress("Archive it? [y/N]");
-    let mut reply = String::new();
-    match std::io::stdin().read_line(&mut reply).map(|_| reply.trim().to_lowercase()).as_deref() {
-        Ok("y" | "yes") => Ok(()),
-        _ => Err(Failure::new(Exit::Refused, "the archive was not confirmed; nothing was changed")),
-    }
+    Err(Failure::refused("the archive was not confirmed; nothing was changed"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! `flag create|on|off`: small edits, which the server works out and reviews as a change request.
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Flags;
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -14,7 +13,7 @@ use featureops_text::words;
 use prost_types::Timestamp;
 
 use crate::change;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::{Page, Tone};
 use crate::render::{key_of, parse_share};
 use crate::session::{Session, WriteArgs, rehearsed, verb};
@@ -215,7 +214,7 @@ async fn editable(session: &Session, is_local: bool) -> Result<Vec<String>, Fail
     if is_local {
         return Ok(vec![current]);
     }
-    let caller = session.client.read(v1::GetCallerRequest {}, unary).await?;
+    let caller = session.read(v1::GetCallerRequest {}).await?;
     let may_edit = |id: &String| {
         caller.roles().any(|role| role == Role::Edit) || adds(&caller.environment_roles, Role::Edit, id)
     };
@@ -271,10 +270,7 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
         }
     }
     if created.is_empty() && pending.is_empty() {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("the flag {key} exists already in {}", present.join(", ")),
-        ));
+        return Err(Failure::refused(format!("the flag {key} exists already in {}", present.join(", "))));
     }
     if let Some(team) = args.team.as_ref().filter(|_| !args.write.dry_run) {
         let mut write = args.write.clone();

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
@@ -56,7 +55,7 @@ pub async fn run(session: &Session, UsageArgs { key, days }: UsageArgs) -> Resul
 
 async fn fetch(session: &Session, key: &str, days: u32) -> Result<v1::FlagUsage, Failure> {
     let request = v1::GetFlagUsageRequest { name: session.name(Flags, key)?, days };
-    session.client.read(request, unary).await
+    session.read(request).await
 }
 
 async fn fetch_all(session: &Session, days: u32) -> Result<v1::ListFlagUsageResponse, Failure> {
@@ -64,7 +63,7 @@ async fn fetch_all(session: &Session, days: u32) -> Result<v1::ListFlagUsageResp
     loop {
         let request =
             v1::ListFlagUsageRequest { parent: session.parent(), page_size: 1_000, page_token, days };
-        let page = session.client.read(request, unary).await?;
+        let page = session.read(request).await?;
         all.flags.extend(page.flags);
         all.unknown_keys.extend(page.unknown_keys);
         page_token = page.next_page_token;
@@ -123,19 +122,14 @@ pub fn warn_if_incomplete(page: &mut Page, usage: Option<&v1::FlagUsage>) {
 }
 
 pub fn unknown_keys(page: &mut Page, keys: &[v1::UnknownKey]) {
-    if keys.is_empty() {
-        return;
-    }
-    page.heading("Unknown keys requested in the last 30 days");
-    let rows = keys.iter().map(|key| {
-        vec![
-            Cell::new(&key.key),
-            Cell::new(if key.archived { "archived" } else { "undefined" }),
-            Cell::number(count_text(key.requests)),
-            date_text(key.last_request_time).into(),
+    page.list_under("Unknown keys requested in the last 30 days", keys.iter(), |key| {
+        [
+            ("KEY", Cell::new(&key.key)),
+            ("STATE", Cell::new(if key.archived { "archived" } else { "undefined" })),
+            ("REQUESTS", Cell::number(count_text(key.requests))),
+            ("LAST REQUEST", date_text(key.last_request_time).into()),
         ]
     });
-    page.table(&["KEY", "STATE", "REQUESTS", "LAST REQUEST"], rows.collect(), "");
 }
 
 pub fn date_text(time: Option<Timestamp>) -> String {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::internal::unary;
 use featureops_guard::{quantile_of, suggest, text};
 use featureops_proto::v1;
 use featureops_proto::v1::guard_rule::Source;
@@ -26,7 +25,7 @@ async fn tagged_series(session: &Session, flag: &str) -> Result<Vec<(String, f64
         window_seconds: 3_600,
         ..Default::default()
     };
-    let report: v1::TelemetryReport = session.client.read(request, unary).await?;
+    let report: v1::TelemetryReport = session.read(request).await?;
     let mut events = BTreeMap::<String, f64>::new();
     for series in report.series {
         *events.entry(series.metric).or_default() += series.count;
@@ -40,11 +39,9 @@ fn show_series(page: &mut Page, flag: &str, series: &[(String, f64)]) {
     page.heading(&format!("Series that carry {flag}"));
     let events =
         |events: f64| if events > 0.0 { count_text(events.round() as u64) } else { "counter".to_owned() };
-    let rows = series
-        .iter()
-        .take(MAX_LISTED)
-        .map(|(name, count)| vec![Cell::new(name), Cell::number(events(*count))]);
-    page.table(&["METRIC", "EVENTS"], rows.collect(), "");
+    page.list(series.iter().take(MAX_LISTED), "", |(name, count)| {
+        [("METRIC", Cell::new(name)), ("EVENTS", Cell::number(events(*count)))]
+    });
     if series.len() > MAX_LISTED {
         page.line(
             Tone::Plain,
@@ -141,9 +138,7 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
             // Before the flag has traffic, the environment's shows what it will report.
             proposed = super::settings(session).await?.effective_rules;
         }
-        if session.client.read(v1::GetCallerRequest {}, unary).await?.feature_level
-            < featureops_state::rollouts::LEVEL
-        {
+        if session.read(v1::GetCallerRequest {}).await?.feature_level < featureops_state::rollouts::LEVEL {
             proposed.iter_mut().for_each(|rule| rule.by_route = false);
         }
         if (series.is_empty() && (proposed.is_empty() || !args.suggested))

@@ -7,7 +7,6 @@ mod sheet;
 pub mod variation;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_proto::v1;
 use featureops_server::memory::text;
 
@@ -66,10 +65,6 @@ pub struct MatchArgs {
     limit: u32,
 }
 
-fn write_text(page: &mut Page, text: &str) {
-    text.lines().for_each(|line| page.line(Tone::Plain, line));
-}
-
 fn import_name(session: &Session, source: &str) -> String {
     format!("{}/memory-imports/{source}", session.parent())
 }
@@ -80,7 +75,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Search { words, pattern, options: MatchArgs { metric, limit } } => {
             let (metric, pattern) = (metric.unwrap_or_default(), pattern.unwrap_or_default());
             let request = v1::SearchMemoryRequest { parent, query: words.join(" "), limit, metric, pattern };
-            session.client.read(request, unary).await?
+            session.read(request).await?
         }
         MemoryCommand::Similar { subject, options: MatchArgs { metric, limit } } => {
             let request = v1::FindSimilarExperimentsRequest {
@@ -89,11 +84,11 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
                 limit,
                 metric: metric.unwrap_or_default(),
             };
-            session.client.read(request, unary).await?
+            session.read(request).await?
         }
         MemoryCommand::Stats { metric, dot } => {
             let request = v1::GetMemoryStatsRequest { parent, metric: metric.unwrap_or_default() };
-            let stats = session.client.read(request, unary).await?;
+            let stats = session.read(request).await?;
             return session
                 .show(&stats, |page| if dot { graph(page, &stats) } else { describe(page, &stats) });
         }
@@ -101,20 +96,13 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Forget { source, write } => return forget(session, &source, &write).await,
         MemoryCommand::Meta(args) => return meta::run(Some(session.settings.output), &args),
     };
-    session.show(&found, |page| write_text(page, &text::matches(&found)))
+    session.show(&found, |page| page.lines(Tone::Plain, text::matches(&found).lines()))
 }
 
 async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<(), Failure> {
-    let id = write.id()?;
-    let request = v1::DeleteMemoryImportRequest {
-        name: import_name(session, source),
-        request_id: id.clone(),
-        validate_only: write.dry_run,
-    };
-    let removed = session.client.write(&id, request, unary).await?;
-    session.show(&removed, |page| {
-        page.line(Tone::Good, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
-    })
+    let request = v1::DeleteMemoryImportRequest { name: import_name(session, source), ..Default::default() };
+    let removed = session.writer(write)?.write(request).await?;
+    session.show_done(&removed, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
 }
 
 fn or_all(name: &str) -> Cell {
@@ -152,45 +140,32 @@ fn describe(page: &mut Page, stats: &v1::MemoryStats) {
     let row = |group: &v1::MemoryGroup| {
         let [variants, wins, losses] =
             [group.variants, group.wins, group.losses].map(|count| Cell::number(count.to_string()));
-        vec![
-            or_all(&group.pattern),
-            or_all(&group.metric),
-            variants,
-            wins,
-            losses,
-            success_rate(group).into(),
-            improvement(group).into(),
+        [
+            ("PATTERN", or_all(&group.pattern)),
+            ("METRIC", or_all(&group.metric)),
+            ("VARIANTS", variants),
+            ("WINS", wins),
+            ("LOSSES", losses),
+            ("SUCCESS RATE", success_rate(group).into()),
+            ("MEAN IMPROVEMENT", improvement(group).into()),
         ]
     };
-    let headings = ["PATTERN", "METRIC", "VARIANTS", "WINS", "LOSSES", "SUCCESS RATE", "MEAN IMPROVEMENT"];
     page.heading("By pattern");
-    page.table(&headings, stats.overall.iter().chain(&stats.patterns).map(row).collect(), "no results");
+    page.list(stats.overall.iter().chain(&stats.patterns), "no results", row);
     page.heading("By pattern and metric");
-    page.table(
-        &headings,
-        stats.graph.iter().filter(|edge| !edge.metric.is_empty()).map(row).collect(),
-        "no results",
-    );
-    if !stats.benchmarks.is_empty() {
-        let compare = |comparison: &v1::MemoryComparison| {
-            let [own, other] =
-                [&comparison.own, &comparison.benchmark].map(|group| group.clone().unwrap_or_default());
-            vec![
-                Cell::new(&comparison.source),
-                or_all(&other.pattern),
-                improvement(&own).into(),
-                improvement(&other).into(),
-                Cell::new(&comparison.verdict),
-            ]
-        };
-        page.heading("Mean improvement against benchmarks");
-        page.table(
-            &["SOURCE", "PATTERN", "YOURS", "BENCHMARK", "VERDICT"],
-            stats.benchmarks.iter().map(compare).collect(),
-            "",
-        );
-    }
-    stats.notes.iter().for_each(|note| page.line(Tone::Warn, note));
+    page.list(stats.graph.iter().filter(|edge| !edge.metric.is_empty()), "no results", row);
+    page.list_under("Mean improvement against benchmarks", &stats.benchmarks, |comparison| {
+        let [own, other] =
+            [&comparison.own, &comparison.benchmark].map(|group| group.clone().unwrap_or_default());
+        [
+            ("SOURCE", Cell::new(&comparison.source)),
+            ("PATTERN", or_all(&other.pattern)),
+            ("YOURS", improvement(&own).into()),
+            ("BENCHMARK", improvement(&other).into()),
+            ("VERDICT", Cell::new(&comparison.verdict)),
+        ]
+    });
+    page.lines(Tone::Warn, &stats.notes);
 }
 
 fn graph(page: &mut Page, stats: &v1::MemoryStats) {

@@ -222,10 +222,7 @@ fn table(page: &mut Page, survey: &Survey) {
         ("Not found, but a dynamic key, a part of a key or an unread file may use them", &survey.uncertain),
         ("Referenced but not defined", &scan.undefined),
     ] {
-        if !lines.is_empty() {
-            page.heading(heading);
-            lines.iter().for_each(|line| page.line(Tone::Plain, line));
-        }
+        page.section(heading, Tone::Plain, lines.iter());
     }
     let flags: BTreeSet<_> = scan.references.iter().map(|found| &found.key).collect();
     page.blank();
@@ -284,10 +281,10 @@ pub async fn remove(
             format!("no reference to '{}' in {}", args.flag, args.path.display()),
         )
         .note("`featureops stale scan` lists the flags in the code")),
-        (0, _) => Err(Failure::new(
-            Exit::Refused,
-            format!("no reference to '{}' can be removed safely; the warnings say why", args.flag),
-        )),
+        (0, _) => Err(Failure::refused(format!(
+            "no reference to '{}' can be removed safely; the warnings say why",
+            args.flag
+        ))),
         (files, remaining) => {
             progress(&format!("Files in the patch: {files}, places to review by hand: {remaining}"));
             Ok(())

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient as Client;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1::{self, stale_assessment::Category};
 
@@ -59,31 +58,22 @@ pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure>
             session.show(&assessed, |page| describe(page, &assessed))
         }
         LiveCommand::Keep { key, reason, write } => {
-            let id = write.id()?;
+            let writer = session.writer(&write)?;
             let request = v1::KeepFlagRequest {
                 name: session.name(Flags, &key)?,
                 reason: reason.unwrap_or_default(),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
+                ..Default::default()
             };
-            let call = |channel, request| async move { Client::new(channel).keep_flag(request).await };
-            let kept = session.client.write(&id, request, call).await?;
+            let kept = writer.write(request).await?;
             let verb = verb(write.dry_run, "marked", "would mark");
-            session.show(&kept, |page| {
-                page.line(Tone::Good, format!("{verb} {} as needed for 90 days", kept.flag))
-            })
+            session.show_done(&kept, format!("{verb} {} as needed for 90 days", kept.flag))
         }
         LiveCommand::DeleteScan { repository, write } => {
-            let id = write.id()?;
-            let request = v1::DeleteCodeScanRequest {
-                name: scan_name(session, &repository),
-                request_id: id.clone(),
-                validate_only: write.dry_run,
-            };
-            let call = |channel, request| async move { Client::new(channel).delete_code_scan(request).await };
-            let deleted = session.client.write(&id, request, call).await?;
+            let request =
+                v1::DeleteCodeScanRequest { name: scan_name(session, &repository), ..Default::default() };
+            let deleted = session.writer(&write)?.write(request).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
-            session.show(&deleted, |page| page.line(Tone::Good, format!("{verb} the scan of {repository}")))
+            session.show_done(&deleted, format!("{verb} the scan of {repository}"))
         }
     }
 }
@@ -93,13 +83,11 @@ pub fn scan_name(session: &Session, repository: &str) -> String {
 }
 
 async fn explain(session: &Session, key: &str) -> Result<v1::StaleAssessment, Failure> {
-    let call = |channel, request| async move { Client::new(channel).explain_stale_flag(request).await };
-    session.client.read(v1::ExplainStaleFlagRequest { name: session.name(Flags, key)? }, call).await
+    session.read(v1::ExplainStaleFlagRequest { name: session.name(Flags, key)? }).await
 }
 
 async fn weekly_report(session: &Session) -> Result<v1::StaleReport, Failure> {
-    let call = |channel, request| async move { Client::new(channel).get_weekly_stale_report(request).await };
-    session.client.read(v1::GetWeeklyStaleReportRequest { parent: session.parent() }, call).await
+    session.read(v1::GetWeeklyStaleReportRequest { parent: session.parent() }).await
 }
 
 async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
@@ -110,8 +98,7 @@ async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
             page_size: 500,
             page_token: all.next_page_token,
         };
-        let call = |channel, request| async move { Client::new(channel).get_stale_report(request).await };
-        let page = session.client.read(request, call).await?;
+        let page = session.read(request).await?;
         all.flags.extend(page.flags);
         for (category, count) in page.totals {
             *all.totals.entry(category).or_default() += count;
@@ -142,26 +129,24 @@ fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
         format!("{date}: {safe} safe to remove, {review} to review, {healthy} healthy, {exempt} exempt"),
     );
     for category in categories.into_iter().filter(|category| all || *category <= Category::Review) {
-        let rows = report.flags.iter().filter(|flag| flag.category() == category).map(|flag| {
+        page.heading(title(category));
+        page.list(report.flags.iter().filter(|flag| flag.category() == category), "none", |flag| {
             let [_, last_use] = usage::cells(flag.usage.as_ref());
-            vec![
-                Cell::new(&flag.flag),
-                Cell::number(percent(flag.probability)),
-                Cell::new(date_text(flag.stale_time)),
-                last_use,
-                Cell::number(
-                    flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string()),
+            [
+                ("FLAG", Cell::new(&flag.flag)),
+                ("P(SAFE)", Cell::number(percent(flag.probability))),
+                ("STALE BY", Cell::new(date_text(flag.stale_time))),
+                ("LAST USED", last_use),
+                (
+                    "REFERENCES",
+                    Cell::number(
+                        flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string()),
+                    ),
                 ),
-                Cell::new(&flag.owner),
-                Cell::new(flag.reasons.first().map_or("", String::as_str)),
+                ("OWNER", Cell::new(&flag.owner)),
+                ("REASON", Cell::new(flag.reasons.first().map_or("", String::as_str))),
             ]
         });
-        page.heading(title(category));
-        page.table(
-            &["FLAG", "P(SAFE)", "STALE BY", "LAST USED", "REFERENCES", "OWNER", "REASON"],
-            rows.collect(),
-            "none",
-        );
     }
     usage::unknown_keys(page, &report.unknown_keys);
     notes(page, &report.notes);
@@ -177,7 +162,7 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
         ("owner", flag.owner.clone()),
     ]);
     page.heading("Reasons");
-    flag.reasons.iter().for_each(|reason| page.line(Tone::Plain, reason));
+    page.lines(Tone::Plain, &flag.reasons);
     page.blank();
     factors(page, &flag.factors);
     if let Some(counts) = &flag.usage {
@@ -185,7 +170,7 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
     }
     if let Some(code) = &flag.code {
         page.heading(&format!("Code references outside tests: {}", code.count));
-        code.locations.iter().for_each(|location| page.line(Tone::Plain, location));
+        page.lines(Tone::Plain, &code.locations);
     }
     if flag.category() == Category::SafeToRemove {
         page.heading("Next steps");
@@ -219,10 +204,9 @@ pub async fn assessment(session: &Session, key: &str) -> Result<Option<v1::Stale
         && environment != "environments/production"
         && crate::flag::fetch_all(session, false).await?.flags.is_empty()
     {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("{environment} has no flags; check --environment, or pass --force"),
-        ));
+        return Err(Failure::refused(format!(
+            "{environment} has no flags; check --environment, or pass --force"
+        )));
     }
     Ok(answer.ok())
 }

@@ -8,7 +8,7 @@ use featureops_proto::v1::stale_assessment::Category;
 use serde_json::{Value, json};
 
 use super::code::SourceArgs;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::{Page, Tone};
 
 fn lines(found: &[Reference]) -> Vec<String> {
@@ -93,9 +93,9 @@ pub fn check((path, source): (&Path, &SourceArgs), key: &str) -> Result<Value, F
 /// The error that makes a check's exit code.
 pub fn outcome(report: &Value, key: &str) -> Result<(), Failure> {
     match report.get("verdict").and_then(Value::as_str) {
-        Some("not gone") => Err(Failure::new(Exit::Refused, format!("the code still uses {key}"))),
+        Some("not gone") => Err(Failure::refused(format!("the code still uses {key}"))),
         Some("cannot tell") => {
-            Err(Failure::new(Exit::Refused, format!("no use of {key} was found, but one may be hidden")))
+            Err(Failure::refused(format!("no use of {key} was found, but one may be hidden")))
         }
         _ => Ok(()),
     }
@@ -120,17 +120,8 @@ pub fn describe(page: &mut Page, report: &Value) {
         ("lookalikes", "Similar names, which do not count"),
         ("uploadedReferences", "References in the uploaded scans of all repositories"),
     ] {
-        let all: Vec<&str> = report
-            .get(name)
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        if !all.is_empty() {
-            page.heading(heading);
-            all.into_iter().for_each(|line| page.line(Tone::Plain, line));
-        }
+        let all = report.get(name).and_then(Value::as_array).into_iter().flatten();
+        page.section(heading, Tone::Plain, all.filter_map(Value::as_str));
     }
 }
 

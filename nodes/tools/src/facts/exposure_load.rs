@@ -20,7 +20,7 @@ use super::period::{PeriodArgs, Times};
 use super::spool::Spool;
 use super::{replace, spool_failure};
 use crate::client::new_request_id;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::count_text;
 use crate::session::Session;
@@ -339,10 +339,10 @@ fn check_unchanged(args: &LoadArgs, known: &Experiment, end_ms: Option<i64>) -> 
         ("--dimension", args.dimension.iter().any(|own| !known.dimensions.contains(own))),
     ];
     let Some((option, _)) = differences.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
-    Err(Failure::new(
-        Exit::Refused,
-        format!("the experiment '{}' exists with another {option}, which cannot change", args.experiment),
-    )
+    Err(Failure::refused(format!(
+        "the experiment '{}' exists with another {option}, which cannot change",
+        args.experiment
+    ))
     .note("leave the option out, or load the file under a new --experiment"))
 }
 
@@ -354,7 +354,7 @@ async fn check_new_period(session: &Session, key: &str, span: (i64, i64)) -> Res
     }
     let [first, last] = [span.0, span.1].map(|ms| moment_text(Some(&timestamp(ms))));
     let message = format!("'{key}' already has {} from {first} to {last}", plural(earlier, "exposure"));
-    Err(Failure::new(Exit::Refused, message).note(
+    Err(Failure::refused(message).note(
         "load all exposures of a period with --replace --from TIME --until TIME, or only later ones without",
     ))
 }
@@ -366,7 +366,7 @@ pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
 
 async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let (name, key) = (session.name(Collection::Experiments, &args.experiment)?, &args.experiment);
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: session.parent() }, unary).await?;
+    let terms = session.read(v1::PrepareLoadRequest { parent: session.parent() }).await?;
     let (known, mut times) =
         (terms.experiments.iter().find(|own| own.name == name), args.period.times(&args.file, &terms)?);
     let stated_end_ms = args.ended.as_ref().map(|text| args.period.time_ms("--ended", text)).transpose()?;

@@ -30,7 +30,7 @@ use super::sender::{self, Summary};
 use super::spool::Spool;
 use super::{MAX_SHOWN, spool_failure};
 use crate::client::Intent;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::count_text;
 use crate::session::{Session, progress};
@@ -339,7 +339,7 @@ async fn check_overlap(
                 end_time: Some(timestamp(last_ms + margin_ms)),
                 with_loads,
             };
-            let found = session.client.read(request, unary).await?;
+            let found = session.read(request).await?;
             count += found.count;
             earliest_ms = earliest_ms.min(found.first_time.as_ref().map_or(i64::MAX, unix_ms));
         }
@@ -373,7 +373,7 @@ async fn check_overlap(
         "the history has {} of this name and period under other ids, so rows could count twice",
         plural(others, "event")
     );
-    Err(Failure::new(Exit::Refused, text)
+    Err(Failure::refused(text)
         .note(format!("nothing was loaded; load only the rows from before {before}, or send live events with the row's id"))
         .note("if they are other events, add --allow-overlap"))
 }
@@ -460,7 +460,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     if args.period.replace && replaced.is_none() {
         return Err(Failure::usage("--replace needs --event, the name of the event whose rows it replaces"));
     }
-    let terms = session.client.read(v1::PrepareLoadRequest { parent: parent.clone() }, unary).await?;
+    let terms = session.read(v1::PrepareLoadRequest { parent: parent.clone() }).await?;
     let mut times = args.period.times(&args.file, &terms)?;
     let complete_time = complete_ms(&args, &times)?.map(timestamp);
     let (spool, mut report) = read(&args, &terms, &mut times)?;
@@ -493,10 +493,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         &[report.warnings(&args, &terms, &times), of_node].concat(),
     )?;
     if report.refused > 0 {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("{} could not be loaded", plural(report.refused, "row")),
-        ));
+        return Err(Failure::refused(format!("{} could not be loaded", plural(report.refused, "row"))));
     }
     Ok(())
 }

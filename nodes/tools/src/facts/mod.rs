@@ -27,7 +27,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use featureops_datafile::{self as datafile, Row, Table};
 use prost::Message;
 
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::session::Session;
 use super::table_args::{RowReport, TableArgs, in_file};
 use batch::{Batch, Facts};
@@ -105,28 +105,24 @@ pub struct SourceArgs {
 
 #[inline(never)]
 pub fn run_outcome(session: &Session, command: OutcomeCommand) -> crate::Running<'_> {
-    Box::pin(send_outcomes(session, command))
-}
-
-async fn send_outcomes(session: &Session, command: OutcomeCommand) -> Result<(), Failure> {
     let OutcomeCommand::Send(args) = command;
-    let spool = read(session, &args.source, OUTCOME_COLUMNS, |columns, row| {
-        columns.outcome(row, args.metric.as_deref())
-    })?;
-    send(session, &args.source, spool, Facts::Outcomes).await
+    Box::pin(async move {
+        let spool = read(session, &args.source, OUTCOME_COLUMNS, |columns, row| {
+            columns.outcome(row, args.metric.as_deref())
+        })?;
+        send(session, &args.source, spool, Facts::Outcomes).await
+    })
 }
 
 #[inline(never)]
 pub fn run_exposure(session: &Session, command: ExposureCommand) -> crate::Running<'_> {
-    Box::pin(send_exposures(session, command))
-}
-
-async fn send_exposures(session: &Session, command: ExposureCommand) -> Result<(), Failure> {
     let ExposureCommand::Send(args) = command;
-    let spool = read(session, &args.source, EXPOSURE_COLUMNS, |columns, row| {
-        columns.exposure(row, args.experiment.as_deref())
-    })?;
-    send(session, &args.source, spool, Facts::Exposures).await
+    Box::pin(async move {
+        let spool = read(session, &args.source, EXPOSURE_COLUMNS, |columns, row| {
+            columns.exposure(row, args.experiment.as_deref())
+        })?;
+        send(session, &args.source, spool, Facts::Exposures).await
+    })
 }
 
 /// Reads everything before anything is sent: an error in line 90,000 should not leave 89,999 lines counted.
@@ -196,10 +192,7 @@ async fn send<T: Message + Default>(
     // Outcomes keep arriving after a trip or a stop. They are reported, but the sender has nothing to correct.
     let after_the_end = summary.verdicts.get("NOT_RUNNING").filter(|_| kind == "outcomes");
     if summary.refused() > after_the_end.copied().unwrap_or(0) {
-        return Err(Failure::new(
-            Exit::Refused,
-            format!("{} of {count} events were not counted", summary.refused()),
-        ));
+        return Err(Failure::refused(format!("{} of {count} events were not counted", summary.refused())));
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use super::sender::{self, Summary};
 use super::spool::Spool;
 use super::spool_failure;
 use crate::client::{Intent, new_request_id};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::render::count_text;
 use crate::session::{Session, progress};
 
@@ -34,13 +34,13 @@ pub(super) async fn find(
     request: v1::FindEventsRequest,
 ) -> Result<v1::FindEventsResponse, Failure> {
     for _ in 0..BUSY_PAUSES {
-        let found = session.client.read(request.clone(), unary).await?;
+        let found = session.read(request.clone()).await?;
         if !found.busy {
             return Ok(found);
         }
         tokio::time::sleep(BUSY_PAUSE).await;
     }
-    Err(Failure::new(Exit::Refused, "the history's buffer has been too full for 5 minutes")
+    Err(Failure::refused("the history's buffer has been too full for 5 minutes")
         .note("see 'featureops history status', then repeat the same command: no event is counted twice"))
 }
 
@@ -159,7 +159,7 @@ pub(super) async fn rows_between(
         allow_overlap: true,
         ..Default::default()
     };
-    Ok(session.client.read(request, unary).await?.earlier_rows)
+    Ok(session.read(request).await?.earlier_rows)
 }
 
 /// Sends rows that only the history takes. If `times` has a period, they replace its loaded rows.
@@ -186,7 +186,7 @@ pub(super) async fn send<T: Message + Default>(
             allow_removal: options.allow_removal,
             allow_overlap: options.allow_overlap,
         };
-        sent.replaced = Some(session.client.read(request, unary).await?);
+        sent.replaced = Some(session.read(request).await?);
         sent.removed = sent.replaced.filter(|_| !options.allow_removal).map_or(0, |own| own.removed_rows);
     }
     if options.dry_run {
@@ -198,8 +198,7 @@ pub(super) async fn send<T: Message + Default>(
     let summary = send_all(session, spool, wrap, load.map(|own| own.id)).await.map_err(unchanged)?;
     let refused = count(&summary, |own| !is_stored(own));
     if refused > 0 {
-        let mut failure =
-            Failure::new(Exit::Refused, format!("{} could not be loaded", plural(refused, "row")));
+        let mut failure = Failure::refused(format!("{} could not be loaded", plural(refused, "row")));
         failure.notes = summary.shown;
         return Err(unchanged(failure));
     }

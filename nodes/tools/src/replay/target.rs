@@ -7,10 +7,9 @@ use super::ReplayArgs;
 use super::source::{Kind, Source};
 use crate::calls;
 use crate::client::new_request_id;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, present};
 use crate::render::{key_of, value_of_json};
 use crate::session::{Session, progress};
-use featureops_api::internal::unary;
 
 /// The running experiment. Metrics that exist say what kind their column is.
 pub async fn prepare(
@@ -43,10 +42,11 @@ pub async fn prepare(
             progress(&format!("started experiment {}", key_of(&started.name)));
             Ok(started)
         }
-        state => Err(Failure::new(
-            Exit::Refused,
-            format!("experiment {} is {}, not running", args.experiment, state.as_str_name().to_lowercase()),
-        )
+        state => Err(Failure::refused(format!(
+            "experiment {} is {}, not running",
+            args.experiment,
+            state.as_str_name().to_lowercase()
+        ))
         .note(format!("start it with: featureops experiment start {}, or add --create", args.experiment))),
     }
 }
@@ -113,10 +113,8 @@ async fn create(session: &Session, args: &ReplayArgs, source: &Source) -> Result
         source.arms.clone()
     };
     let key = args.flag.as_deref().unwrap_or_else(|| key_of(&args.experiment));
-    match calls::flag(session, key).await {
-        Ok(_) => {}
-        Err(failure) if failure.exit == Exit::NotFound => create_flag(session, args, key, &arms).await?,
-        Err(failure) => return Err(failure),
+    if present(calls::flag(session, key).await)?.is_none() {
+        create_flag(session, args, key, &arms).await?;
     }
     let mut metrics = source.outcomes.iter().map(|outcome| outcome.metric.clone());
     let experiment = v1::Experiment {
@@ -145,7 +143,6 @@ async fn create_flag(
     key: &str,
     arms: &[String],
 ) -> Result<(), Failure> {
-    let id = new_request_id()?;
     let flag = v1::Flag {
         name: session.name(Flags, key)?,
         r#type: v1::ValueType::String.into(),
@@ -155,9 +152,7 @@ async fn create_flag(
         description: format!("arms of the replay of {}", file_name(args)),
         ..v1::Flag::default()
     };
-    let request =
-        v1::SetFlagRequest { flag: Some(flag), request_id: id.clone(), ..v1::SetFlagRequest::default() };
-    let created = session.client.write(&id, request, unary).await?;
+    let created = session.write(v1::SetFlagRequest { flag: Some(flag), ..Default::default() }).await?;
     progress(&format!("created flag {}", key_of(&created.name)));
     Ok(())
 }
