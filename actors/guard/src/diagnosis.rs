@@ -180,11 +180,13 @@ pub fn recovery(
     after: RangeInclusive<i64>,
 ) -> (Recovery, Option<f64>) {
     let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
-    let [before, during, after] =
-        [i64::MIN..=during.start() - 1, during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+    let [before, during, after] = [i64::MIN..=during.start() - 1, during, after]
+        .map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
     // Control's value in a short incident can be too good by chance. The earlier level counts too, if it is not far off.
     let usual = measured.statistic(&before);
-    let is_lucky = before.events >= 30.0 && sign(rule) * (usual - expected) > 0.0 && (0.5..=2.0).contains(&(usual / expected));
+    let is_lucky = before.events >= 30.0
+        && sign(rule) * (usual - expected) > 0.0
+        && (0.5..=2.0).contains(&(usual / expected));
     let expected = if is_lucky { usual } else { expected };
     // A query gives one value a period.
     if after.events < if rule.query.is_empty() { 30.0 } else { 3.0 } {
@@ -265,7 +267,9 @@ mod tests {
 
     #[test]
     fn only_harm_that_spares_the_others_is_concentrated() {
-        let noise = |country: &str, platform: &str| f64::from(country.as_bytes()[0] % 5) / 4.0 + platform.len() as f64 / 9.0;
+        let noise = |country: &str, platform: &str| {
+            f64::from(country.as_bytes()[0] % 5) / 4.0 + platform.len() as f64 / 9.0
+        };
         assert_eq!(named(|country, platform| 3.0 + noise(country, platform)), []);
         let found = named(|_, platform| if platform == "ios" { 5.0 } else { 1.0 });
         let attributes = BTreeMap::from([("platform".to_owned(), "ios".to_owned())]);

@@ -244,11 +244,11 @@ async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {
 async fn write(
     session: &Session,
     oversight: v1::Oversight,
-    request: &WriteArgs,
+    args: &WriteArgs,
 ) -> Result<v1::Oversight, Failure> {
     let etag = oversight.etag.clone();
     let request = v1::SetOversightRequest { oversight: Some(oversight), etag, ..Default::default() };
-    session.writer(request)?.write(request).await
+    session.writer(args)?.write(request).await
 }
 
 fn action_limit(text: &str) -> Result<(String, Level), Failure> {

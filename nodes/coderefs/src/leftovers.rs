@@ -54,7 +54,7 @@ pub fn leftovers(
                 own if mention.is_namesake || mention.ambiguous && !speaks_of_flags(&own.code) => {
                     &mut found.lookalikes
                 }
-                own if mention.is_prose() || source.is_record => &mut found.in_prose,
+                _ if mention.is_prose() || source.is_record => &mut found.in_prose,
                 _ => &mut found.uses,
             };
             list.extend((list.len() < MAX_LISTED).then_some(mention.reference));

@@ -45,7 +45,9 @@ pub fn is_export(path: &str, text: &str) -> bool {
                 Err(_) => return false,
             }
         }
-        Some("yaml" | "yml") if text.split(['\n', '{', ',']).filter_map(field_of).any(|own| listed(DEFINING_FIELDS, own)) => {
+        Some("yaml" | "yml")
+            if text.split(['\n', '{', ',']).filter_map(field_of).any(|own| listed(DEFINING_FIELDS, own)) =>
+        {
             let top = text.lines().filter(|line| !line.starts_with([' ', '-', '#']));
             top.filter_map(field_of).map(str::to_owned).collect()
         }

@@ -68,8 +68,10 @@ pub fn approved(observed: &Observed) -> Finding {
             });
         }
         if !change.writes.is_empty() {
-            let mut reviews =
-                change.reviews.iter().filter(|own| own.is_allowed(change) && own.outcome != Outcome::Rejected);
+            let mut reviews = change
+                .reviews
+                .iter()
+                .filter(|own| own.is_allowed(change) && own.outcome != Outcome::Rejected);
             let is_withdrawn =
                 change.is_acknowledged(Verdict::Reject) || change.is_acknowledged(Verdict::Cancel);
             finding.case(reviews.any(|own| own.verdict == Verdict::Approve) && !is_withdrawn, || {

@@ -44,7 +44,9 @@ pub fn counted(observed: &Observed) -> Finding {
         finding.case(holds, || format!("a result differs from the acknowledged events: {reading:?}"));
     }
     for count in &observed.loads {
-        finding.case(count.possible.contains(&count.found), || format!("a period's rows are no committed table's: {count:?}"));
+        finding.case(count.possible.contains(&count.found), || {
+            format!("a period's rows are no committed table's: {count:?}")
+        });
     }
     finding
 }

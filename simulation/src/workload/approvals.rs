@@ -193,8 +193,14 @@ impl Workload {
 
     async fn create_team(&mut self) -> Option<()> {
         let (client, reviewers) = (&mut self.first, vec!["reviewer-1".to_owned()]);
-        let team = v1::Team { name: "teams/payments".to_owned(), reviewers, require_reviewer: true, ..Default::default() };
-        let request = v1::SetTeamRequest { team: Some(team), request_id: client.request_id(), ..Default::default() };
+        let team = v1::Team {
+            name: "teams/payments".to_owned(),
+            reviewers,
+            require_reviewer: true,
+            ..Default::default()
+        };
+        let request =
+            v1::SetTeamRequest { team: Some(team), request_id: client.request_id(), ..Default::default() };
         client.require(rpc!(TeamServiceClient, set_team), &request).await?;
         let request = v1::AssignTeamRequest {
             team: "payments".to_owned(),

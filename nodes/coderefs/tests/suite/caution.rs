@@ -52,7 +52,11 @@ fn changelogs_and_exports_are_listed_but_do_not_count() {
         let survey = scanned(&[file], &["fast-pay"]);
         assert_eq!((survey.scan.unreferenced.len(), survey.uncounted.len()), (1, 1), "{file:?}");
         let repository = featureops_coderefs::Repository::from_files([file]);
-        assert_eq!(featureops_coderefs::leftovers(&repository, &[], "fast-pay", &|_, _| {}).uses, [], "{file:?}");
+        assert_eq!(
+            featureops_coderefs::leftovers(&repository, &[], "fast-pay", &|_, _| {}).uses,
+            [],
+            "{file:?}"
+        );
     }
     for file in [
         ("README.md", "Turn on `fast-pay`"),

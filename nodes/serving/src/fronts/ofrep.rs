@@ -148,7 +148,13 @@ async fn check(State(host): State<Arc<Host>>, request: Request) -> Response {
     let scope =
         host.fronts.scope(&parts.headers, &parts.extensions, "").map_err(|fault| Refusal::selector(&fault));
     let environment = read(body).await.and(scope).and_then(|scope| {
-        scope.environment(&host.publisher.load(), &host.fronts.settings.environments).map_err(|name| Refusal::bad("UNKNOWN_ENVIRONMENT", format!("the environment '{}' does not exist here, or the token does not cover it; see 'featureops environment list'", clip(&name))))
+        scope.environment(&host.publisher.load(), &host.fronts.settings.environments).map_err(|name| {
+            let details = format!(
+                "the environment '{}' does not exist here, or the token does not cover it; see 'featureops environment list'",
+                clip(&name)
+            );
+            Refusal::bad("UNKNOWN_ENVIRONMENT", details)
+        })
     });
     match environment {
         Ok(environment) => json(StatusCode::OK, &serde_json::json!({ "environment": environment })),
