@@ -336,7 +336,9 @@ impl Selection<'_> {
 
     /// Whether the client may know that the flag exists, or did.
     pub(super) fn reaches(&self, flag: &CompiledFlag) -> bool {
-        flag.key().starts_with(self.flag_prefix) && (!self.client_flags_only || flag.is_for_clients())
+        // Comparing with an empty string is slow in glibc's memcmp, and this runs for every flag of a bulk request.
+        (self.flag_prefix.is_empty() || flag.key().starts_with(self.flag_prefix))
+            && (!self.client_flags_only || flag.is_for_clients())
     }
 
     fn admits(&self, flag: &CompiledFlag) -> bool {

@@ -4,6 +4,8 @@ use std::convert::Infallible;
 
 use axum::http::{HeaderValue, Response, header};
 use featureops_core::replication::freshness::STALE;
+use parking_lot::Mutex;
+use prost::bytes::{Buf as _, Bytes};
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::json;
 use tokio_stream::StreamExt as _;
@@ -15,6 +17,9 @@ use super::{CONNECT_JSON, Call, Framing, JSON_LINES, envelope, error};
 
 /// The flag of a Connect stream's last envelope.
 const END_OF_STREAM: u8 = 2;
+/// Every sync stream gets the same rules after a change, so the last ones of these sizes are kept with their JSON.
+const SHARED_BYTES: std::ops::Range<usize> = 4 << 10..4 << 20;
+static LAST_RULES: Mutex<(Bytes, Vec<u8>)> = Mutex::new((Bytes::new(), Vec::new()));
 
 impl Call {
     /// Converts the response. A stream is converted as the client reads it.
@@ -100,6 +105,20 @@ impl Decoder for JsonDecoder {
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        let bytes = bytes.copy_to_bytes(bytes.remaining());
+        if self.0.name() != "SyncFlagsResponse" || !SHARED_BYTES.contains(&bytes.len()) {
+            return self.json(&bytes).map(Some);
+        }
+        let mut last = LAST_RULES.lock();
+        if last.0 != bytes {
+            *last = (bytes.clone(), self.json(&bytes)?);
+        }
+        Ok(Some(last.1.clone()))
+    }
+}
+
+impl JsonDecoder {
+    fn json(&self, bytes: &[u8]) -> Result<Vec<u8>, Status> {
         let failed =
             |cause: String| Status::internal(format!("the response has no JSON form ({cause}); use gRPC"));
         let message =
@@ -107,6 +126,6 @@ impl Decoder for JsonDecoder {
         let mut json = serde_json::Serializer::new(Vec::new());
         let options = SerializeOptions::new().skip_default_fields(false);
         message.serialize_with_options(&mut json, &options).map_err(|error| failed(error.to_string()))?;
-        Ok(Some(json.into_inner()))
+        Ok(json.into_inner())
     }
 }
