@@ -2,6 +2,7 @@
 
 import random
 import shlex
+import time
 
 from local_cluster import wait_for
 
@@ -197,6 +198,8 @@ class Sentences(NodeTest):
         self.say("set the default of ledger to on")
         rest = self.among("plan", "enterprise")
         self.assertEqual(self.holders("ledger"), before | rest)
+        # The cluster's clock advances in ticks, and the two changes must not share one.
+        time.sleep(2)
         self.say("enable ledger for users in France tomorrow")
         self.assertIn("has not happened yet", self.ask("undo the last change to ledger")["text"])
         self.create("everywhere", "always -> on")

@@ -13,7 +13,16 @@ import struct
 import time
 from pathlib import Path
 
-from benchmark_ofrep import BOOLEAN, FLAGS, RULES, SCRIPT, USERS, measure, processor_seconds, start
+from benchmark_ofrep import (
+    BOOLEAN,
+    FLAGS,
+    RULES,
+    SCRIPT,
+    USERS,
+    measure,
+    processor_seconds,
+    start,
+)
 from servers import BINARY, Node, Sandbox, free_port, http, wait_for
 
 RELAY_FLAGS = 1_000

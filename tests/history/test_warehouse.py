@@ -406,7 +406,8 @@ class Questions(TableTest):
 
         node.run("metric set visits --event visit --kind count")
         time.sleep(1.5)
-        self.replace([{"id": 1, "user_id": "early", "time": stamp(self.now - HOUR), "total": 5}])
+        order = {"id": 1, "user_id": "early", "time": stamp(self.now - HOUR), "total": 5}
+        self.replace([order], f"--complete-until {self.now - 60}")
         for number in range(30):
             node.evaluate(f"late-{number}")
         wait_for("the users", lambda: counted("visits") == 30)
