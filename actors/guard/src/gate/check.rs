@@ -29,6 +29,8 @@ const DOMINANT: (f64, f64) = (0.5, 50.0);
 const ROUTE_RATE: (f64, f64) = (0.8, 3.0);
 /// A side has stopped using a route if it has less than this share of the other's events, of which there are this many.
 const UNUSED: (f64, f64) = (0.1, 30.0);
+/// The standard errors by which a route that takes over another's requests must have grown.
+const REPLACING_Z: f64 = 4.0;
 /// The log evidence that shows a grossly worse rate: over all requests, and on one of many routes.
 const HARM_EVIDENCE: (f64, f64) = (5.0, 8.0);
 /// The standard errors that show another grossly worse metric, and that show it across users.
@@ -146,7 +148,7 @@ fn is_unused(own: &Summary, other: &Summary) -> bool {
 
 /// A failed check for a route whose requests have vanished under the variant, as when they crash before their span ends.
 ///
-/// `all` is the same guardrail over all routes. It has as many events as before if the variant calls another route instead.
+/// `all` is the same guardrail over all routes.
 pub fn vanished<'p>(
     pair: &Pair,
     all: &Pair,
@@ -155,12 +157,14 @@ pub fn vanished<'p>(
     let sides = |own: &Pair| Some([own.control.as_ref()?, own.treated.as_ref()?].map(Summary::of));
     let ([control, treated], [all_control, all_treated]) = (sides(pair)?, sides(all)?);
     let rule = pair.rule.as_ref().filter(|rule| !rule.route.is_empty() && !rule.hold_only)?;
+    // The other routes keep their proportions, unless one of them has taken over the requests.
+    let scale = all_treated.weight / (all_control.weight - control.weight).max(1.0);
     let replaces = |[before, now]: [Summary; 2]| {
-        before.weight < UNUSED.0 * now.weight && now.weight > control.weight / 2.0
+        let least = control.weight / all_control.weight * all_treated.weight / 2.0;
+        now.weight - scale * before.weight > least.max(REPLACING_Z * now.weight.sqrt())
     };
     let is_missing = is_unused(&treated, &control)
         && (!control.knows_users() || control.cell.groups() >= MIN_GROUPS)
-        && all_control.weight - all_treated.weight > control.weight / 2.0
         && !routes.any(|own| sides(own).is_some_and(replaces));
     is_missing.then(|| GateCheck {
         rule: Some(rule.clone()),

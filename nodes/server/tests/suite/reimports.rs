@@ -196,7 +196,11 @@ async fn an_import_in_front_of_an_allocation_says_so() {
     document["flags"]["plain"]["targeting"] = json!({ "if": [true, "on"] });
     let done = import(&fixture, &document.to_string(), false).await;
     assert_eq!(done.changed, ["held", "held-rules", "plain"]);
-    let [warning] = done.warnings.as_slice() else { panic!("{:?}", done.warnings) };
+    let [replaced @ .., warning] = done.warnings.as_slice() else { panic!("{:?}", done.warnings) };
+    assert!(
+        replaced.len() == 3 && replaced.iter().all(|own| own.message.starts_with("was made here")),
+        "{replaced:?}"
+    );
     assert_eq!(warning.path, "flags.held.targeting");
     assert!(warning.message.contains("none can enter the running experiment"), "{}", warning.message);
     let answer = fixture.evaluation().evaluate(evaluate("held-rules", "user-1")).await.unwrap().into_inner();

@@ -24,6 +24,8 @@ use crate::services::tracking::correct_times;
 /// A relay that is killed loses the exposures of at most this time. They are also saved before every tracked event.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(500);
+/// How long a read waits for earlier exposures to reach a node.
+const SENDING: Duration = Duration::from_secs(1);
 const MAX_UNSAVED_BYTES: usize = 16 << 20;
 const BATCH_READS: usize = 1_000;
 const BATCH_BYTES: usize = 256 << 10;
@@ -87,7 +89,9 @@ pub(super) fn save_reads<'a>(relay: &'a Relay, host: &Host) -> impl Future<Outpu
 /// Waits briefly until a node has the reads so far.
 pub(super) async fn send_reads(relay: &Relay, host: &Host) {
     save_reads(relay, host).await;
-    let _ = tokio::time::timeout(RETRY, relay.queue.sent()).await;
+    // In a task, so that a caller who leaves does not interrupt a write.
+    let queue = relay.queue.clone();
+    let _ = tokio::spawn(async move { queue.sent(SENDING).await }).await;
 }
 
 impl Relay {

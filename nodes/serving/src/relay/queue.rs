@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use featureops_proto::v1::{RelayedBatch, ReportRelayRequest};
 use parking_lot::Mutex;
@@ -102,12 +103,14 @@ impl Queue {
         }
     }
 
-    /// Waits until the files that are there now, or being written, have been sent.
-    pub async fn sent(&self) {
-        drop(self.0.writing.lock().await);
-        let next = self.0.files.lock().next;
-        while self.0.files.lock().parts.front().is_some_and(|(oldest, _)| *oldest < next) {
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    /// Waits until the batches that were pushed so far have been sent, or for at most this time.
+    pub async fn sent(&self, most: Duration) {
+        // A batch whose own task has not begun to write has no file yet.
+        Arc::clone(&self.0).write_waiting().await;
+        let (next, deadline) = (self.0.files.lock().next, tokio::time::Instant::now() + most);
+        let is_waiting = || self.0.files.lock().parts.front().is_some_and(|(oldest, _)| *oldest < next);
+        while is_waiting() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 

@@ -264,6 +264,8 @@ impl RelayService for Relays {
                 }
             }
         }
+        // The relay may ask next about a user who signs in on a device of this report.
+        self.0.publisher.reach(self.0.replica.read(featureops_state::State::position), PACE).await;
         usage::relayed::add(&View::new(&self.0, &self.0.publisher.load(), &environment), &report.counts);
         Ok(Response::new(total))
     }
