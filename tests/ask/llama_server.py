@@ -3,11 +3,9 @@
 The model is too small to answer well, so this asserts that replies match the schema and are validated, not that they are right.
 """
 
-import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 from node import PARENT, free_port, is_up, running, serve, wait_for
 
@@ -18,9 +16,6 @@ def main(model: str) -> None:
     options = f"--host 127.0.0.1 --port {port} -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
     # conda-forge's build has no AVX, which makes flash attention and a cache of half-precision numbers slow.
     options += " -c 4096 -fa off -ctk f32 -ctv f32 -t 1"
-    # A model of this size repeats a list's items without end, unless it is drawn to the tokens of an empty list.
-    tokens = json.loads((Path(model).with_suffix("") / "tokenizer.json").read_text())["model"]["vocab"]
-    closing = [number for text, number in tokens.items() if text.lstrip("Ġ").startswith("[]")]
     llama = ["llama-server", "-m", model, *options.split()]
     settings = [f"llm.endpoint={url}", "llm.timeout_seconds=280", "limits.request_timeout_seconds=300"]
 
@@ -29,8 +24,9 @@ def main(model: str) -> None:
         variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask"}
         subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
 
-    biases = [word for number in closing for word in ("--logit-bias", f"{number}+12")]
-    with running(*llama, *biases), serve(*settings, "llm.model=test") as node:
+    # A model of this size repeats a list's items without end, unless repetition is penalized.
+    penalty = ["--dry-multiplier", "2", "--dry-sequence-breaker", "none", "--dry-penalty-last-n", "256"]
+    with running(*llama, *penalty), serve(*settings, "llm.model=test") as node:
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
         node.ask("create a flag called dark-mode")
         before = node.flags()
