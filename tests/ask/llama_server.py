@@ -24,9 +24,7 @@ def main(model: str) -> None:
         variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask"}
         subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
 
-    # A model of this size repeats a list's items without end, unless repetition is penalized.
-    penalty = ["--dry-multiplier", "2", "--dry-sequence-breaker", "none", "--dry-penalty-last-n", "256"]
-    with running(*llama, *penalty), serve(*settings, "llm.model=test") as node:
+    with running(*llama), serve(*settings, "llm.model=test") as node:
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
         node.ask("create a flag called dark-mode")
         before = node.flags()
