@@ -21,13 +21,19 @@ from openfeature.provider import FeatureProvider
 
 Json = dict[str, Any]
 printing = threading.Lock()
+first_backoffs_ms = itertools.count(500)
 
 
 def provider(kind: str, urls: list[str], token: str) -> FeatureProvider:
     if kind == "python-ofrep":
         return OFREPProvider(urls[0], headers_factory=lambda: {"authorization": f"Bearer {token}"})
     if kind == "python-flagd":
-        flagd: Any = FlagdProvider("127.0.0.1", urlsplit(urls[0]).port, deadline_ms=5_000, retry_backoff_max_ms=1_000)
+        # gRPC shares a connection among channels with equal settings, so each provider gets its own backoff.
+        # Otherwise it inherits the last round's failure, and can report STALE after its only READY event.
+        port, backoff = urlsplit(urls[0]).port, next(first_backoffs_ms)
+        flagd: Any = FlagdProvider(
+            "127.0.0.1", port, deadline_ms=5_000, retry_backoff_ms=backoff, retry_backoff_max_ms=1_000
+        )
         # It has no option for a token without TLS, but sends these headers with each call.
         flagd.resolver.selector_metadata = (("authorization", f"Bearer {token}"),)
         stock: FeatureProvider = flagd
