@@ -1,6 +1,6 @@
 """Imports the first 70% of past tests by date, and scores the chance of a significant win that `memory similar` gives the rest.
 
-FEATUREOPS_BIN=target/release/featureops python3 tests/ask/benchmark_forecast.py FILE [--model FOLDER]
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/ask/benchmark_forecast.py FILE [--model FOLDER]
 """
 
 import argparse

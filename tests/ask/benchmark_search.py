@@ -1,6 +1,6 @@
 """Times `memory similar` over 10,000 experiments with and without the built-in model, and measures the model's memory on Linux.
 
-FEATUREOPS_BIN=target/release/featureops python3 tests/ask/benchmark_search.py FOLDER
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/ask/benchmark_search.py FOLDER
 """
 
 import argparse

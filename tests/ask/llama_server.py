@@ -21,7 +21,7 @@ def main(model: str) -> None:
 
     with running(*llama):
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
-        variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask"}
+        variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask:tests/e2e"}
         subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
 
     with running(*llama), serve(*settings, "llm.model=test") as node:

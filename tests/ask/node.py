@@ -11,10 +11,12 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
+
+from node_process import free_address, start_node, wait_until_ready
 
 BINARY = os.path.abspath(os.environ.get("FEATUREOPS_BIN", "target/debug/featureops"))
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
@@ -109,9 +111,10 @@ class Node:
 
 
 @contextmanager
-def serve(*settings: str) -> Iterator[Node]:
-    address = f"127.0.0.1:{free_port()}"
-    options = [f"--set={setting}" for setting in ("log_filter=error", *settings)]
-    with tempfile.TemporaryDirectory() as data, running(BINARY, "serve", "--data", data, "--listen", address, *options):
-        wait_for("the node", lambda: is_up(f"http://{address}/readyz"))
+def serve(*settings: str, data: str = "data") -> Iterator[Node]:
+    """The node's data is temporary, unless `data` is an absolute path."""
+    with ExitStack() as stack:
+        address, folder = free_address(), stack.enter_context(tempfile.TemporaryDirectory())
+        options = ["--data", data, *(f"--set={setting}" for setting in settings)]
+        wait_until_ready(start_node(stack, BINARY, folder, address, *options), address)
         yield Node(f"http://{address}")

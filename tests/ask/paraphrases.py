@@ -1,6 +1,6 @@
 """Checks that `memory similar` finds at least 90% of experiments by a paraphrase. The pairs are model-labelled.
 
-python3 tests/ask/paraphrases.py FOLDER
+PYTHONPATH=tests/e2e python3 tests/ask/paraphrases.py FOLDER
 """
 
 import argparse

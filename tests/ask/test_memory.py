@@ -7,17 +7,7 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from node import (
-    BINARY,
-    PARENT,
-    Node,
-    free_port,
-    http_server,
-    is_up,
-    running,
-    serve,
-    wait_for,
-)
+from node import PARENT, Node, http_server, serve
 
 # Model-labelled.
 with Path(__file__).with_name("reversed.csv").open(encoding="utf-8", newline="") as file:
@@ -74,11 +64,7 @@ class Memory(unittest.TestCase):
         url, folder = self.enterContext(http_server(respond)), self.enterContext(tempfile.TemporaryDirectory())
 
         def count(model: str) -> int:
-            address = f"127.0.0.1:{free_port()}"
-            settings = ["log_filter=error", f"llm.endpoint={url}", f"llm.embedding_model={model}"]
-            with running(BINARY, "serve", "--data", folder, "--listen", address, *(f"--set={own}" for own in settings)):
-                wait_for("the node", lambda: is_up(f"http://{address}/readyz"))
-                node = Node(f"http://{address}")
+            with serve(f"llm.endpoint={url}", f"llm.embedding_model={model}", data=folder) as node:
                 import_wins(node)
                 embedded.clear()
                 self.assertTrue(node.run("memory search photos")["usedEmbeddings"])

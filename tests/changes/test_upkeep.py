@@ -6,7 +6,8 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
-from local_cluster import free_address, spawn, wait_for
+from local_cluster import spawn, wait_for
+from node_process import free_address, start_node
 
 from session import BINARY, HERE, NodeTest
 
@@ -128,20 +129,7 @@ class Upkeep(NodeTest):
             node.ok(f"backup create {node.folder}/{name}.fobackup --with-unit-key {options}", "nightly")
             node.ok(f"restore {node.folder}/{name}.fobackup --data {node.folder}/{name} --drill")
             address = free_address()
-            spawn(
-                self.enterContext(ExitStack()),
-                [
-                    str(Path(BINARY).resolve()),
-                    "serve",
-                    "--data",
-                    name,
-                    "--listen",
-                    address,
-                    "--set",
-                    "log_filter=error",
-                ],
-                node.folder,
-            )
+            start_node(self.enterContext(ExitStack()), BINARY, node.folder, address, "--data", name)
 
             def drill(line, address=address):
                 words = [BINARY, "--server", address, "--token", node.tokens["root"], *line.split()]

@@ -1,6 +1,6 @@
 """Measures Kafka ingest on one node, with and without the Parquet export. Needs kcat, and the Python package confluent-kafka.
 
-FEATUREOPS_BIN=target/release/featureops python3 tests/connectors/benchmark.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/connectors/benchmark.py
 """
 
 import argparse

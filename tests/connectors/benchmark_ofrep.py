@@ -1,6 +1,6 @@
 """Measures a node's processor time per OFREP request, against nginx returning a constant body. Needs wrk and nginx.
 
-FEATUREOPS_BIN=target/release/featureops python3 tests/connectors/benchmark_ofrep.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/connectors/benchmark_ofrep.py
 """
 
 import argparse

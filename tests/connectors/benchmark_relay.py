@@ -1,6 +1,6 @@
 """Measures a relay's memory and processor time against a node's, and a node's cost of many rule streams. Needs wrk.
 
-FEATUREOPS_BIN=target/release/featureops python3 tests/connectors/benchmark_relay.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/connectors/benchmark_relay.py
 """
 
 import json

@@ -15,6 +15,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from node_process import start_node, wait_until_ready
+
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.path.abspath(
     os.environ.get("FEATUREOPS_BIN", ROOT / "target/debug/featureops")
@@ -88,7 +90,6 @@ class Node:
         self.sandbox, self.address = sandbox, f"127.0.0.1:{free_port()}"
         data = tempfile.mkdtemp(dir=sandbox.folder)
         self.settings = {
-            "listen": self.address,
             "data": data,
             "log_filter": "off,featureops_server=warn",
             **settings,
@@ -96,11 +97,9 @@ class Node:
         self.start()
 
     def start(self) -> None:
-        self.process = self.sandbox.spawn(
-            BINARY, "serve", *(f"--set={k}={v}" for k, v in self.settings.items())
-        )
-        wait_for(lambda: self.process.poll() is not None or bool(self.get("readyz")))
-        assert self.process.returncode is None, "the node did not start"
+        options = [f"--set={key}={value}" for key, value in self.settings.items()]
+        self.process = start_node(self.sandbox, BINARY, self.sandbox.folder, self.address, *options, variables=ENVIRONMENT)
+        wait_until_ready(self.process, self.address)
 
     def kill(self) -> None:
         self.process.kill()

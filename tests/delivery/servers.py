@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from local_cluster import LocalCluster, spawn, wait_for
+from node_process import start_node
 
 import reference
 from peer_proxy import PeerProxy
@@ -44,7 +45,7 @@ class Servers(LocalCluster):
             proxy = stack.enter_context(PeerProxy(node, peer, lambda: self.cut_off))
             stack.callback(proxy.shutdown)
             peers = f"--peer-listen 127.0.0.1:{peer} --advertise 127.0.0.1:{proxy.port} {join}"
-            self.lines[node] = f"serve --node {node} {peers} --anonymous-evaluation none"
+            self.lines[node] = f"--node {node} {peers} --anonymous-evaluation none"
             self.start(node)
             self.run(f"cluster promote {node}" if join else "flag list", attempts=120)
             join = join or f"--join 127.0.0.1:{proxy.port}"
@@ -71,8 +72,13 @@ class Servers(LocalCluster):
         return str(self.read(f"token create {line}")["secret"])
 
     def start(self, server: str) -> None:
-        line = f"{self.lines[server]} --data {server} --listen 127.0.0.1:{self.ports[server]} {self.options}"
-        self.processes[server] = spawn(self.stack, [self.binary, *line.split()], self.folder)
+        address = f"127.0.0.1:{self.ports[server]}"
+        options = f"{self.lines[server]} --data {server} {self.options}".split()
+        if server in NODES:
+            self.processes[server] = start_node(self.stack, self.binary, self.folder, address, *options)
+        else:
+            command = [self.binary, "relay", "--listen", address, *options]
+            self.processes[server] = spawn(self.stack, command, self.folder)
 
     def kill(self, server: str) -> None:
         if process := self.processes.pop(server, None):
@@ -100,7 +106,7 @@ class Servers(LocalCluster):
         for relay in self.relays:
             self.kill(relay)
             upstream = ",".join(map(self.url, reference.upstreams(relay, chosen)))
-            self.lines[relay] = f"relay --upstream {upstream} --token-file relay.token --name {relay}"
+            self.lines[relay] = f"--upstream {upstream} --token-file relay.token --name {relay}"
             self.start(relay)
         self.wait_until_serving(NODES + self.relays)
         return chosen

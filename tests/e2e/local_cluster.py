@@ -3,7 +3,6 @@
 import json
 import os
 import shlex
-import socket
 import subprocess
 import tempfile
 import time
@@ -13,14 +12,11 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
+from node_process import free_addresses, start_node
+
 for variable in [name for name in os.environ if name.startswith(("FEATUREOPS_", "OTEL_"))]:
     del os.environ[variable]
 os.environ["no_proxy"] = os.environ["NO_PROXY"] = "127.0.0.1"
-
-
-def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return f"127.0.0.1:{server.getsockname()[1]}"
 
 
 def wait_for(
@@ -49,12 +45,9 @@ class LocalCluster:
         self.nodes: dict[int, tuple[str, subprocess.Popen[bytes]]] = {}
         join = ""
         for node in range(1, size + 1):
-            # Both are held at once, so that they differ.
-            with socket.create_server(("127.0.0.1", 0)) as held:
-                address, peer = f"127.0.0.1:{held.getsockname()[1]}", free_address()
-            line = f"serve --data {node} --node {node} --listen {address} --peer-listen {peer} {join}"
-            command = [self.binary, *line.split(), "--set", "log_filter=error"]
-            self.nodes[node] = (address, spawn(stack, command, self.folder))
+            address, peer = free_addresses(2)
+            options = f"--data {node} --node {node} --peer-listen {peer} {join}".split()
+            self.nodes[node] = (address, start_node(stack, binary, self.folder, address, *options))
             self.run(f"cluster promote {node}" if join else "flag list", attempts=60)
             join = join or f"--join {peer}"
 

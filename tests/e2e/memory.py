@@ -9,7 +9,6 @@ import json
 import os
 import random
 import shlex
-import socket
 import subprocess
 import sys
 import tempfile
@@ -17,11 +16,13 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
+
+from node_process import free_address, start_node, wait_until_ready
 
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith("FEATUREOPS_")}
 HISTORY = """experiment,description,metric,effect,se
@@ -43,20 +44,17 @@ def wait_for(what: str, done: Callable[[], object]) -> None:
 
 class Node:
     def __init__(self, binary: str, folder: str) -> None:
-        self.binary, self.folder = binary, Path(folder)
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        self.binary, self.folder, self.address = binary, Path(folder), free_address()
 
     @contextmanager
     def serving(self, *settings: str) -> Iterator[None]:
-        command = [self.binary, "serve", "--data", "data", "--listen", self.address]
-        command += [f"--set={setting}" for setting in ("log_filter=error", *settings)]
-        with subprocess.Popen(command, cwd=self.folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL) as process:
-            try:
-                wait_for("the node", lambda: self.attempt("flag list").returncode == 0)
-                yield
-            finally:
-                process.terminate()
+        with ExitStack() as stack:
+            options = ["--data=data", *(f"--set={setting}" for setting in settings)]
+            process = start_node(stack, self.binary, self.folder, self.address, *options)
+            wait_until_ready(process, self.address)
+            yield
+            process.terminate()
+            process.wait()
 
     def attempt(self, line: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         command = [self.binary, "--server", self.address, "--environment", "shop", *shlex.split(line)]

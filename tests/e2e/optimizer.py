@@ -11,7 +11,6 @@ import itertools
 import json
 import os
 import random
-import socket
 import subprocess
 import sys
 import tempfile
@@ -21,6 +20,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
+from node_process import free_addresses, start_node
 from openfeature import api
 from openfeature.contrib.provider.ofrep import OFREPProvider
 from openfeature.evaluation_context import EvaluationContext
@@ -28,12 +28,6 @@ from openfeature.evaluation_context import EvaluationContext
 ENVIRONMENT = {k: v for k, v in os.environ.items() if not k.startswith("FEATUREOPS_")}
 REGULARS = 2_000
 TIMEOUT_SECONDS = 300
-
-
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{one.getsockname()[1]}" for one in sockets]
 
 
 def repeat_until(what: str, done: Callable[[], bool], step: Callable[[], None]) -> None:
@@ -51,15 +45,9 @@ class Cluster:
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
         addresses = free_addresses(6)
         for node, address, peer in zip((1, 2, 3), addresses[:3], addresses[3:], strict=True):
-            line = f"serve --data {node} --node {node} --listen {address} --peer-listen {peer} --set log_filter=error"
+            options = f"--data {node} --node {node} --peer-listen {peer}".split()
             join = ["--join", addresses[3]] if node > 1 else []
-            process = stack.enter_context(
-                subprocess.Popen(
-                    [binary, *line.split(), *join], cwd=self.folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL
-                )
-            )
-            stack.callback(process.kill)
-            self.nodes[address] = process
+            self.nodes[address] = start_node(stack, binary, self.folder, address, *options, *join)
             self.run(f"cluster promote {node}" if node > 1 else "flag list", attempts=30)
             api.set_provider(OFREPProvider(f"http://{address}"), address)
 

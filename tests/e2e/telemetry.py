@@ -17,7 +17,8 @@ from typing import Any
 
 import grpc
 import prometheus_client
-from local_cluster import LocalCluster, free_address, spawn, wait_for
+from local_cluster import LocalCluster, spawn, wait_for
+from node_process import free_address
 from opentelemetry.exporter.otlp.proto.grpc.log_exporter import (
     OTLPLogExporter as GrpcLogs,
 )

@@ -15,7 +15,8 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from local_cluster import LocalCluster, free_address, spawn
+from local_cluster import LocalCluster
+from node_process import free_address, start_node
 
 BINARY = os.path.abspath(os.environ.get("TESTED_BINARY", "target/debug/featureops"))
 BATCH_EVENTS = 1_000
@@ -43,8 +44,8 @@ class Node(LocalCluster):
         self.start(free_address())
 
     def start(self, address, prefix=()):
-        line = f"serve --data data --listen {address} --set log_filter=error"
-        self.nodes = {1: (address, spawn(self.stack, [*prefix, BINARY, *line.split(), *self.options], self.folder))}
+        process = start_node(self.stack, BINARY, self.folder, address, "--data=data", *self.options, prefix=prefix)
+        self.nodes = {1: (address, process)}
         self.run("history flush", attempts=60)
 
     def kill_and_restart(self, prefix=()):

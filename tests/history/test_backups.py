@@ -8,7 +8,8 @@ import subprocess
 from pathlib import Path
 
 import duckdb
-from local_cluster import free_address, wait_for
+from local_cluster import wait_for
+from node_process import free_address
 
 from node import BINARY, Node, NodeTest, event, exposure, totals
 

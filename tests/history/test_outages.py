@@ -6,7 +6,8 @@ import sys
 import urllib.request
 from contextlib import suppress
 
-from local_cluster import free_address, spawn, wait_for
+from local_cluster import spawn, wait_for
+from node_process import free_address
 
 from node import Node, NodeTest, event, exposure, gaps, totals
 

@@ -18,7 +18,8 @@ import urllib.request
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from local_cluster import free_address, spawn, wait_for
+from local_cluster import spawn, wait_for
+from node_process import free_address, start_node
 
 from node import BINARY, Node, event, exposure, gaps, totals
 from test_store import ORDER, doctor, hashes, outcome, users_in
@@ -73,9 +74,9 @@ class World(Node):
 
     def launch(self, number, options=""):
         if options:
-            line = f"serve --data data/{number} --node {number} {options} --set log_filter=error"
-            self.lines[number] = [BINARY, *line.split(), *self.store.options, "--listen", free_address()]
-        self.nodes[number] = (self.lines[number][-1], spawn(self.stack, self.lines[number], self.folder))
+            self.lines[number] = [free_address(), *f"--data data/{number} --node {number} {options}".split()]
+        process = start_node(self.stack, BINARY, self.folder, *self.lines[number], *self.store.options)
+        self.nodes[number] = (self.lines[number][0], process)
 
     def stop(self, number):
         self.nodes[number][1].kill()

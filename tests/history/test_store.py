@@ -6,7 +6,8 @@ import subprocess
 from pathlib import Path
 
 import duckdb
-from local_cluster import LocalCluster, free_address, spawn, wait_for
+from local_cluster import LocalCluster, wait_for
+from node_process import free_addresses, start_node
 
 from node import BINARY, Node, NodeTest, event, exposure, gaps, totals
 
@@ -185,7 +186,7 @@ class Nodes(NodeTest):
 def join(node, number, folder):
     """Adds a voter, which runs in `folder`."""
     peer = node.read("cluster status")["members"][0]["address"]
-    line = f"serve --data {number} --node {number} --peer-listen {free_address()} --join {peer} --set log_filter=error"
-    address = free_address()
-    node.nodes[number] = (address, spawn(node.stack, [BINARY, *line.split(), "--listen", address], folder))
+    address, own_peer = free_addresses(2)
+    options = f"--data {number} --node {number} --peer-listen {own_peer} --join {peer}".split()
+    node.nodes[number] = (address, start_node(node.stack, BINARY, folder, address, *options))
     node.run(f"cluster promote {number}", attempts=60)

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shlex
-import socket
 import ssl
 import subprocess
 import tempfile
@@ -16,28 +15,28 @@ from pathlib import Path
 from typing import Any
 
 from local_cluster import wait_for
+from node_process import free_addresses, start_node
 
 BINARY = os.path.abspath(os.environ["TESTED_BINARY"])
 ROOT = Path(__file__).resolve().parents[2]
 REPORT = "/featureops.v1.TrackingService/ReportActivity"
 
 
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{own.getsockname()[1]}" for own in sockets]
-
-
 class Server:
     """A node or a relay."""
 
     def __init__(self, stack: ExitStack, log: Path, url: str, arguments: list[str]) -> None:
-        self.log, self.url, self.arguments = log, url, arguments
+        """`arguments` are a relay's command line, or a node's options."""
+        self.stack, self.log, self.url, self.arguments = stack, log, url, arguments
         self.tls: ssl.SSLContext | None = None
         self.start()
         stack.callback(self.kill)
 
     def start(self) -> None:
+        if self.arguments[0] != "relay":
+            address = self.url.removeprefix("http://")
+            self.process = start_node(self.stack, BINARY, self.log.parent, address, *self.arguments, log=self.log)
+            return
         with self.log.open("ab") as log:
             self.process = subprocess.Popen([BINARY, *self.arguments], cwd=self.log.parent, stdout=log, stderr=log)
 
@@ -99,7 +98,7 @@ class Deployment(ExitStack):
     def start(self, size: int = 1, promote: bool = True) -> None:
         addresses = free_addresses(2 * size)
         for number, (address, peer) in enumerate(zip(addresses[:size], addresses[size:], strict=True), 1):
-            line = f"serve --data node-{number} --node {number} --listen {address} --peer-listen {peer}"
+            line = f"--data node-{number} --node {number} --peer-listen {peer}"
             join = ["--join", addresses[size]] if number > 1 else []
             self.nodes.append(Server(self, self.folder / f"{number}.log", f"http://{address}", line.split() + join))
             self.nodes[-1].wait_until_ready()

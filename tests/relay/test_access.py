@@ -8,8 +8,9 @@ import subprocess
 import unittest
 
 from local_cluster import wait_for
+from node_process import free_addresses
 
-from deployment import BINARY, ROOT, Deployment, Server, free_addresses
+from deployment import BINARY, ROOT, Deployment, Server
 
 CONTEXT = {"context": {"targetingKey": "user-1"}}
 FLAGS = {"shop-public", "shop-hidden", "billing", "staging-only"}

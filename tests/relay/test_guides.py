@@ -10,8 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from local_cluster import wait_for
+from node_process import free_addresses
 
-from deployment import BINARY, ROOT, Deployment, Server, free_addresses
+from deployment import BINARY, ROOT, Deployment, Server
 
 
 def blocks(page: str, language: str) -> list[str]:
@@ -101,7 +102,7 @@ class Guides(unittest.TestCase):
         distant.kill()
         cluster.run(f"restore {backup} --data {cluster.folder}/restored")
         address, peer = free_addresses(2)
-        line = f"serve --data restored --listen {address} --peer-listen {peer}"
+        line = f"--data restored --peer-listen {peer}"
         cluster.nodes = [Server(cluster, cluster.folder / "restored.log", f"http://{address}", line.split())]
         cluster.nodes[0].wait_until_ready()
         relay.kill()

@@ -7,7 +7,8 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from local_cluster import free_address, spawn
+from local_cluster import spawn
+from node_process import free_address
 
 from world import WorldTest
 

@@ -1,6 +1,6 @@
 """Measures a node's CPU, memory and threads with many guarded flags, beside the same node and traffic without guardrails.
 
-python3 actors/guard/benches/load.py target/release/featureops [--flags 1000] [--source outcomes|telemetry]
+PYTHONPATH=tests/e2e python3 actors/guard/benches/load.py target/release/featureops [--flags 1000] [--source outcomes|telemetry]
 
 Each flag has three guardrails, one of them a p99, and the default period. Outcomes start with an hour of history, and every
 outcome counts for every flag. Telemetry, which cannot be dated further back, starts with nine minutes, and each flag has
@@ -12,16 +12,18 @@ import bisect
 import json
 import os
 import random
-import socket
 import subprocess
 import tempfile
 import time
 import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+
+from node_process import free_address, start_node, wait_until_ready
 
 USERS = 2_000
 # Per metric and minute.
@@ -35,18 +37,15 @@ Json = dict[str, Any]
 
 
 class Node:
-    def __init__(self, binary: str, folder: str) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.address = f"127.0.0.1:{free.getsockname()[1]}"
-        command = [binary, "serve", "--data", folder, "--listen", self.address, "--set", "log_filter=error"]
-        self.binary, self.process = binary, subprocess.Popen(command, stdout=subprocess.DEVNULL)
-        while self.run("flag list", check=False) is None:
-            time.sleep(0.2)
+    def __init__(self, stack: ExitStack, binary: str) -> None:
+        self.binary, self.address = binary, free_address()
+        folder = stack.enter_context(tempfile.TemporaryDirectory())
+        self.process = start_node(stack, binary, folder, self.address, "--data", "node")
+        wait_until_ready(self.process, self.address)
 
-    def run(self, line: str, check: bool = True) -> str | None:
+    def run(self, line: str) -> str:
         command = [self.binary, "--server", self.address, *line.split()]
-        ended = subprocess.run(command, capture_output=True, text=True, check=check)
-        return None if ended.returncode else ended.stdout
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
     def post(self, path: str, body: Json) -> Any:
         request = urllib.request.Request(f"http://{self.address}{path}", json.dumps(body).encode())
@@ -171,7 +170,7 @@ def run(load: Load, minutes: int) -> None:
     guarded = load.measure("with guardrails", 60 * minutes)
     print(f"CPU with guardrails to without: {guarded / without:.1f}")
     print(f"flags with three readings: {sum(load.each_flag(load.is_judged))} of {len(load.flags)}")
-    print(next(line for line in (node.run("budget get") or "").splitlines() if "stores" in line))
+    print(next(line for line in node.run("budget get").splitlines() if "stores" in line))
     for user in map(str, range(USERS)):
         if node.post("/ofrep/v1/evaluate/flags/f0", {"context": {"targetingKey": user}})["variant"] == "on":
             load.slow_users.add(user)
@@ -189,13 +188,8 @@ def main() -> None:
     parser.add_argument("--source", choices=["outcomes", "telemetry"], default="outcomes")
     parser.add_argument("--minutes", type=int, default=3)
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        node = Node(options.binary, folder + "/node")
-        try:
-            run(Load(node, options.flags, options.source), options.minutes)
-        finally:
-            node.process.kill()
-            node.process.wait()
+    with ExitStack() as stack:
+        run(Load(Node(stack, options.binary), options.flags, options.source), options.minutes)
 
 
 if __name__ == "__main__":

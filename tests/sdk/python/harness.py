@@ -14,12 +14,13 @@ import threading
 import time
 import unittest
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from typing import Any, ClassVar, Literal
 from unittest.mock import patch
 
 import requests
 from featureops import FeatureOpsProvider
+from node_process import start_node, wait_until_ready
 from openfeature import api
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
@@ -106,19 +107,10 @@ class NodeTest(unittest.TestCase):
     def setUpClass(cls) -> None:
         cls.port, cls.admin = free_port(), ""
         cls.url = f"http://127.0.0.1:{cls.port}"
-        line = f"serve --data data --listen 127.0.0.1:{cls.port} --anonymous-evaluation {cls.anonymous}"
-        line += f" {cls.options}"
-        folder = cls.enterClassContext(tempfile.TemporaryDirectory())
-        command = [BINARY, *line.split(), "--set", "log_filter=error"]
-        process = subprocess.Popen(command, cwd=folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL)
-        cls.addClassCleanup(cls.enterClassContext(process).kill)
-
-        def is_ready() -> bool:
-            with suppress(AssertionError):
-                return bool(cls.cli("metric set orders --kind count"))
-            return False
-
-        eventually(is_ready, True)
+        address, folder = f"127.0.0.1:{cls.port}", cls.enterClassContext(tempfile.TemporaryDirectory())
+        options = f"--data data --anonymous-evaluation {cls.anonymous} {cls.options}".split()
+        wait_until_ready(start_node(cls.enterClassContext(ExitStack()), BINARY, folder, address, *options), address)
+        cls.cli("metric set orders --kind count")
         cls.admin = cls.cli("token create root --role admin")["secret"]
         cls.token = cls.cli("token create shop --role evaluate --role track")["secret"]
 

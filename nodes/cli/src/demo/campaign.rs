@@ -10,7 +10,7 @@ use featureops_proto::v1;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::metric::{Direction, Kind};
 
-use super::experiment::STEP_HOURS;
+use super::experiment::{STEP_HOURS, decisions};
 use super::traffic::{Traffic, outcome};
 use super::{PARENT, TIMEOUT, Tour, reply, shop};
 use crate::failure::Failure;
@@ -20,6 +20,8 @@ const NAME: &str = "environments/production/campaigns/checkout-button";
 /// The shop's own idea, which its visitors prefer.
 const IDEA: &str = "secure";
 const VISITS_PER_STEP: u64 = 450;
+/// By the sixth day, the idea has won and its confirmation has begun.
+const CONFIRMING_STEP: u32 = 6 * 24 / STEP_HOURS;
 /// The shop's experiments from before it used featureops: id, description, lift of purchases and its standard error.
 const PAST: [(&str, &str, f64, f64); 8] = [
     ("guest-checkout", "Guest checkout option", 0.11, 0.03),
@@ -72,7 +74,15 @@ impl Campaign {
         Ok(Self(Traffic::new(tour, FLAG, 9).unpaced()))
     }
 
-    pub async fn visit(&mut self, step: u32) -> Result<(), Failure> {
+    pub async fn visit(&mut self, tour: &Tour, step: u32) -> Result<(), Failure> {
+        // On a busy machine the days can pass faster than the node decides, which leaves no time to confirm.
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        while step == CONFIRMING_STEP && tokio::time::Instant::now() < deadline {
+            if decisions(tour, FLAG, 100).await?.iter().any(|decision| decision.variant == IDEA) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         let mut outcomes = Vec::new();
         for (visit, variant) in self.0.visit(VISITS_PER_STEP, step * STEP_HOURS).await? {
             let (conversion_rate, error_rate) = if variant == IDEA { (0.25, 0.01) } else { (0.10, 0.025) };

@@ -96,6 +96,13 @@ async fn status(tour: &Tour) -> Result<ExperimentStatus, Failure> {
     reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)
 }
 
+/// The newest first.
+pub async fn decisions(tour: &Tour, flag: &str, page_size: i32) -> Result<Vec<v1::Decision>, Failure> {
+    let (parent, flag) = (PARENT.to_owned(), flag.to_owned());
+    let request = v1::ListDecisionsRequest { parent, flag, page_size, ..Default::default() };
+    Ok(reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions)
+}
+
 async fn ends_within(tour: &Tour, time: Duration) -> Result<bool, Failure> {
     let deadline = Instant::now() + time;
     while is_running(&status(tour).await?) {
@@ -128,7 +135,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     let mut steps = 0..STEPS;
     for step in steps.by_ref() {
         offer.visit(step).await?;
-        campaign.visit(step).await?;
+        campaign.visit(tour, step).await?;
         users.visit(&mut traffic, step).await?;
         let (status, hours) = (users.counted(tour).await?, (step + 1) * STEP_HOURS);
         tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from(hours) * HOUR_MS).await?;
@@ -144,14 +151,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         }
     }
     ends_within(tour, TIMEOUT).await?;
-    let request = v1::ListDecisionsRequest {
-        parent: PARENT.to_owned(),
-        flag: FLAG.to_owned(),
-        page_size: 1,
-        ..Default::default()
-    };
-    for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions
-    {
+    for decision in decisions(tour, FLAG, 1).await? {
         tour.screen.say(&format!("\nLast decision: {}", display(&decision.reason)));
         for sentence in &decision.narrative {
             tour.screen.say(&format!("  {}", display(&sentence.text)));
@@ -162,7 +162,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     tour.check(shipped, "the best button ships to everyone");
     for step in steps {
         offer.visit(step).await?;
-        campaign.visit(step).await?;
+        campaign.visit(tour, step).await?;
         tokio::time::sleep(Duration::from_millis(100)).await;
         tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from((step + 1) * STEP_HOURS) * HOUR_MS).await?;
     }
