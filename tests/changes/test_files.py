@@ -351,5 +351,12 @@ class Files(FilesTest):
                 ended = self.node.command(f"flag test --file {cases} --definitions {path}")
                 self.assertEqual(ended.returncode, variant != right, ended.stdout + ended.stderr)
         self.assertIn("featureops apply", self.node.refused(f"flag import {path}"))
+        other = f"flag test --file {cases} --definitions {path} --select staging"
+        self.assertIn("use --environment staging", self.node.refused(other))
         self.write("f.yaml", {"flags": {"tips": FLAG | {"rules": rules}}, "segments": {"vip": {"hasList": True}}})
         self.assertIn("list of the segment vip", self.node.refused(f"flag test --file {cases} --definitions {path}"))
+
+    def test_a_dotted_column_is_a_nested_attribute(self):
+        path = self.write("f.yaml", {"flags": {"tips": FLAG | {"rules": ["shop.size > 5 -> on"]}}})
+        cases = self.write("cases.csv", "flag,shop.size,variant\ntips,9,on\ntips,2,off\n")
+        self.assertIn("2 passed", self.node.ok(f"flag test --file {cases} --definitions {path}"))

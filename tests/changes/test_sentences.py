@@ -3,6 +3,7 @@
 import random
 import shlex
 import time
+from pathlib import Path
 
 from local_cluster import wait_for
 
@@ -360,3 +361,21 @@ class Sentences(NodeTest):
         for text in ("list flags that nobody has used in 60 days", "which flags had no evaluations in the last week?"):
             wait_for(text, lambda text=text: self.ask(text).get("flags") == ["signup-cta"])
         self.assertIn("Variations for", self.ask("Create test variations for our signup CTA button")["text"])
+
+    def test_a_variant_may_have_the_name_of_a_plan(self):
+        self.node.ok("flag set offer --type string --variant basic=b --variant pro=p --default basic --safe basic")
+        self.say("set offer to pro for users in France")
+        users = [{"targetingKey": "u", "country": "FR"}, {"targetingKey": "u", "country": "US", "plan": "pro"}]
+        self.assertEqual(self.node.variants(users)["offer"], ["pro", "basic"])
+
+    def test_past_results_follow_a_direction_that_is_defined_later(self):
+        rows = "tips,Tips on the first day,cancel,-0.15,0.02\npopups,Daily popups,cancel,0.25,0.03\n"
+        path = Path(self.node.folder, "past.csv")
+        path.write_text("experiment,description,metric,effect,se\n" + rows)
+        self.node.ok(f"memory import {path}")
+        for is_defined in (False, True):
+            if is_defined:
+                self.node.ok("metric set cancel --kind proportion --direction lower")
+                self.assertIn("0 of these", self.node.ok("memory search popups"))
+            ideas = self.node.ok("design goal 'reduce cancel'")
+            self.assertTrue("tips" in ideas and "popups" not in ideas, ideas)

@@ -5,6 +5,7 @@ import json
 import random
 import shutil
 import subprocess
+import time
 from pathlib import Path
 
 import duckdb
@@ -106,6 +107,14 @@ class Export(NodeTest):
         self.settle()
         self.erased = int(self.node.read("unit hash u")["units"][0]["userHash"])
 
+    def test_rows_that_a_later_load_may_replace_stay_out(self) -> None:
+        path, now = Path(self.node.folder, "users.csv"), int(time.time())
+        path.write_text(f"user_id,time,variant\nx,{now - 9000},control\ny,{now - 9000},new\n")
+        before = self.rows("true")
+        self.node.run(f"exposure load {path} --experiment old --metric orders --replace --from {now - 9999} --until now")
+        self.settle()
+        self.assertEqual(self.rows("true"), before)
+
     def status(self) -> dict[str, object]:
         (status,) = self.node.call("ConnectorService/ListConnectors", {})["connectors"]
         return status
@@ -162,6 +171,9 @@ class Export(NodeTest):
         kept = f"FROM read_parquet({list(map(str, node.files()))}, union_by_name = true) WHERE user_hash IN ({hashes})"
         self.assertEqual(duckdb.sql(kept).fetchall(), [])
         self.assertEqual((node.live(), totals(node.query())), ([(2, 3), (1, 1)],) * 2)
+        path = Path(node.folder, "orders.csv")
+        path.write_text("id,user_id,time\n" + "".join(f"{own},{own},{int(time.time()) - 9000}\n" for own in gone))
+        self.assertEqual(node.read(f"event load {path} --event '{ORDER}' --backfill")["erased"], len(gone))
 
     def test_events_after_the_erasure_stay(self) -> None:
         self.node.run("unit erase --key u")

@@ -127,6 +127,19 @@ class Corrections(TableTest):
         self.node.send([exposure("test-1", "b", self.now - 31 * HOUR)])
         self.assertEqual(self.result_totals(), [20, 10])
 
+    def test_neither_a_load_nor_a_waiting_request_brings_back_an_erased_user(self):
+        node = self.node
+        self.assertEqual(node.post("/v1/identify", {"userId": "kim", "anonymousId": "phone"})[0], 200)
+        rows = self.orders({user: ("a", self.now - HOUR) for user in ("kim", "phone", "stays")})
+        self.replace(rows)
+        for line in ("flag create tips", "flag force tips --unit phone --variant on", "segment set early"):
+            node.run(line)
+        node.run("change submit --id more --reason test --request-approval -- segment add early --unit kim --unit lee")
+        self.assertRegex(node.run("unit erase --key kim --all-environments"), "as an override .*flags/tips")
+        node.run("--principal human:lead change approve more")
+        self.assertEqual(node.read("segment get early")["unitCount"], "1")
+        self.assertEqual(self.replace(rows)["erased"], 2)
+
     def test_replacing_takes_a_right_of_its_own(self):
         rows = self.orders(self.enroll([30] * 2))
         admin = self.node.read("token create admin --role admin")["secret"]
@@ -237,6 +250,26 @@ class Spellings(TableTest):
         self.load("", f"{self.file(rows)} --event sale")
         self.assertEqual(self.result_totals(metric="sales"), [12, 12])
 
+    def test_a_zero_total_does_not_convert(self):
+        self.node.run("metric set bought --kind proportion")
+        first, second = self.orders(self.enroll([30] * 2, options="--primary-metric bought"))
+        self.load("", f"{self.file([first, second | {'total': 0}])} --event bought")
+        self.assertEqual(self.result_totals(metric="bought"), [1, 0])
+
+    def test_a_filter_does_not_depend_on_the_type_that_another_metric_gave_a_column(self):
+        self.node.run(f"metric set large --event '{ORDER}' --kind count --where 'size != 1'")
+        rows = self.orders(self.enroll([30] * 8, options="--primary-metric large"))
+        rows = [row | {"size": 1 + row["id"] // 2} for row in rows]
+        filters = {"size != 1": 3, 'size != "1"': 3, "size > 2": 2, 'size in ["2", "4"]': 2, "size = 4": 1}
+        for other in ("size = 2", 'size = "2"'):
+            self.node.run(f"metric set other --event '{ORDER}' --kind count --where '{other}'")
+            self.replace(rows)
+            for condition, count in filters.items():
+                options = f"--metric orders --event-where '{condition}'"
+                self.assertEqual(totals(self.node.query(options)), [(4, count)] * 2, (other, condition))
+                self.assert_sql_agrees(options)
+            self.assertEqual(self.result_totals(metric="large"), [3, 3])
+
     def test_a_filter_reaches_into_a_list(self):
         self.node.run(f"metric set shoes --event '{ORDER}' --kind count --where 'products.category = \"shoes\"'")
         self.node.run("history set --keep products.price")
@@ -296,6 +329,12 @@ class Exposures(TableTest):
         self.assertEqual(self.node.read("flag list").get("flags", []), [])
         for command in ("pause past", "stop past --ship new", "close past"):
             self.assertIn("another system", self.node.error(f"experiment {command}"))
+        self.assertNotIn("--ship", self.node.run("experiment analyze past"))
+        self.node.run("metric set complaints --event complaint --direction lower")
+        self.load_exposures(exposures, "--metric revenue --guardrail complaints", "guarded")
+        self.assertIn("no load has brought the events of complaints", json.dumps(self.result("guarded")))
+        self.node.run("metric set basket --kind ratio --numerator revenue --denominator orders")
+        self.node.run(f"experiment query past --metric basket --events {self.file(orders)}")
         self.node.kill_and_restart()
         self.node.run("doctor", attempts=20)
         self.node.run("experiment stop past")

@@ -238,3 +238,14 @@ class Repeated(MovingTest):
         first = feature("form", 10)["strategies"][0] | {"constraints": [constraint]}
         self.load(feature("form") | {"strategies": [first, *feature("form", 25)["strategies"]]})
         self.assertIsNone(self.node.review_form("flags/form"))
+
+    def test_a_share_of_none_or_all_keeps_its_buckets(self):
+        features = [feature(f"at-{percent}", percent) for percent in (0, 30, 100)]
+        for own in features:
+            own["strategies"][0]["parameters"] |= {"stickiness": "shopId", "groupId": "same"}
+        self.load(*features)
+        for own in features:
+            self.ok(f"flag on {own['name']} --share 50%")
+        served = [self.values({"targetingKey": f"u{at}", "shopId": f"s{at // 2}"}) for at in range(60)]
+        self.assertEqual(served[::2], served[1::2])
+        self.assertEqual({tuple(own.values()) for own in served}, {(True,) * 3, (False,) * 3})

@@ -105,6 +105,12 @@ impl Parser {
         while let Some(clause) = take(&mut tokens, "task_test_guardrail") {
             step.metrics.extend(metrics(&clause)?);
         }
+        if let Some(audience) = tokens.iter().find(|token| token.condition().is_some()) {
+            return Err(format!(
+                "I cannot limit an experiment to \"{}\". `featureops experiment run {flag} --for CONDITION` does.",
+                audience.raw
+            ));
+        }
         if !tokens.iter().all(|token| token.is("task_metric_word") || token.is_in_class("METRIC_WORD")) {
             return Ok(None);
         }

@@ -25,14 +25,14 @@ impl Parser {
         }
         let mut at = 0;
         while at < tokens.len() {
-            if let Some((length, kind)) =
-                self.phrase_at(&tokens, at).or_else(|| Some((1, self.country_code(&tokens, at)?)))
-            {
+            if let Some((length, kind)) = self.meaning_at(&tokens, at) {
                 merge(&mut tokens, at..at + length, kind);
             }
             at += 1;
         }
         tokens.iter_mut().for_each(|token| self.correct_spelling(token));
+        self.bind_values(&mut tokens);
+        self.untag_variants(&mut tokens);
         tag(&mut tokens, "version_bound", |found| self.version_bound(found));
         numbers::tag_all(&mut tokens);
         tag(&mut tokens, "email_domain", |found| {
@@ -76,6 +76,66 @@ impl Parser {
             }
         };
         tokens.iter().enumerate().flat_map(split).collect()
+    }
+
+    /// A known phrase or a country's code. "DE" is the country, although a language is "de".
+    fn meaning_at(&self, tokens: &[Token], at: usize) -> Option<(usize, Kind)> {
+        let raw = &tokens.get(at)?.raw;
+        match (self.phrase_at(tokens, at), self.country_code(tokens, at)) {
+            (Some((1, Kind::Condition(other))), Some(Kind::Condition(country))) if other != country => {
+                let is_known =
+                    country.values.iter().all(|own| self.catalog.has_value(&country.attribute, own));
+                let kind = match (other.values.contains(raw), is_known) {
+                    (false, _) if !raw.contains(char::is_lowercase) => Kind::Condition(country),
+                    (_, true) => Kind::Ambiguous(vec![described(&other), described(&country)]),
+                    _ => Kind::Condition(other),
+                };
+                Some((1, kind))
+            }
+            (phrase, country) => phrase.or(country.map(|kind| (1, kind))),
+        }
+    }
+
+    /// A value belongs to the attribute that the sentence names with it, whichever attribute has had it so far.
+    fn bind_values(&self, tokens: &mut [Token]) {
+        let mut from = 0;
+        while let Some(range) = tokens.locate("attribute_with_values", from) {
+            from = range.end;
+            // "Whose plan is pro, or German users" names a second audience.
+            let is_followed = range.len() > 3 && tokens.get(range.end).is_some_and(|next| next.is("people"));
+            let found = tokens.get_mut(range.start..range.end - usize::from(is_followed)).unwrap_or_default();
+            let Some(Kind::Attribute(name)) =
+                found.iter().map(|own| own.kind.clone()).find(|kind| matches!(kind, Kind::Attribute(_)))
+            else {
+                continue;
+            };
+            for token in found {
+                let meanings = match &token.kind {
+                    Kind::Condition(own) if own.attribute != name => vec![described(own)],
+                    Kind::Ambiguous(meanings) => meanings.clone(),
+                    _ => continue,
+                };
+                let mut known = self.catalog.attributes.get(&name).into_iter().flatten();
+                let code = CountryCode::for_alpha2_caseless(&token.raw).ok();
+                token.kind = match (known.find(|own| own.eq_ignore_ascii_case(&token.raw)), code) {
+                    (Some(value), _) => Kind::Condition(Condition::new(&name, value)),
+                    (_, Some(code)) if name == self.catalog.country_attribute() => {
+                        Kind::Condition(self.catalog.countries([code]))
+                    }
+                    _ => Kind::Ambiguous([vec![format!("{name} = {}", token.raw)], meanings].concat()),
+                };
+            }
+        }
+    }
+
+    /// In "set paywall to trial", the flag's variant is meant, and not the plan of the same name.
+    fn untag_variants(&self, tokens: &mut [Token]) {
+        let flag = tokens.iter().find_map(Token::flag).and_then(|key| self.catalog.flags.get(key));
+        let (Some(flag), Some(range)) = (flag, tokens.locate("audience_as_variant", 0)) else { return };
+        let mut found = tokens.get_mut(range).into_iter().flatten();
+        if let Some(token) = found.find(|own| own.condition().is_some() && flag.variants.contains(&own.raw)) {
+            *token = Token { span: token.span.clone(), ..Token::new(&token.raw) };
+        }
     }
 
     /// The longest known phrase that starts at a position.
@@ -256,6 +316,10 @@ impl Parser {
     }
 }
 
+fn described(condition: &Condition) -> String {
+    format!("{} = {}", condition.attribute, condition.values.join(", "))
+}
+
 /// Picks among the meanings of a phrase by its exact spelling, or by a neighbour such as "segment" or "plan".
 fn choose(meanings: &[&Kind], text: &str, neighbours: &[&Token]) -> Kind {
     let is_meant = |kind: &Kind| match kind {
@@ -269,9 +333,7 @@ fn choose(meanings: &[&Kind], text: &str, neighbours: &[&Token]) -> Kind {
         |kind: &Kind| matches!(kind, Kind::Condition(condition) if condition.attribute == SEGMENT);
     let describe = |kind: &&Kind| match kind {
         Kind::Flag(key) => Some(key.clone()),
-        Kind::Condition(condition) => {
-            Some(format!("{} = {}", condition.attribute, condition.values.join(", ")))
-        }
+        Kind::Condition(condition) => Some(described(condition)),
         _ => None,
     };
     let rivals: Vec<String> = meanings.iter().filter_map(describe).collect();

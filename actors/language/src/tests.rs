@@ -211,3 +211,27 @@ fn a_model_cannot_depart_from_the_sentence() {
     }
     assert!(!parser.model_input(text).contains("theme"), "descriptions stay out of prompts");
 }
+
+#[test]
+fn a_value_stays_with_the_attribute_that_the_sentence_names() {
+    let known = [("country", "IT US"), ("language", "it nl"), ("course", "sv"), ("tier", "gold")];
+    let mut catalog = Catalog::default();
+    catalog.flags.insert("badges".to_owned(), KnownFlag::default());
+    for (name, values) in known {
+        catalog.attributes.insert(name.to_owned(), values.split(' ').map(str::to_owned).collect());
+    }
+    let parser = Parser::new(catalog);
+    let audience = |text: &str| parser.parse(&format!("turn on badges {text}")).map(|own| own.audience).ok();
+    for (name, _) in known {
+        for value in ["IT", "NL", "nl", "sv", "gold", "Dutch", "Italy", "premium"] {
+            for text in [format!("for users whose {name} is {value}"), format!("for {name} {value}")] {
+                let conditions = audience(&text).unwrap_or_default();
+                assert!(conditions.iter().all(|own| own.attribute == name), "{text}: {conditions:?}");
+            }
+        }
+    }
+    assert_eq!(audience("in NL"), Some(vec![Condition::new("country", "NL")]));
+    assert_eq!(audience("for users whose language is NL"), Some(vec![Condition::new("language", "nl")]));
+    assert_eq!(audience("for users whose course is sv or nl"), None);
+    assert_eq!(audience("for users with the Dutch language"), None);
+}

@@ -105,7 +105,9 @@ impl Token {
             | ("METRIC" | "METRIC_WORD", Kind::Metric(_))
             | ("ATTRIBUTE", Kind::Attribute(_))
             | ("ENVIRONMENT", Kind::Environment(_))
+            | ("AMBIGUOUS", Kind::Ambiguous(_))
             | ("CONDITION", Kind::Condition(_)) => true,
+            ("LANGUAGE_ATTRIBUTE", Kind::Attribute(_)) => word.ends_with("language") || word == "locale",
             ("USER", Kind::Condition(condition)) => condition.attribute == crate::USER,
             ("SEGMENT", Kind::Condition(condition)) => condition.attribute == crate::SEGMENT,
             ("YEAR", Kind::Number(year)) => (1970.0..3000.0).contains(year),

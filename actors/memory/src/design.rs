@@ -497,9 +497,9 @@ pub fn design_with_ideas(
         },
     };
 
-    let patterns = promising_patterns(memory, &subject, key(metric));
-    let best = patterns.iter().map(|each| each.pattern.as_str()).find(|id| *id != crate::patterns::OTHER);
     let lower_is_better = metric.direction() == Direction::LowerIsBetter;
+    let patterns = promising_patterns(memory, &subject, key(metric), lower_is_better);
+    let best = patterns.iter().map(|each| each.pattern.as_str()).find(|id| *id != crate::patterns::OTHER);
     let mut opportunities = weak_segments(&observed.segments, key(metric), lower_is_better, best);
     // Easing the way to a refund would bring more of them.
     opportunities.extend(funnel_drop(&plan.funnel).filter(|_| !lower_is_better));

@@ -119,11 +119,21 @@ pub(crate) fn funnel_drop(steps: &[(&str, f64)]) -> Option<Opportunity<'static>>
 }
 
 /// Patterns that won in related experiments, best first, and then the winners that fit no pattern.
-pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> Vec<Opportunity<'static>> {
+pub(crate) fn promising_patterns(
+    memory: &Memory,
+    goal: &str,
+    metric: &str,
+    lower_is_better: bool,
+) -> Vec<Opportunity<'static>> {
     let related = memory.similar(&Query { text: goal, metric, limit: 200, ..Query::default() });
     let mut related: Vec<_> = related.into_iter().filter_map(|found| found.entry).collect();
     for entry in &mut related {
         entry.effects.retain(|effect| [metric, ""].contains(&effect.metric.as_str()));
+        // An import does not know the direction of a metric that only the goal names.
+        entry
+            .effects
+            .iter_mut()
+            .for_each(|own| own.lower_is_better |= lower_is_better && own.metric == metric);
     }
     let is_named = related.iter().flat_map(|entry| &entry.effects).all(|effect| effect.metric == metric);
     let measure = if is_named { metric } else { "their own metrics" };
@@ -135,7 +145,7 @@ pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> V
             "{} of {} related variants of this kind won on {measure}, with a mean of {:+.1}% before shrinkage",
             group.wins,
             group.variants,
-            pooled(group).estimate * 100.0
+            pooled(group).estimate * if lower_is_better && is_named { -100.0 } else { 100.0 }
         )
     };
     let mut found = Vec::new();

@@ -121,8 +121,18 @@ impl State {
     /// Up to `most` flags that have an override for the unit, and so store its key in plain text.
     #[must_use]
     pub fn flags_that_force(&self, unit: &str, most: usize) -> Vec<String> {
+        self.flags_that_force_any(&|_, key| key == unit, most)
+    }
+
+    /// The same for every key that `is_meant` accepts, with its environment.
+    #[doc(hidden)]
+    pub fn flags_that_force_any(&self, is_meant: &dyn Fn(&str, &str) -> bool, most: usize) -> Vec<String> {
         let forces = |record: &&std::sync::Arc<featureops_proto::log::FlagRecord>| {
-            record.definition.as_ref().is_some_and(|definition| definition.forced.contains_key(unit))
+            record
+                .definition
+                .iter()
+                .flat_map(|own| own.forced.keys())
+                .any(|key| is_meant(&record.environment, key))
         };
         let name = |record: &std::sync::Arc<featureops_proto::log::FlagRecord>| {
             Name::format(&record.environment, featureops_proto::Collection::Flags, &record.flag)

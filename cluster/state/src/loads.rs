@@ -79,7 +79,10 @@ pub fn exposures_id(experiment: &str) -> String {
     format!("x{:016x}", xxh3_64(experiment.as_bytes()))
 }
 
-pub(crate) fn erased_id(user_hash: u64) -> String {
+/// The id of a user's [`ErasedUser`].
+#[doc(hidden)]
+#[must_use]
+pub fn erased_id(user_hash: u64) -> String {
     format!("u{user_hash:016x}")
 }
 
@@ -167,7 +170,8 @@ impl State {
     }
 
     /// The log time of a user's last erasure, from [`REPLACING_LEVEL`] on.
-    pub(crate) fn erased_ms(&self, environment: &str, user_hash: u64) -> Option<i64> {
+    #[doc(hidden)]
+    pub fn erased_ms(&self, environment: &str, user_hash: u64) -> Option<i64> {
         let id = erased_id(user_hash);
         let found = [environment, CLUSTER].map(|own| self.store.get(ErasedUser::COLLECTION, &key(own, &id)));
         found.into_iter().flatten().map(|own| own.update_ms).max()

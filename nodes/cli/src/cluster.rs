@@ -240,6 +240,8 @@ fn needed_by_majority(cluster: &Cluster, asked: &[v1::UpgradeMember], node: u64)
     let is_up = |member: &&&v1::Member| {
         asked.iter().any(|asked| asked.node == member.node && asked.fault.is_empty())
             && !matches!(member.mark(), member::Mark::Down | member::Mark::Left)
+            // It has been told that it may stop.
+            && !member.draining
     };
     let others = voters.iter().filter(is_up).filter(|member| member.node != node).count();
     let needed = voters.len() / 2 + 1;
@@ -247,7 +249,7 @@ fn needed_by_majority(cluster: &Cluster, asked: &[v1::UpgradeMember], node: u64)
     (votes && others < needed).then(|| {
         format!(
             "stopping it would leave {others} of {} voters, and a quorum needs {needed}; first start or \
-             remove the nodes that are down",
+             remove the nodes that are down, and undo the drain of others",
             voters.len()
         )
     })

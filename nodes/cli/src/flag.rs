@@ -383,7 +383,7 @@ impl ContextArgs {
             };
             let value =
                 serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
-            fields.insert(name.to_owned(), value);
+            crate::render::put_attribute(&mut fields, name, value);
         }
         if let Some(unit) = &self.unit {
             fields.insert("targetingKey".to_owned(), serde_json::Value::String(unit.clone()));

@@ -166,7 +166,7 @@ fn describe(page: &mut Page, history: &v1::History) {
         ("retention", format!("{}d from an event's arrival or load", settings.retention_days)),
         ("size", format!("{} of {}", HumanBytes(history.bytes), HumanBytes(settings.max_bytes))),
         ("files", count_text(history.files)),
-        ("events in files", count_text(history.events)),
+        ("events written", count_text(history.events)),
         ("buffered events", count_text(history.buffered_events)),
         ("lost events", some(history.lost_events)),
         ("pending erasures", some(history.pending_erasures)),

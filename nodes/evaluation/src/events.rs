@@ -127,9 +127,25 @@ impl Filter {
                     items.iter().all(holds_for)
                 }
                 (Seen::List(items), _) if name.contains('.') => items.iter().any(holds_for),
-                _ => condition.test.holds(&seen),
+                _ => holds_in_either_form(&condition.test, &seen),
             }
         })
+    }
+}
+
+/// A text file does not say whether `3` is a number or text, so a filter takes either for the other.
+fn holds_in_either_form(test: &Test, seen: &Seen<'_>) -> bool {
+    let in_other_form = || match seen {
+        Seen::Number(number) => Some(test.holds(&Seen::Text(&number.to_string()))),
+        Seen::Text(text) => {
+            text.parse().ok().filter(|own: &f64| own.is_finite()).map(|own| test.holds(&Seen::Number(own)))
+        }
+        _ => None,
+    };
+    match test {
+        Test::NotEquals(_) | Test::NotIn(_) => test.holds(seen) && in_other_form() != Some(false),
+        Test::StartsWith(_) | Test::EndsWith(_) | Test::Any(_) | Test::Ordered(..) => test.holds(seen),
+        _ => test.holds(seen) || in_other_form() == Some(true),
     }
 }
 

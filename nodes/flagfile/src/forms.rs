@@ -124,7 +124,8 @@ pub(crate) fn hashing(function: Function, seed: &str, by: &[&Value]) -> Value {
 
 /// Holds for positions from `from` up to, but not including, `to`.
 pub(crate) fn buckets(hashing: &Value, from: f64, to: f64) -> Value {
-    if to <= from {
+    // A share of 0% keeps its hashing, for the day when it is raised.
+    if to <= from && (from, to) != (0.0, 0.0) {
         return false.into();
     }
     json!({CONDITION: {"operator": Operator::InBuckets as i32, "values": [from, to], "hashing": hashing}})

@@ -36,6 +36,17 @@ fn hashed_split(mut hashing: Hashing, ends: &[(String, f64)]) -> Serve {
     if variants.iter().all(|own| own.weight_basis_points > 0) {
         hashing.exact_ends.retain(|end| !is_whole(end));
     }
+    // At 0% or 100%, the empty side stays, so that a later change of the share keeps the buckets.
+    if let [only] = variants.as_slice()
+        && let Some(at) = ends.iter().rposition(|(variant, _)| *variant != only.variant)
+        && let Some((variant, end)) =
+            ends.get(at).filter(|_| !hashing.attributes.is_empty() || !is_total(&hashing))
+    {
+        variants.insert(
+            usize::from(*end > 0.0),
+            WeightedVariant { variant: variant.clone(), weight_basis_points: 0 },
+        );
+    }
     match variants.as_slice() {
         [only] if is_total(&hashing) => Serve::Variant(only.variant.clone()),
         _ => Serve::Split(Split { variants, hashing: Some(Box::new(hashing)), ..Split::default() }),

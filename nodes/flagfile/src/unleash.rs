@@ -257,7 +257,7 @@ impl Export<'_> {
             let logic = all([if falls_back_to_random { true.into() } else { present(&by) }, share]);
             let native =
                 forms::buckets(&hashing(Function::Unleash, seed, sticky), 0.0, percent.floor() / 100.0);
-            Ok(if percent >= 100.0 { logic } else { both(native, logic) })
+            Ok(if percent >= 100.0 && falls_back_to_random { logic } else { both(native, logic) })
         };
         let name =
             ["strategyName", "strategy", "name"].into_iter().find_map(|field| strategy.at(field).as_str());

@@ -205,6 +205,21 @@ pub fn parse_share(text: &str) -> Result<u32, String> {
     }
 }
 
+/// Adds an attribute to a context. As in a rule, a dot in its name descends into an object.
+#[doc(hidden)]
+pub fn put_attribute(
+    context: &mut serde_json::Map<String, serde_json::Value>,
+    name: &str,
+    value: serde_json::Value,
+) {
+    let Some((first, rest)) = name.split_once('.') else {
+        return drop(context.insert(name.to_owned(), value));
+    };
+    if let Some(inner) = context.entry(first).or_insert_with(|| serde_json::json!({})).as_object_mut() {
+        put_attribute(inner, rest, value);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -108,7 +108,8 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
                 own if FIELDS.contains(&own) => fields.insert(own.to_owned(), Json::String(cell.to_owned())),
                 attribute => {
                     let attribute = attribute.strip_prefix("context.").unwrap_or(attribute);
-                    context.insert(attribute.to_owned(), read())
+                    crate::render::put_attribute(&mut context, attribute, read());
+                    None
                 }
             };
         }

@@ -91,6 +91,28 @@ class Outages(NodeTest):
         self.assertEqual(set(serve(client, flag, users(flag)).values()), {"a"})
         relay.mode = "up"
 
+    def test_an_idle_provider_learns_of_a_trip_before_an_outage(self) -> None:
+        flag, relay = self.experiment("idle"), self.relay()
+        provider, client = self.connect(relay.url)
+        self.assertIn("b", serve(client, flag, users(flag)).values())
+        sync = provider._sync
+        assert sync
+        eventually(lambda: sync.snapshot is not None, True)
+        before = sync.snapshot and sync.snapshot.digest
+        self.cli(f"trip {flag} --reason test")
+        eventually(lambda: sync.snapshot and sync.snapshot.digest != before, True)
+        relay.mode = "down"
+        self.assertEqual(set(serve(client, flag, users(flag)).values()), {"a"})
+        relay.mode = "up"
+
+    def test_a_visitor_who_signs_in_at_once_keeps_the_variant_in_process(self) -> None:
+        flag = self.experiment("quick")
+        _, client = self.connect(self.url, in_process=True)
+        for user in users(flag):
+            first = client.get_string_value(flag, "", EvaluationContext(f"device-{user}"))
+            signed_in = EvaluationContext(user, {"anonymousId": f"device-{user}"})
+            self.assertEqual(client.get_string_value(flag, "", signed_in), first, user)
+
     def test_the_cache_keeps_only_the_latest_values(self) -> None:
         flag, relay = self.experiment("bounded"), self.relay()
         _, client = self.connect(relay.url, cache_bytes=2_000, extra=False)

@@ -412,7 +412,11 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
 
         // Not the last one.
         let others: Vec<u64> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-        three.with_retries(&["cluster", "drain", &others[0].to_string()]).await;
+        // Stopping a second drained voter would end the quorum.
+        let second = || three.site(leader).ask(&["cluster", "drain", &others[0].to_string(), "--wait", "1"]);
+        three
+            .until("refused", |_| second().is_err_and(|why| why.contains("would leave 1 of 3 voters")))
+            .await;
         let why = three.site(leader).ask(&["cluster", "drain", &others[1].to_string()]).unwrap_err();
         assert!(why.contains("no other voter is up"), "{why}");
         for node in [leader, others[0]] {

@@ -368,6 +368,11 @@ impl State {
             if entry.compiled_against.as_ref().is_some_and(|against| self.check_compiled(against).is_err()) {
                 return outdated(environment);
             }
+            if let Some(C::UpdateSegmentUnits(update)) = &mut entry.command {
+                // A user who was erased while the request waited stays off the list.
+                let created_ms = request.create_time.as_ref().map(unix_ms);
+                update.add.retain(|user| self.erased_ms(environment, *user) < created_ms);
+            }
             // A step with a time of its own ends the change.
             let end = step.schedule.as_ref().and_then(|schedule| schedule.time);
             let Some(time) = end.or(time) else {

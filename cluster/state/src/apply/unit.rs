@@ -46,7 +46,6 @@ impl State {
         self.check_room_for_erasure()?;
         self.check_room_for_export_erasure()?;
         let unit = c.unit_hash;
-        self.keep_out_of_loads(ctx, only.as_deref(), unit)?;
         let covers = |environment: &str| only.as_deref().is_none_or(|only| only == environment);
         let names = self.names_of(unit, covers);
         let mut ids = names.clone();
@@ -100,11 +99,16 @@ impl State {
         self.devices.retain(|_, user| !names.contains(&user));
         erased.history = self.erase_from_history(only.as_deref(), unit);
         self.erase_from_export(only.as_deref(), &ids);
-        let listed = if self.feature_level() >= crate::teams::LEVEL {
-            Vec::from_iter(ids.clone())
-        } else {
-            vec![unit]
-        };
+        let mut listed = BTreeSet::from([unit]);
+        if self.feature_level() >= crate::teams::LEVEL {
+            // A device's key does not tell its environment, so each one is tried.
+            for environment in self.environments_after("", usize::MAX).iter().filter(|own| covers(own)) {
+                listed.extend(devices.iter().map(|key| super::linking::scoped(environment, *key)));
+            }
+            listed.extend(&ids);
+        }
+        let listed = Vec::from_iter(listed);
+        listed.iter().try_for_each(|id| self.keep_out_of_loads(ctx, only.as_deref(), *id))?;
         erased.segments = self.take_off_lists(ctx, &listed, covers, effects)?;
         let took_effect = erased.experiments + erased.waiting + erased.segments > 0;
         self.erasures.count += u64::from(took_effect);

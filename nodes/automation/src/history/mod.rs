@@ -72,8 +72,15 @@ pub fn gaps(state: &State, since_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
 /// The gaps that concern a plan. Loaded rows arrive at any time, and are not missed while the history takes nothing.
 fn gaps_of_plan(state: &State, plan: &Plan, until_ms: i64) -> Vec<HistoryGap> {
     let subject = &plan.subject;
-    let is_loaded = subject.is_external && plan.metrics.iter().all(|own| own.loaded_ms.is_some());
-    gaps_of(state, subject.span.opened_ms, if subject.is_external { i64::MAX } else { until_ms }, !is_loaded)
+    let live =
+        Vec::from_iter(plan.metrics.iter().filter(|own| own.loaded_ms.is_none()).map(|own| own.key.as_str()));
+    let until_ms = if subject.is_external { i64::MAX } else { until_ms };
+    let mut gaps =
+        gaps_of(state, subject.span.opened_ms, until_ms, !(subject.is_external && live.is_empty()));
+    for gap in gaps.iter_mut().take(1).filter(|_| subject.is_external && !live.is_empty()) {
+        gap.text += &format!(", and no load has brought the events of {}", live.join(", "));
+    }
+    gaps
 }
 
 fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Vec<HistoryGap> {

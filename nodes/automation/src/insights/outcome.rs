@@ -59,6 +59,7 @@ impl Outcome {
             }
         }
         found.result.name.clone_from(&view.experiment.name);
+        found.result.external = view.experiment.external.is_some();
         found.result.action = action(view, &found);
         found.result.outlook = outlook(view, &found);
         let result = &mut found.result;

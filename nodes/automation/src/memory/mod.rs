@@ -26,7 +26,8 @@ use crate::Automation;
 /// Environments whose memory a node keeps built.
 const MAX_CACHED: usize = 8;
 
-type Revision = [(usize, u64); 2];
+/// Of the summaries and imports, with the metrics for which lower is better.
+type Revision = ([(usize, u64); 2], Vec<String>);
 
 /// What a node has derived from the replicated records.
 #[derive(Default)]
@@ -47,14 +48,25 @@ pub fn invalid(error: featureops_memory::Error) -> Status {
     refusal::coded(ErrorCode::InvalidArgument, error)
 }
 
+/// The metrics for which lower is better.
+fn costs(state: &State, environment: &str) -> Vec<String> {
+    let metrics = state.metrics(environment, "", usize::MAX).into_iter();
+    let costs =
+        metrics.filter(|own| own.direction() == featureops_proto::v1::metric::Direction::LowerIsBetter);
+    costs.filter_map(|own| own.name.rsplit('/').next().map(str::to_owned)).collect()
+}
+
 /// Builds an environment's memory from its summaries and imports. Benchmarks are left out.
 pub fn load(state: &State, environment: &str) -> Memory {
     let summaries = state.stored_in::<ExperimentSummary>(environment, "");
     let mut entries: Vec<_> = summaries.filter_map(|summary| entry::from_summary(&summary.value)).collect();
+    let costs = costs(state, environment);
     for import in state.stored_in::<MemoryImport>(environment, "").filter(|import| !import.value.benchmark) {
-        entries.extend(
-            import.value.entries.into_iter().map(|entry| MemoryEntry { source: import.id.clone(), ..entry }),
-        );
+        for mut entry in import.value.entries {
+            // The metric may have been defined after the import.
+            entry.effects.iter_mut().for_each(|own| own.lower_is_better |= costs.contains(&own.metric));
+            entries.push(MemoryEntry { source: import.id.clone(), ..entry });
+        }
     }
     Memory::new(entries)
 }
@@ -64,11 +76,12 @@ pub fn load(state: &State, environment: &str) -> Memory {
 /// # Errors
 /// Building it crashed.
 pub async fn current(automation: &Arc<Automation>, environment: &str) -> Result<Arc<Memory>, Status> {
-    let revision = |state: &State| {
-        [state.stored_revision::<ExperimentSummary>(), state.stored_revision::<MemoryImport>()]
+    let revision = |state: &State, environment: &str| {
+        let stored = [state.stored_revision::<ExperimentSummary>(), state.stored_revision::<MemoryImport>()];
+        (stored, costs(state, environment))
     };
-    let latest = automation.replica.read(revision);
-    if latest.iter().all(|(records, _)| *records == 0) {
+    let latest = automation.replica.read(|state| revision(state, environment));
+    if latest.0.iter().all(|(records, _)| *records == 0) {
         return Ok(Arc::default());
     }
     let cached = automation.memory.memories.lock().get(environment).cloned();
@@ -83,7 +96,7 @@ pub async fn current(automation: &Arc<Automation>, environment: &str) -> Result<
         if memories.len() >= MAX_CACHED && !memories.contains_key(&environment) {
             memories.pop_first();
         }
-        memories.insert(environment, (revision(&state), Arc::clone(&memory)));
+        memories.insert(environment.clone(), (revision(&state, &environment), Arc::clone(&memory)));
         Ok(memory)
     };
     offload(automation, build).await

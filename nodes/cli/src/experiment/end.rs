@@ -73,7 +73,7 @@ pub async fn run(
                 "warning: a stopped experiment no longer personalizes; a paused one does, and --ship \
                  {PERSONALIZED_ARM} keeps its rules. {reason}"
             ));
-        } else if verdict == "ship" && !served && !ships_model {
+        } else if verdict == "ship" && !served && !ships_model && !result.external {
             let command = if dry_run {
                 format!("experiment stop {key} --ship {variant}")
             } else {

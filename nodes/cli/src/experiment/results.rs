@@ -36,7 +36,7 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
     let stop = format!("featureops experiment stop {}", crate::render::key_of(&result.name));
     match result.reading() {
         _ if result.action.is_empty() => {}
-        Reading::Better | Reading::Mixed => {
+        Reading::Better | Reading::Mixed if !result.external => {
             page.line(Tone::Plain, format!("To ship it: {stop} --ship {}", result.variant))
         }
         Reading::Worse => page.line(Tone::Plain, format!("To stop it: {stop}")),

@@ -36,7 +36,7 @@ pub struct DefinitionsArgs {
     /// [user-1]`.
     #[arg(long, value_name = "FILE", requires = "definitions")]
     segments: Option<PathBuf>,
-    /// The environment, namespace, flag set or Kubernetes resource to take from --definitions.
+    /// The environment, namespace, flag set or Kubernetes resource to take from another product's file.
     #[arg(long, value_name = "NAME", requires = "definitions")]
     select: Option<String>,
 }
@@ -81,12 +81,18 @@ pub async fn fetch(session: &Session) -> Result<Definitions, Failure> {
 /// # Errors
 /// Names the file and the place in it.
 fn read(path: &Path, environment: &str, select: Option<&str>) -> Result<Definitions, Failure> {
+    let of_source = |source: Source| match select.filter(|own| *own != environment) {
+        Some(own) => {
+            Err(Failure::usage(format!("--select does not apply to flags files; use --environment {own}")))
+        }
+        None => of_flags_files(&source, environment),
+    };
     if path.is_dir() {
-        return of_flags_files(&Source::open(path)?, environment);
+        return of_source(Source::open(path)?);
     }
     let text = render::read_text(path)?;
     if render::parse_object(&text).is_ok_and(|document| is_flags_file(&document)) {
-        return of_flags_files(&Source::of_text(path, text)?, environment);
+        return of_source(Source::of_text(path, text)?);
     }
     parse(&text, environment, select)
         .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))

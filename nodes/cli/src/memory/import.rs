@@ -24,7 +24,8 @@ Its result is one of:
   control_visitors, control_conversions, variant_visitors and variant_conversions
   visitors and conversions, with one row per arm, control first
 Optional columns: experiment, description, metric, variant, pattern, flag, tags, date, lower_is_better, value, control_value.
-An experiment's first metric is its primary one. Without lower_is_better, a metric has the direction that it has here.")]
+An experiment's first metric is its primary one. Without lower_is_better, a metric has the direction that it has here.
+For a metric that is not defined here, higher counts as better until you define it.")]
 pub struct ImportArgs {
     /// A table of results; `-` reads standard input.
     file: PathBuf,

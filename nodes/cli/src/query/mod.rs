@@ -159,10 +159,12 @@ fn since(text: String, zone: Option<&Zone>) -> Since {
 
 /// The event that all these metrics read, if it is one.
 async fn only_event(session: &Session, metrics: &[String]) -> Result<Option<String>, Failure> {
-    let mut names = Vec::new();
-    for key in metrics {
-        let metric = present(crate::metric::fetch(session, key).await)?;
-        names.push(metric.as_ref().map_or(key.as_str(), v1::Metric::event_name).to_owned());
+    let (mut names, mut keys) = (Vec::new(), metrics.to_vec());
+    while let Some(key) = keys.pop() {
+        match present(crate::metric::fetch(session, &key).await)? {
+            Some(ratio) if !ratio.numerator.is_empty() => keys.extend([ratio.numerator, ratio.denominator]),
+            metric => names.push(metric.as_ref().map_or(key.as_str(), v1::Metric::event_name).to_owned()),
+        }
     }
     names.dedup();
     Ok(names.pop().filter(|_| names.is_empty()))

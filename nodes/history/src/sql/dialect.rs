@@ -122,16 +122,17 @@ impl Property<'_> {
         )
     }
 
-    /// As a metric's value: a number, a boolean, or text that holds a finite number.
-    pub fn as_value(self) -> String {
+    /// A number, or text that holds a finite one.
+    fn numeric(self) -> String {
         let (parsed, is_finite) =
             (self.dialect.parse(&self.text(), false), self.dialect.pick("isfinite", "isFinite"));
+        format!("coalesce({}, case when {is_finite}({parsed}) then {parsed} end)", self.number())
+    }
+
+    /// As a metric's value, which may also be a boolean.
+    pub fn as_value(self) -> String {
         let boolean = format!("case when {0} = 'true' then 1 when {0} = 'false' then 0 end", self.boolean());
-        format!(
-            "coalesce({}, case when {is_finite}({parsed}) then {parsed} end, {})",
-            self.number(),
-            self.dialect.double(&boolean)
-        )
+        format!("coalesce({}, {})", self.numeric(), self.dialect.double(&boolean))
     }
 
     /// As a segment's label.
@@ -143,8 +144,14 @@ impl Property<'_> {
 
     fn equals(self, value: &Value) -> String {
         match &value.kind {
-            Some(Kind::StringValue(text)) => format!("{} = {}", self.text(), self.dialect.literal(text)),
-            Some(Kind::NumberValue(number)) => format!("{} = {number:e}", self.number()),
+            Some(Kind::StringValue(text)) => {
+                let number =
+                    text.parse::<f64>().ok().filter(|own| own.is_finite() && own.to_string() == *text);
+                let or_number =
+                    number.map(|own| format!(" or {} = {own:e}", self.number())).unwrap_or_default();
+                format!("({} = {}{or_number})", self.text(), self.dialect.literal(text))
+            }
+            Some(Kind::NumberValue(number)) => format!("{} = {number:e}", self.numeric()),
             Some(Kind::BoolValue(value)) => format!("{} = '{value}'", self.boolean()),
             _ => "false".to_owned(),
         }
@@ -217,7 +224,7 @@ impl Property<'_> {
         let (dialect, first) = (self.dialect, condition.values.first().and_then(|value| value.kind.as_ref()));
         let compare = |sign: &str| match first {
             Some(Kind::NumberValue(number)) => self
-                .or_items(format!("{} {sign} {number:e}", self.number()), || {
+                .or_items(format!("{} {sign} {number:e}", self.numeric()), || {
                     format!("{} {sign} {number:e}", self.extreme(sign.starts_with('>')))
                 }),
             _ => "false".to_owned(),

@@ -236,6 +236,8 @@ class FeatureOpsProvider(AbstractProvider):
                 self._in_process.stop()
             elif not self._replace_grpc() and self._local:
                 self._local.shutdown()
+        if self._sync:
+            self._sync.stop()
         self._remote.stop()
         self._reporter.close(self._timeout)
 
@@ -372,6 +374,8 @@ class FeatureOpsProvider(AbstractProvider):
         if details := self._resolve_here(read, context):
             return details
         deadline = (queued_at or time.monotonic()) + self._timeout
+        if self._in_process and "anonymousId" in read.fields:
+            self._reporter.publish(str(read.fields["anonymousId"]), self._timeout / 5)
         return self._remote.resolve(read, deadline, lambda: self._sync.snapshot if self._sync else None)
 
     def _resolve_here(self, read: Read, context: EvaluationContext | None) -> FlagResolutionDetails[Any] | None:

@@ -94,6 +94,8 @@ class Reporter:
         self._changed = threading.Condition()
         self._queue: OrderedDict[object, Event] = OrderedDict()
         self._sizes: Counter[Kind] = Counter()
+        # By user: how many events had been queued with their last exposure.
+        self._exposed: dict[str, int] = {}
         self._added = self._finished = self._flush_to = 0
         # Stops the sending thread. None while there is no such thread.
         self._stop: threading.Event | None = None
@@ -135,6 +137,16 @@ class Reporter:
         """`receipt` is None for an in-process evaluation, and empty for a node's answer that no experiment chose."""
         body = _read(flag, variant, context=_context(fields, receipt), noExposure=receipt == "")
         self._add(Event("evaluations", body, at or time.time()))
+        if receipt is None:
+            if len(self._exposed) > 2 * self._max_queue:
+                self._exposed = dict(list(self._exposed.items())[-self._max_queue :])
+            self._exposed[fields.get("targetingKey", "")] = self._added
+
+    def publish(self, visitor: str, timeout: float) -> None:
+        """Waits for a visitor's queued exposures. A node must have them to keep the variant at the sign-in."""
+        with self._changed:
+            if self._is_flowing and self._exposed.pop(visitor, 0) > self._finished:
+                self._drain(timeout)
 
     def counted(
         self,

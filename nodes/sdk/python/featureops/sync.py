@@ -24,8 +24,10 @@ PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags"
 HEADERS = {"content-type": "application/connect+json", "featureops-sync": "2"}
 # A server sends its status at least every 2 s.
 SILENCE_SECONDS = 6
-# How often a remote provider looks for new rules.
-REFRESH_SECONDS = 30
+# How often a remote provider looks for new rules, so that an outage soon after a trip does not undo it.
+REFRESH_SECONDS = 3
+# A token that may not read the rules seldom gains that right.
+REFUSED_SECONDS = 600
 # A Connect message starts with its flags and its length.
 PREFIX = struct.Struct(">BI")
 MESSAGE = b'{"providerId":"featureops-sdk"}'
@@ -59,13 +61,18 @@ class Sync:
     def __init__(self, nodes: Nodes, file: RulesFile | None) -> None:
         self.nodes, self.file = nodes, file
         self.snapshot = file.load() if file else None
-        self._next_refresh = 0.0
+        self._url = ""
+        self._stop_refresh: threading.Event | None = None
 
     def reset(self) -> None:
-        """For a forked or patched process. A fork may have cut the first fetch short."""
+        """For a forked or patched process, whose next answer starts the refreshing again."""
         self.nodes.reset()
-        if not self.snapshot:
-            self._next_refresh = 0.0
+        self.stop()
+
+    def stop(self) -> None:
+        if self._stop_refresh:
+            self._stop_refresh.set()
+        self._stop_refresh = None
 
     def follow(self, url: str) -> Generator[Stamp, None, None]:
         """Yields after each status, once its rules are applied. Ends if they are older than those that are held."""
@@ -92,17 +99,27 @@ class Sync:
             raise Unavailable(f"{url}: {type(error).__name__}", busy=is_silent) from error
 
     def refresh(self, url: str) -> None:
-        """Fetches changed rules in the background, unless that was tried recently."""
-        if time.monotonic() < self._next_refresh or is_uwsgi_loader():
+        """From now on, fetches changed rules in the background, from the server that answered last."""
+        self._url = url
+        if self._stop_refresh or is_uwsgi_loader():
             return
-        self._next_refresh = time.monotonic() + REFRESH_SECONDS
+        stop = self._stop_refresh = threading.Event()
         with suppress(RuntimeError):
-            threading.Thread(target=self._fetch, args=[url], name="featureops", daemon=True).start()
+            threading.Thread(target=self._keep_fetching, args=[stop], name="featureops", daemon=True).start()
 
-    def _fetch(self, url: str) -> None:
-        # These rules are only a fallback, and the token need not be allowed to read them.
-        with suppress(Unavailable), closing(self.follow(url)) as stamps:
-            next(stamps)
+    def _keep_fetching(self, stop: threading.Event) -> None:
+        pause = 0
+        while not stop.wait(pause) and stop is self._stop_refresh:
+            pause = REFRESH_SECONDS
+            try:
+                with closing(self.follow(self._url)) as stamps:
+                    is_current = next(stamps).is_current
+            except Unavailable as error:
+                # These rules are only a fallback, and the token need not be allowed to read them.
+                is_current, pause = bool(error.refusal), REFUSED_SECONDS if error.refusal == 403 else pause
+            if not is_current:
+                with suppress(Unavailable):
+                    self._url = self.nodes.check(SILENCE_SECONDS).url
 
     def _next(
         self, held: Snapshot | None, stamp: Stamp, status: dict[str, Any], messages: Iterator[dict[str, Any]]

@@ -149,10 +149,11 @@ export class FeatureOpsProvider implements Provider {
       ? (this.remote.aheadOfRules(flag) ?? this.sync.answer(flag, fields) ?? this.sync.notReady(flag))
       : undefined;
     if (!answer && !local) {
+      if (this.isInProcess && fields.anonymousId !== undefined) await this.reporter.publish(String(fields.anonymousId));
       // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
       const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);
       // An edge runtime is too short-lived for rules to be of use.
-      if (host && this.isOpen && !this.isInProcess && this.remote.isHealthy) this.sync.refreshSoon();
+      if (host && this.isOpen && !this.isInProcess && this.remote.isHealthy) void this.sync.keepRefreshing();
       return resolved;
     }
     let resolved: ResolutionDetails<T> | undefined;

@@ -49,6 +49,8 @@ export class Reporter {
   private readonly queue = new Map<string | number, Event>();
   private readonly sizes = { exposures: 0, samples: 0, counts: 0, outcomes: 0 };
   private readonly batches: Batch[] = [];
+  /** By user: how many events had been queued with their last exposure. */
+  private readonly exposed = new Map<unknown, number>();
   private added = 0;
   private finished = 0;
   /** `dropped` at the end of the previous flush. */
@@ -88,6 +90,16 @@ export class Reporter {
     const noExposure = kind === "counts" || read.noExposure || read.errorCode !== undefined || undefined;
     const context = kind === "counts" ? undefined : { ...reportable(fields, this.log), [RECEIPT]: read.receipt };
     this.add(kind, { flag, variant, context, noExposure, wrongType }, read.at);
+    if (kind !== "exposures" || read.receipt) return;
+    this.exposed.set(fields.targetingKey, this.added);
+    if (this.exposed.size > this.maxQueue) this.exposed.delete(this.exposed.keys().next().value);
+  }
+
+  /** Waits for a visitor's queued exposures. A node must have them to keep the variant at the sign-in. */
+  async publish(visitor: string): Promise<void> {
+    const isQueued = (this.exposed.get(visitor) ?? 0) > this.finished;
+    this.exposed.delete(visitor);
+    if (isQueued && this.failingSince === undefined) await this.drain(timeout(this.options) / 5);
   }
 
   /** As `evaluated`, but a full queue first waits for a node that is taking events, so that a fast loop loses none. */

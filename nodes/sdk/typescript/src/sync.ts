@@ -10,7 +10,8 @@ import { headers, messages, type NodeStatus, PATH, REQUEST } from "./sync-stream
 
 type Follower = { status: Status; onChange: (flags: string[]) => void };
 
-const REFRESH_MS = 30_000;
+/** Often enough that an outage soon after a trip does not undo it. */
+const REFRESH_MS = 3_000;
 /** A token that may not read the rules seldom gains that right. */
 const REFUSED_MS = 600_000;
 /** While no node is current, all are asked at least this often. */
@@ -28,7 +29,7 @@ export class Sync {
   /** Resolves once the start has rules, or with the refusal. */
   private started = Promise.resolve<Unavailable | undefined>(undefined);
   private running = new AbortController();
-  private nextRefresh = 0;
+  private isRefreshing = false;
 
   constructor(
     private readonly nodes: Nodes,
@@ -63,19 +64,21 @@ export class Sync {
     if (error.rejected || !this.held) throw new Error(`cannot load the flags (${error.message}); retrying`);
   }
 
-  /** Fetches the rules in the background, unless it did so lately. A process that has nothing else to do exits first. */
-  refreshSoon(): void {
-    if (performance.now() < this.nextRefresh) return;
-    this.nextRefresh = performance.now() + REFRESH_MS;
+  /** From now on, fetches changed rules in the background. A process that has nothing else to do exits first. */
+  async keepRefreshing(): Promise<void> {
+    if (this.isRefreshing) return;
+    this.isRefreshing = true;
     const { signal } = this.running;
-    void sleep(0)
-      .then(() => this.load(signal))
-      .catch((error: Unavailable) => error.rejected && (this.nextRefresh += REFUSED_MS));
+    for (await sleep(0); !signal.aborted; ) {
+      const error = await this.load(signal).then(() => undefined, (error: Unavailable) => error);
+      await sleep(error?.rejected ? REFUSED_MS : REFRESH_MS);
+    }
   }
 
   async stop(): Promise<void> {
     this.running.abort();
     this.running = new AbortController();
+    this.isRefreshing = false;
     this.follower?.status.forget(this);
     this.follower = undefined;
     await this.file?.written;

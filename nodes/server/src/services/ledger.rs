@@ -117,7 +117,7 @@ impl LedgerService for Ledgers {
         let command = entry::Command::EraseUnit(erase);
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let unit = &request.unit;
-        let answer = |state: &State, done: &Done| Some(answer_of(state, done.erased.as_ref()?, unit));
+        let answer = |state: &State, done: &Done| Some(answer_of(state, done.erased.as_ref()?, unit, &key));
         self.0.write(write, answer).await.map(Response::new)
     }
 }
@@ -177,7 +177,12 @@ fn group_of(group: Group, scales: &[u32]) -> SampleGroup {
 }
 
 /// Reports what was erased, and what remains until when.
-fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitResponse {
+fn answer_of(
+    state: &State,
+    erased: &log::UnitErased,
+    unit: &str,
+    key: &featureops_evaluation::UnitKey,
+) -> EraseUnitResponse {
     let mut stays_until = vec![
         "merged sums, the sums of an account or a shared device, time series, event counters and recorded decisions remain; they do not identify units"
             .to_owned(),
@@ -200,10 +205,14 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
                 .to_owned(),
         );
     }
-    let forcing = state.flags_that_force(unit, NAMED_MAX);
+    let erased_ms = |environment: &str, id: &str| state.erased_ms(environment, key.hash(id.as_bytes()));
+    let is_own = |environment: &str, id: &str| {
+        id == unit || erased_ms(environment, id).is_some_and(|ms| Some(ms) == erased_ms(environment, unit))
+    };
+    let forcing = state.flags_that_force_any(&is_own, NAMED_MAX);
     if !forcing.is_empty() {
         stays_until.push(format!(
-            "these flags store the unit's key in plain text as an override until you unforce it, and in \
+            "these flags store the unit's key, or a device's, in plain text as an override until you unforce it, and in \
              their history for 100 versions: {}",
             forcing.join(", ")
         ));

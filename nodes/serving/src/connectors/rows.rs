@@ -102,7 +102,9 @@ impl Export<'_> {
         };
         let mut first_index = 0;
         for (batch, reply) in batches.iter().zip(&decode::<Ingested>(&entry.reply)?.batches) {
-            if !reply.duplicate && reply.refusal.is_none() {
+            // The export only appends, so it cannot follow rows that a later load replaces.
+            let is_replaceable = batch.events.as_ref().is_some_and(|log| log.replacing_load != 0);
+            if !reply.duplicate && reply.refusal.is_none() && !is_replaceable {
                 let applied = Applied { entry, batch, reply, first_index };
                 self.add_exposures(&applied);
                 self.add_outcomes(&applied);

@@ -8,13 +8,14 @@ use featureops_history::entries::{part_id, path};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
 use featureops_history::source::Files as _;
-use featureops_proto::log::{HistoryErasure, HistoryPart};
+use featureops_proto::log::{ErasedUser, HistoryErasure, HistoryPart};
 use featureops_state::State;
 use featureops_state::history::{CHECK_LEVEL, HISTORY};
-use featureops_state::store::CLUSTER;
+use featureops_state::loads::{REPLACING_LEVEL, erased_id};
+use featureops_state::store::{CLUSTER, put_record};
 
 use super::check::{FileName, UNLISTED, go_on};
-use super::{files, home, in_background, save};
+use super::{files, home, in_background, save, store};
 use crate::host::Host;
 
 /// The export goes first, because it finds the users' devices in the history's links.
@@ -96,6 +97,18 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
                 Ok(())
             });
             unclean = unclean.or(followed.err().map(|cause| (target, cause)));
+        }
+    }
+    // The links go too, so the next load of a table must be told of the devices now.
+    for (id, environment, _) in Vec::from_iter(listed.ids()) {
+        if host.replica.read(|state| {
+            state.feature_level() >= REPLACING_LEVEL && state.erased_ms(environment, id).is_none()
+        }) {
+            let scope = if environment.is_empty() { CLUSTER } else { environment };
+            let put = put_record(scope, &erased_id(id), &ErasedUser {}, "");
+            store::propose(&host.replica, HISTORY, put)
+                .await
+                .map_err(|status| status.message().to_owned())?;
         }
     }
     let export_waits = host.replica.read(|state| erasures.iter().any(|own| is_owed_to_export(state, own)));

@@ -56,7 +56,7 @@ pub struct EventColumns {
     chosen: Chosen,
     purpose: Purpose,
     zone: Option<Zone>,
-    /// Some metric adds up the events' own values.
+    /// Some metric reads the events' own values.
     needs_value: bool,
     /// A table or a row may lack an id.
     has_optional_ids: bool,
@@ -196,8 +196,11 @@ impl EventColumns {
         let outer =
             read.iter().filter_map(|(name, _)| Some((name.split_once('.')?.0.to_owned(), Type::Nested)));
         self.types.extend(outer.chain(read.iter().cloned()));
-        self.needs_value |= metric.kind() == v1::metric::Kind::Mean
-            && ["", "value"].contains(&metric.value_property.as_str());
+        self.needs_value |= match metric.kind() {
+            v1::metric::Kind::Mean => ["", "value"].contains(&metric.value_property.as_str()),
+            v1::metric::Kind::Proportion => !metric.has_definition() || metric.value_property == "value",
+            _ => false,
+        };
     }
 
     fn property(&self, row: Row<'_>, &(_, column, kind): &(String, usize, Type)) -> Result<Json, String> {
