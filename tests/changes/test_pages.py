@@ -119,3 +119,23 @@ class Pages(NodeTest):
 
         self.assertEqual(save(named="ada, grace"), ["on", "on", "off"])
         self.assertEqual(save("segment set early --description Testers", remove="grace"), ["on", "off", "off"])
+
+    def test_no_page_says_everyone_or_the_same_where_users_differ(self):
+        node = self.node
+        for prefix in ("", "--environment staging"):
+            for line in ("segment set crew", "flag create base --here", "flag on base --for 'in-segment(crew)'"):
+                node.ok(f"{prefix} {line}")
+        node.ok("flag create leaf --here")
+        node.ok("flag set leaf --update --prerequisite base=on")
+        node.ok("flag on leaf")
+        node.ok("flag force base --unit ada --variant off")
+        self.assertNotIn("for everyone", node.page("environments"))
+        self.assertRegex(node.page("flags/base/environments"), "The same rules as.*overrides differ.*its own segments")
+        node.ok("segment set crew --clause 'targetingKey in [\"ada\", \"kim\"]'")
+        node.ok("segment add crew --unit ada")
+        self.assertIn("2 named, 1 uploaded", node.page("segments/crew"))
+        node.ok("metric set order --kind count")
+        node.ok("experiment run offer --metric order")
+        node.ok("experiment close offer")
+        for path in ("flags/offer", "environments"):
+            self.assertRegex(node.page(path), "(?i)enrollment is closed")

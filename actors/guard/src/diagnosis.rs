@@ -15,6 +15,8 @@ use crate::measure::{limit, tested_as, z_score};
 use crate::{ALL_TRAFFIC, Measured};
 
 const MAX_LISTED: usize = 5;
+/// An onset may be dated this many periods too late. A gap that a change opened within them is no earlier gap.
+const LATE_ONSET: i64 = 10;
 /// A segment is named if it has this many times the harm of the unnamed traffic, of which there are this many events.
 const CONCENTRATED: (f64, f64) = (3.0, 20.0);
 
@@ -47,10 +49,12 @@ pub fn suspects(
             let Some((exposed, unexposed)) = contrast(during.clone()) else { continue };
             candidates.push(attribution::Candidate {
                 flag: names.len().to_string(),
-                minutes_since_change: (onset >= *change).then_some((onset - change) as f64),
+                minutes_since_change: Some((onset - change) as f64),
                 exposed,
                 unexposed,
-                before: contrast(i64::MIN..=onset - 1),
+                before: contrast(
+                    i64::MIN..=if onset - change <= LATE_ONSET { onset.min(*change) } else { onset } - 1,
+                ),
                 segment_overlap: 1.0,
             });
             names.push((flag.clone(), arm.variant.clone()));

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use featureops_proto::v1::GuardReading;
+use featureops_proto::v1::{GuardEvidence, GuardReading};
 
 use crate::Cell;
 use crate::compare::{excess, sign};
@@ -61,8 +61,10 @@ pub fn worst(
 ) -> Option<GuardReading> {
     let compare = |observed: &Observed| {
         let [own, others] = [true, false].map(|is_own| {
-            let all =
-                [&observed.split, &observed.other].into_iter().flat_map(|traffic| &traffic.measured.values);
+            // A split's finding leaves out the users of other rules.
+            let sources = if finding.evidence() == GuardEvidence::Split { 1 } else { 2 };
+            let all = [&observed.split, &observed.other].into_iter().take(sources);
+            let all = all.flat_map(|traffic| &traffic.measured.values);
             let cells = all
                 .filter(|(name, _)| (**name == finding.variant) == is_own)
                 .flat_map(|(_, cells)| cells.range(during.clone()));

@@ -311,7 +311,14 @@ impl Assembler<'_> {
         let peers = situation.peers(&situation.served, variant);
         let own: &[&Traffic] = if is_split { &[other] } else { &[split, other] };
         let sides = [&self.side(&[split, other], &peers), &self.side(own, &[variant])];
-        let series = self.tagged(variant, &peers, sides);
+        let mut series = self.tagged(variant, &peers, sides);
+        // These users had the variant before the rollout. If the variant is at fault, the rollout's own split shows it.
+        if let Some(series) =
+            series.as_mut().filter(|_| is_split && situation.is_rollout && situation.is_latest)
+        {
+            "only the users of other rules show it, and not those of the rollout"
+                .clone_into(&mut series.caveat);
+        }
         found.extend(
             series.map(|series| GuardSeries { gross_only: is_split || situation.is_rollout, ..series }),
         );

@@ -49,6 +49,12 @@ fn of_turn(incident: &Incident) -> Option<String> {
     }
 }
 
+/// Another flag that the comparison of variants blames, where a rollout has only reacted to the totals.
+fn other_culprit(incident: &Incident) -> Option<&featureops_proto::v1::IncidentSuspect> {
+    let is_blind = matches!(incident.actions.last()?.turn(), GuardTurn::StepBack | GuardTurn::Suspect);
+    incident.suspects.first().filter(|own| is_blind && own.flag != incident.flag && own.probability >= 0.95)
+}
+
 fn done(action: &IncidentAction) -> &'static str {
     match (action.action(), action.turn()) {
         (_, GuardTurn::StepBack) => "The rollout was stepped back, and tries again once they are normal",
@@ -113,7 +119,13 @@ pub fn describe(incident: &mut Incident) {
             incident.actions.first().map_or("", |first| &first.reason)
         ),
     };
-    let mut parts = vec![of_turn(incident).unwrap_or_else(cause)];
+    let mut parts = Vec::from_iter(other_culprit(incident).map(|other| {
+        format!(
+            "Flag {} is the likely cause, because its variant '{}' does worse than its control",
+            other.flag, other.variant
+        )
+    }));
+    parts.push(of_turn(incident).unwrap_or_else(cause));
     parts.extend(
         incident
             .exceptions
@@ -188,6 +200,10 @@ pub fn next_steps(incident: &Incident) -> Vec<Step> {
             on_decision(format!("Review the proposal to {}", action(own.action())), "approve", &own.decision)
         })
         .collect();
+    next.extend(other_culprit(incident).map(|own| Step {
+        command: format!("trip {} --reason TEXT", own.flag),
+        ..advice(format!("Roll back flag {}", own.flag))
+    }));
     let (deploy, turn) =
         (deploy(incident), incident.actions.last().map(IncidentAction::turn).unwrap_or_default());
     next.extend(deploy.map(|event| advice(format!("Check this deploy: {}", event.description))));

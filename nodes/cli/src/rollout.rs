@@ -28,7 +28,7 @@ use crate::telemetry::parse_seconds;
 pub enum OnHarmArg {
     /// Everyone gets the flag's safe variant.
     Trip,
-    /// The rollout returns to its starting share. Other rules stay.
+    /// The rollout returns to its starting share, or keeps the lower one that a step down left. Other rules stay.
     Undo,
 }
 

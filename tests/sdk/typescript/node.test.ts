@@ -121,6 +121,18 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     relay.set("up");
   });
 
+  test("learns of a trip while it is idle, and keeps it through an outage", async (t) => {
+    const [flag, relay] = [await node.experiment("idle"), await node.relay()];
+    const { provider, serve } = await connected(t, { url: relay.url, token });
+    assert.deepEqual(variants(await serve(flag, users(flag))), ["a", "b"]);
+    await node.cli(`trip ${flag} --reason test`);
+    const { sync } = provider as unknown as { sync: { answer(flag: string, fields: object): { variant?: string } | undefined } };
+    await eventually(async () => users(flag).every((user) => sync.answer(flag, { targetingKey: user })?.variant === "a"), true);
+    relay.set("down");
+    assert.deepEqual(variants(await serve(flag, users(flag))), ["a"]);
+    relay.set("up");
+  });
+
   test("repeats an evaluation once if its kept connection breaks", async (t) => {
     const relay = await node.relay("up");
     const { client } = await connected(t, { url: relay.url, token });

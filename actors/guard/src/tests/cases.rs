@@ -313,3 +313,25 @@ fn a_rejection_covers_only_its_metric_until_the_harm_doubles() {
         [false, true, true]
     );
 }
+
+#[test]
+fn failures_among_the_users_of_an_earlier_rule_only_propose_to_end_a_rollout() {
+    let mut scenario = split(errors(), |_| (0.01, 50.0), (0.01, 50.0));
+    (scenario.situation.is_rollout, scenario.situation.is_latest) = (true, true);
+    for (minute, user) in (0..20).flat_map(|minute| (0..400).map(move |user| (minute, user))) {
+        scenario.add(minute, Request { variant: "on", user, failed: user % 3 > 0, ms: 50.0, fixed: true });
+    }
+    assert_eq!(outcome(&scenario, 20), Some((GuardAction::Rollback, true, GuardEvidence::Tagged)));
+}
+
+#[test]
+fn the_worst_route_of_a_split_leaves_out_the_users_of_other_rules() {
+    let mut scenario = split(latency("mean"), |_| (0.01, 100.0), (0.01, 50.0));
+    (0..5_000).for_each(|user| {
+        scenario.add(3, Request { variant: "off", user, failed: false, ms: 300.0, fixed: true })
+    });
+    let finding =
+        GuardReading { variant: "on".into(), evidence: GuardEvidence::Split.into(), ..Default::default() };
+    let route = crate::routes::worst(&scenario.metrics, &finding, &(0..=10)).unwrap();
+    assert!((route.value / route.expected - 2.0).abs() < 0.1, "{route:?}");
+}

@@ -227,6 +227,20 @@ fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
 }
 
 #[test]
+fn a_flag_that_changed_just_before_a_late_onset_is_blamed_and_named() {
+    use featureops_proto::v1::{GuardTurn, Incident, IncidentAction};
+    let fails = |visit: &Visit| visit.fails(if visit.treated { 0.4 } else { 0.005 });
+    let measured = run(3, 8, "rate", fails).1;
+    let flag = diagnosis::FlagEvidence { flag: "other".into(), arms: arms(), change: 0, measured };
+    let step = IncidentAction { turn: GuardTurn::StepBack.into(), ..IncidentAction::default() };
+    let suspects = diagnosis::suspects(&[flag], &(3..=7)).0;
+    let mut incident = Incident { flag: "f".into(), actions: vec![step], suspects, ..Incident::default() };
+    crate::text::describe(&mut incident);
+    assert!(incident.summary.starts_with("Flag other is the likely cause"), "{}", incident.summary);
+    assert!(incident.next_actions.iter().any(|own| own.contains("featureops trip other")));
+}
+
+#[test]
 fn without_a_control_only_a_shift_just_after_the_flags_change_rolls_back() {
     let needs_approval = |shift: f64, change: i64, concurrent_changes: u32| {
         let values = (0..128)

@@ -254,6 +254,14 @@ fn judged(
     }
     let is_judged = |variant: &str| finding.variant.is_empty() || variant == finding.variant;
     let earlier = observed.merged(|variant| if is_judged(variant) { ALL_TRAFFIC } else { variant });
+    // After an undo, some users may keep the variant. The others must not dilute its failures.
+    let keeps_variant =
+        window.core.replica.read(|state| state.guard_plan(window.environment, flag)).is_some_and(|plan| {
+            plan.arms.iter().any(|arm| arm.variant == finding.variant && arm.basis_points > 0)
+        });
+    if keeps_variant && observed.split.has_events(ended + 2) {
+        return Some(earlier.into_measured(rule));
+    }
     let [mut all, mut later] = [earlier, later].map(|traffic| traffic.into_measured(rule));
     for (into, from) in [(&mut all.values, &mut later.values), (&mut all.attempts, &mut later.attempts)] {
         let after = from.remove(ALL_TRAFFIC).unwrap_or_default().split_off(&(ended + 1));

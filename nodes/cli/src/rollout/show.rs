@@ -77,7 +77,7 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
     match rollout.state() {
         State::RolledBack if rollout.undone.is_some() => page.line(
             Tone::Bad,
-            format!("the rollout of {flag} was undone, and its rule is back to {}", served(rollout)),
+            format!("the rollout of {flag} was undone, and its rule now serves {}", served(rollout)),
         ),
 
         State::RolledBack => page.line(

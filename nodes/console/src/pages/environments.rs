@@ -70,7 +70,9 @@ pub async fn list(cx: &Context) -> Result<Page> {
         ];
         for id in &compared {
             cells.push(match flag_in(cx, id, key).await? {
-                Some(other) if definition(&other) == definition(flag) => flags::list::serving(&other),
+                Some(other) if definition(&other) == definition(flag) && other.forced == flag.forced => {
+                    flags::list::serving(&other)
+                }
                 Some(other) => {
                     html! { (flags::list::serving(&other)) p { (ui::badge(Tone::Warning, "Differs")) } }
                 }
@@ -129,7 +131,10 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
 /// The tab of a flag.
 pub async fn of_flag(cx: &Context) -> Result<Markup> {
     let (key, here) = (cx.key(), cx.environment.as_str());
-    let own = flag_in(cx, here, key).await?.as_ref().map(definition);
+    let flag = flag_in(cx, here, key).await?;
+    let own = flag.as_ref().map(definition);
+    let mut conditions = flag.iter().flat_map(|own| &own.rules).flat_map(|rule| &rule.conditions);
+    let has_segments = conditions.any(|own| featureops_evaluation::flagd::asked(own).next().is_some());
     let mut cards = vec![card(
         here,
         ui::diff(
@@ -137,15 +142,20 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         ),
     )];
     for id in others(cx).take(20) {
-        let other = flag_in(cx, id, key).await?.as_ref().map(definition);
+        let there = flag_in(cx, id, key).await?;
+        let has_other_overrides =
+            flag.as_ref().zip(there.as_ref()).is_some_and(|(a, b)| a.forced != b.forced);
+        let other = there.as_ref().map(definition);
         cards.push(card(id, html! {
             @match (&own, &other) {
                 (_, None) => p.muted { "The flag is not there." },
-                _ if own == other => p.muted { "The same as in " (here) "." },
+                _ if own == other => p.muted { "The same " @if has_segments || has_other_overrides { "rules " } "as in " (here) "." },
                 (_, Some(other)) => (ui::diff(&featureops_diff::lines(own.as_deref().unwrap_or_default(), other, None))),
             }
+            @if has_other_overrides { p { "Its overrides differ." } }
+            @if has_segments && other.is_some() { p.muted { "Each environment has its own segments, which may hold other users. The review of a copy compares them." } }
             div.actions {
-                @if cx.may_request(here) && own != other {
+                @if cx.may_request(here) && (own != other || has_segments) {
                     @if own.is_some() { (copy_link(key, here, id, &format!("Copy to {id}"))) }
                     @if other.is_some() { (copy_link(key, id, here, &format!("Copy from {id}"))) }
                 }

@@ -189,6 +189,13 @@ pub fn serving(flag: &v1::Flag) -> Markup {
     let shares = featureops_evaluation::lint::shares_of_everyone_else(flag);
     let is_serving = !flag.archived && !flag.disabled && flag.trip.is_none();
     let targeted = flag.rules.iter().take_while(|rule| !rule.conditions.is_empty()).count() as u64;
+    let is_closed = flag.allocation.as_ref().is_some_and(|own| own.enrollment_closed);
+    let exceptions = [
+        (!flag.prerequisites.is_empty(), "Only if its prerequisites are met"),
+        (!flag.forced.is_empty(), "Unless a user has an override"),
+        (is_closed, "Only for enrolled users, because enrollment is closed"),
+    ];
+    let exceptions = Vec::from_iter(exceptions.into_iter().filter(|(applies, _)| is_serving && *applies));
     let is_ramp = flag
         .rules
         .iter()
@@ -201,9 +208,10 @@ pub fn serving(flag: &v1::Flag) -> Markup {
     html! {
         @match variants.as_slice() {
             [] => span.muted { "By JsonLogic targeting" },
-            [only] => { (ui::chip(only)) @if targeted == 0 || !is_serving { span.muted { " for everyone" } } }
+            [only] => { (ui::chip(only)) @if (targeted == 0 && exceptions.is_empty()) || !is_serving { span.muted { " for everyone" } } }
             _ => { @if is_ramp { small { "Ramps to" } } (chart::split(&variants, &weights)) }
         }
         @if is_serving && targeted > 0 { small { "Unless " @if targeted == 1 { "its rule matches" } @else { "one of " (targeted) " rules matches" } } }
+        @for (_, text) in exceptions { small { (text) } }
     }
 }

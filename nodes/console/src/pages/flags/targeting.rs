@@ -128,7 +128,11 @@ fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
             span.muted { "Fallback, for a request that has no key to split by" @if !flag.prerequisites.is_empty() { " or fails a prerequisite" } }
         } @else {
             strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
-            @if flag.allocation.is_some() { small { "An experiment assigns these users" } }
+            @match &flag.allocation {
+                Some(own) if own.enrollment_closed => small { "Enrollment is closed: enrolled users keep their variant, and all others get " (default) },
+                Some(_) => small { "An experiment assigns these users" },
+                None => {}
+            }
         }
     };
     let gets = flag.allocation.as_ref().map_or_else(

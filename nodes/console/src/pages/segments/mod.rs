@@ -29,7 +29,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .await?;
     let rows = page.segments.iter().map(|segment| {
         let groups = html! { @for clause in segment.clauses.iter().take(3) { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } } };
-        row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, text::count(named::count(segment)), used_by(cx, segment, 3), cx.time(segment.update_time)]
+        row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, named::count(segment), used_by(cx, segment, 3), cx.time(segment.update_time)]
     });
     let empty = ui::empty(
         "No segments yet",
@@ -84,7 +84,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let about = card(
         "About",
         html! { dl.facts {
-            (fact("Listed users", text::count(named::count(&segment))))
+            (fact("Listed users", named::count(&segment)))
             (fact("Used by", used_by(cx, &segment, 20)))
             (fact("Updated", cx.time(segment.update_time)))
         } },

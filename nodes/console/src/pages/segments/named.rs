@@ -34,9 +34,12 @@ pub fn find(segment: &v1::Segment) -> Option<(usize, String)> {
     })
 }
 
-/// The listed users: those that can be read, and those that are hashed.
-pub fn count(segment: &v1::Segment) -> u64 {
-    segment.unit_count + find(segment).map_or(0, |(_, text)| text.lines().count() as u64)
+/// The listed users: those that can be read, and those that are hashed. A user may be both, so they are not added up.
+pub fn count(segment: &v1::Segment) -> String {
+    match (find(segment).map_or(0, |(_, text)| text.lines().count() as u64), segment.unit_count) {
+        (0, count) | (count, 0) => text::count(count),
+        (named, hashed) => format!("{named} named, {} uploaded", text::count(hashed)),
+    }
 }
 
 pub fn fields(cx: &Context, segment: &v1::Segment) -> Markup {
