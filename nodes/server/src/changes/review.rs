@@ -15,7 +15,7 @@ use featureops_proto::v1::{
 };
 use featureops_state::store::Resource as _;
 use featureops_state::{Shards, State};
-use featureops_text::format::{count_text, key_of, plural};
+use featureops_text::format::{key_of, plural};
 use featureops_text::words;
 
 use crate::caller::Caller;
@@ -387,7 +387,7 @@ fn conflicts(
     if new.archived && !old.archived {
         let usage = crate::usage::read::flag_usage(state, environment, key, USAGE_DAYS).evaluations;
         warnings.extend((usage > 0).then(|| {
-            format!("{key} was evaluated {} times in the last {USAGE_DAYS} days. Those clients will get the default in their code.", count_text(usage))
+            format!("{key} was evaluated {} in the last {USAGE_DAYS} days. Those clients will get the default in their code.", plural(usage, "time"))
         }));
     }
     for rule in &new.rules {

@@ -117,7 +117,7 @@ impl LedgerService for Ledgers {
         let command = entry::Command::EraseUnit(erase);
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let unit = &request.unit;
-        let answer = |state: &State, done: &Done| Some(answer_of(state, done.erased.as_ref()?, unit, &key));
+        let answer = |state: &State, done: &Done| Some(answer_of(state, done.erased.as_ref()?, unit, key));
         self.0.write(write, answer).await.map(Response::new)
     }
 }

@@ -98,7 +98,7 @@ impl Chosen {
         let what = match metric.kind() {
             _ if !is_plain(metric) => format!("see: featureops metric get {}", self.key()),
             Kind::Count => format!("'{event}' events per user"),
-            Kind::Mean => format!("total {value} of '{event}' events per user"),
+            Kind::Mean => format!("{value} of '{event}' events, summed per user"),
             _ => format!("share of users with a '{event}' event"),
         };
         format!("{what}; {} is better", if is_lower_better(metric) { "lower" } else { "higher" })
@@ -252,13 +252,13 @@ mod tests {
                 "purchase:revenue",
                 Role::Guardrail,
                 "purchase-revenue",
-                "total value of 'purchase' events per user; higher",
+                "value of 'purchase' events, summed per user; higher",
             ),
             (
                 "Order Completed:sum=tax,lower",
                 Role::Secondary,
                 "order-completed-sum",
-                "total tax of 'Order Completed' events per user; lower",
+                "tax of 'Order Completed' events, summed per user; lower",
             ),
             ("page:view", Role::Secondary, "page:view", "share of users with a 'page:view' event; higher"),
             ("error:count,limit=2%", Role::Guardrail, "error-count", "'error' events per user; lower"),

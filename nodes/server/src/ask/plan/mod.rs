@@ -544,9 +544,11 @@ impl Planner<'_> {
             .host
             .replica
             .read(|state| crate::usage::read::flag_usage(state, &caller.environment, key, 7));
-        self.notes.extend(
-            (usage.evaluations > 0)
-                .then(|| format!("{key} was evaluated {} times in the last 7 days.", usage.evaluations)),
-        );
+        self.notes.extend((usage.evaluations > 0).then(|| {
+            format!(
+                "{key} was evaluated {} in the last 7 days.",
+                featureops_text::format::plural(usage.evaluations, "time")
+            )
+        }));
     }
 }
