@@ -135,7 +135,8 @@ class Pages(NodeTest):
         node.ok("segment add crew --unit ada")
         self.assertIn("2 named, 1 uploaded", node.page("segments/crew"))
         node.ok("metric set order --kind count")
-        node.ok("experiment run offer --metric order")
+        node.ok("flag create offer --here")
+        node.ok("experiment run offer --metric order --name offer")
         node.ok("experiment close offer")
         for path in ("flags/offer", "environments"):
             self.assertRegex(node.page(path), "(?i)enrollment is closed")

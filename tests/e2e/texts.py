@@ -5,6 +5,7 @@
 
 import html
 import json
+import os
 import re
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from contextlib import suppress
 import manual
 from node_process import free_address
 
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
 READS = (
     "list|get|show|status|explain|usage|history|lint|report|check|analyze|query|series|uplift|stats|meta|similar"
     "|digest|members|assess|defaults|doctor|plan"
@@ -48,7 +50,8 @@ def faults(text: str, words: set[str]) -> Iterator[str]:
 
 def command_texts(binary: str, address: str) -> Iterator[tuple[str, str]]:
     def run(*words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run([binary, "--server", address, *words], input="", capture_output=True, text=True, check=False)
+        command = [binary, "--server", address, *words]
+        return subprocess.run(command, input="", capture_output=True, text=True, env=ENVIRONMENT, check=False)
 
     def keys(kind: str) -> list[str]:
         listed = json.loads(run(kind, "list", "-o", "json").stdout or "{}")
@@ -70,7 +73,7 @@ def command_texts(binary: str, address: str) -> Iterator[tuple[str, str]]:
 
 def page_texts(address: str) -> Iterator[tuple[str, str]]:
     """Follows the console's links. Form fields and code, which hold exact values, are left out."""
-    paths, shapes = ["/"], list[str]()
+    paths, shapes = ["/console/"], list[str]()
     for path in paths:
         with suppress(urllib.error.HTTPError), urllib.request.urlopen(f"http://{address}{path}", timeout=90) as response:
             if response.headers.get_content_type() != "text/html":

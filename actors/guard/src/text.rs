@@ -55,6 +55,9 @@ pub fn finding(reading: &GuardReading) -> String {
         variant if reading.evidence() == GuardEvidence::Limit => {
             format!("{name} is {value} for variant '{variant}', with a limit of {expected}")
         }
+        "" if !reading.reference.is_empty() => {
+            format!("{name} is {value}, against {expected} for {}{change}", reading.reference)
+        }
         variant if !reading.reference.is_empty() => {
             format!(
                 "{name} is {value} for variant '{variant}' and {expected} for {}{change}",

@@ -123,7 +123,7 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
 
   test("learns of a trip while it is idle, and keeps it through an outage", async (t) => {
     const [flag, relay] = [await node.experiment("idle"), await node.relay()];
-    const { provider, serve } = await connected(t, { url: relay.url, token });
+    const { provider, serve } = await connected(t, { url: relay.url });
     assert.deepEqual(variants(await serve(flag, users(flag))), ["a", "b"]);
     await node.cli(`trip ${flag} --reason test`);
     const { sync } = provider as unknown as { sync: { answer(flag: string, fields: object): { variant?: string } | undefined } };

@@ -60,6 +60,8 @@ fn count(digest: &mut DecisionDigest, decision: &Decision) {
     let guard = decision.guard.as_ref().filter(|_| decision.action() == Action::Reallocate);
     let action = match guard {
         Some(guard) if guard.release => "release",
+        Some(guard) if guard.advance => "advance",
+        Some(guard) if guard.action == 0 => guard.turn().as_str_name().trim_start_matches("GUARD_TURN_"),
         Some(guard) => guard.action().as_str_name(),
         None => decision.action().as_str_name(),
     };

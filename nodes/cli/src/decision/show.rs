@@ -57,6 +57,9 @@ pub(super) fn headline(decision: &v1::Decision) -> String {
     }
 }
 
+/// A recorded number that the facts and the narrative already give as a percentage.
+const MOVED: &str = "traffic_moved_basis_points";
+
 /// The arms' variants, or their numbers where the record has no inputs.
 fn arm_names(decision: &v1::Decision) -> Vec<String> {
     if let Some(inputs) = decision.guard.as_ref().and_then(|guard| guard.inputs.as_ref()) {
@@ -148,7 +151,7 @@ fn numbers(page: &mut Page, heading: &str, numbers: &[v1::Number]) {
     let value_of =
         |name: &str| numbers.iter().find(|number| number.name == name).map(|number| short(&number.value));
     let mut rows = Vec::new();
-    for number in numbers {
+    for number in numbers.iter().filter(|number| number.name != MOVED) {
         if number.name.contains("upper") && value_of(&number.name.replace("upper", "lower")).is_some() {
             // Shown with its lower end.
             continue;
@@ -233,7 +236,7 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
     page.heading("Reasons and supporting statistics");
     for sentence in &decision.narrative {
         page.line(Tone::Plain, stored::display(&sentence.text));
-        for name in &sentence.numbers {
+        for name in sentence.numbers.iter().filter(|name| *name != MOVED) {
             let number = all.iter().find(|number| &number.name == name);
             let value = number.map_or_else(|| "(not in the record)".to_owned(), |n| short(&n.value));
             page.line(Tone::Faint, format!("    {name} = {value}"));
