@@ -29,6 +29,12 @@ fn methods(descriptors: &prost_types::FileDescriptorSet) -> String {
                     let setter = "fn set_validate_only(&mut self, only: bool) { self.validate_only = only; }";
                     impls += &format!("impl WriteRpc for v1::{input} {{ {setter} }}\n");
                 }
+                if has("page_size") && has("page_token") {
+                    let page = "fn set_page(&mut self, size: i32, token: String) { self.page_size = size; self.page_token = token; }";
+                    let parent = "fn set_parent(&mut self, parent: String) { self.parent = parent; }";
+                    let parent = if has("parent") { parent } else { "" };
+                    impls += &format!("impl ListRpc for v1::{input} {{ {page} {parent} }}\n");
+                }
                 code.insert(input, impls);
             }
         }

@@ -173,12 +173,7 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
     };
     let empty =
         if filters == v1::ListAuditRequest::default() { "no records yet" } else { "no record matches" };
-    let all = read_pages(session, args.limit, 500, |page_size, page_token| v1::ListAuditRequest {
-        page_size,
-        page_token,
-        ..filters.clone()
-    })
-    .await?;
+    let all = read_pages(session, args.limit, 500, filters).await?;
     if args.csv {
         if !all.next_page_token.is_empty() {
             crate::session::progress(&format!(

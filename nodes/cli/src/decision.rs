@@ -235,14 +235,12 @@ async fn list(
         Some(Status::Reverted) => S::Reverted,
         Some(Status::Superseded) => S::Superseded,
     };
-    let all = read_pages(session, limit, 100, |page_size, page_token| v1::ListDecisionsRequest {
-        parent: session.parent(),
+    let filters = v1::ListDecisionsRequest {
         flag: flag.as_deref().map(key_of).unwrap_or_default().to_owned(),
-        page_size,
-        page_token,
         status: status.into(),
-    })
-    .await?;
+        ..Default::default()
+    };
+    let all = read_pages(session, limit, 100, filters).await?;
     session.show(&all, |page| {
         page.list(&all.decisions, "no decisions", |decision| {
             let (status, tone) = status_of(decision);

@@ -141,11 +141,7 @@ pub async fn fetch(session: &Session, name: &str) -> Result<v1::Environment, Fai
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListEnvironmentsRequest {
-        page_size,
-        page_token,
-    })
-    .await?;
+    let all = read_pages(session, MAX_LISTED, 100, v1::ListEnvironmentsRequest::default()).await?;
     session.show(&all, |page| {
         page.list(&all.environments, "no environments", |environment| {
             [

@@ -214,12 +214,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
 }
 
 async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
-    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListExperimentsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await
+    read_pages(session, MAX_LISTED, 200, v1::ListExperimentsRequest::default()).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

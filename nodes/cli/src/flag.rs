@@ -170,13 +170,8 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
 
 /// Reads all flags of the environment.
 pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsResponse, Failure> {
-    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListFlagsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-        show_archived: archived,
-    })
-    .await
+    let filters = v1::ListFlagsRequest { show_archived: archived, ..Default::default() };
+    read_pages(session, MAX_LISTED, 200, filters).await
 }
 
 async fn list(session: &Session, args: filters::ListArgs) -> Result<(), Failure> {

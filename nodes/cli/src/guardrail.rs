@@ -176,12 +176,7 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListGuardsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await?;
+    let all = read_pages(session, MAX_LISTED, 200, v1::ListGuardsRequest::default()).await?;
     session.show(&all, |page| {
         page.list(&all.guards, "no guarded flags", |guard| {
             let status = guard.status.clone().unwrap_or_default();

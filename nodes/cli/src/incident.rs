@@ -89,14 +89,8 @@ fn blamed(incident: &v1::Incident) -> &str {
 
 async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure> {
     let state = i32::from(if open { v1::incident::State::Open } else { v1::incident::State::Unspecified });
-    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListIncidentsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-        flag: flag.clone(),
-        state,
-    })
-    .await?;
+    let filters = v1::ListIncidentsRequest { flag, state, ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 200, filters).await?;
     let row = |incident: &v1::Incident| {
         vec![
             Cell::number(key_of(&incident.name)),

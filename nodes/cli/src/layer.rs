@@ -171,12 +171,7 @@ async fn fetch(session: &Session, key: &str) -> Result<v1::Layer, Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListLayersRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await?;
+    let all = read_pages(session, MAX_LISTED, 200, v1::ListLayersRequest::default()).await?;
     session.show(&all, |page| {
         let row = |layer: &v1::Layer| {
             vec![
@@ -287,12 +282,7 @@ async fn fetch_holdout(session: &Session, key: &str) -> Result<v1::Holdout, Fail
 }
 
 async fn list_holdouts(session: &Session) -> Result<(), Failure> {
-    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListHoldoutsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await?;
+    let all = read_pages(session, MAX_LISTED, 200, v1::ListHoldoutsRequest::default()).await?;
     session.show(&all, |page| {
         let row = |holdout: &v1::Holdout| {
             vec![

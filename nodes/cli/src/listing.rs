@@ -1,6 +1,6 @@
 //! Lists that the server hands out page by page.
 
-use featureops_proto::internal::Rpc;
+use featureops_proto::internal::ListRpc;
 use featureops_proto::v1;
 
 use super::failure::Failure;
@@ -86,14 +86,19 @@ pub async fn listed<L: Listing>(
     }
 }
 
-/// As [`listed`], where a page is the answer to one request.
-pub async fn read_pages<R: Rpc<Response: Listing> + Default>(
+/// As [`listed`], for what `filters` selects in the session's environment.
+pub async fn read_pages<R: ListRpc<Response: Listing>>(
     session: &Session,
     limit: usize,
     page_max: i32,
-    request: impl Fn(i32, String) -> R,
+    mut filters: R,
 ) -> Result<R::Response, Failure> {
-    listed(limit, page_max, async |size, token| session.read(request(size, token)).await).await
+    filters.set_parent(session.parent());
+    let fetch = async |size, token| {
+        filters.set_page(size, token);
+        session.read(filters.clone()).await
+    };
+    listed(limit, page_max, fetch).await
 }
 
 #[cfg(test)]

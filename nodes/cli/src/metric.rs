@@ -249,12 +249,7 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
 }
 
 pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> {
-    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListMetricsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await
+    read_pages(session, MAX_LISTED, 200, v1::ListMetricsRequest::default()).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

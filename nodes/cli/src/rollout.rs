@@ -209,10 +209,8 @@ async fn status(session: &Session, flag: &str) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, show_ended: bool) -> Result<(), Failure> {
-    let all: v1::ListRolloutsResponse = read_pages(session, MAX_LISTED, 500, |page_size, page_token| {
-        v1::ListRolloutsRequest { parent: session.parent(), page_size, page_token, show_ended }
-    })
-    .await?;
+    let filters = v1::ListRolloutsRequest { show_ended, ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 500, filters).await?;
     session.show(&all, |page| show::list(page, &all.rollouts))
 }
 

@@ -136,14 +136,8 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, flag: String, show_finished: bool) -> Result<(), Failure> {
-    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListSchedulesRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-        flag: flag.clone(),
-        show_finished,
-    })
-    .await?;
+    let filters = v1::ListSchedulesRequest { flag, show_finished, ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 200, filters).await?;
     session.show(&all, |page| {
         let mut sorted: Vec<&v1::Schedule> = all.schedules.iter().collect();
         sorted.sort_by_key(|schedule| schedule.time.map(|time| (time.seconds, time.nanos)));

@@ -104,12 +104,7 @@ async fn fetch(session: &Session, key: &str) -> Result<v1::Segment, Failure> {
 
 /// All of the environment.
 pub async fn fetch_all(session: &Session) -> Result<v1::ListSegmentsResponse, Failure> {
-    read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListSegmentsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await
+    read_pages(session, MAX_LISTED, 100, v1::ListSegmentsRequest::default()).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

@@ -278,11 +278,7 @@ async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Fa
 }
 
 async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure> {
-    read_pages(session, MAX_LISTED, 500, |page_size, page_token| v1::ListTokensRequest {
-        page_size,
-        page_token,
-    })
-    .await
+    read_pages(session, MAX_LISTED, 500, v1::ListTokensRequest::default()).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

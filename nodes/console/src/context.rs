@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use featureops_proto::internal::ListRpc;
 use featureops_proto::v1::{Caller, GetChangePolicyRequest, token::Role};
 use featureops_text::format::key_of;
 use maud::{Markup, html};
@@ -168,6 +169,23 @@ impl Context {
 
     pub fn parent(&self) -> String {
         format!("environments/{}", self.environment)
+    }
+
+    /// A request for the first `size` items of a list in this environment.
+    pub fn first_page<R: ListRpc>(&self, size: i32) -> R {
+        self.page_at(size, String::new())
+    }
+
+    /// A request for the page of a list that the address names.
+    pub fn current_page<R: ListRpc>(&self, size: i32) -> R {
+        self.page_at(size, self.page_token())
+    }
+
+    pub fn page_at<R: ListRpc>(&self, size: i32, token: String) -> R {
+        let mut request = R::default();
+        request.set_parent(self.parent());
+        request.set_page(size, token);
+        request
     }
 
     pub fn name(&self, collection: &str, key: &str) -> String {

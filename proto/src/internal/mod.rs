@@ -25,6 +25,14 @@ pub trait WriteRpc: Rpc {
     fn set_validate_only(&mut self, only: bool);
 }
 
+/// A request for one page of a list.
+pub trait ListRpc: Rpc + Default {
+    fn set_page(&mut self, size: i32, token: String);
+
+    /// Names the environment, unless the list is of the whole cluster.
+    fn set_parent(&mut self, _parent: String) {}
+}
+
 /// A public message's name with its package, which `prost::Name` has only at run time.
 pub trait FullName {
     const FULL_NAME: &'static str;

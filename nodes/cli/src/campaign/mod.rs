@@ -112,12 +112,7 @@ async fn review(
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = read_pages(session, MAX_LISTED, 100, |page_size, page_token| v1::ListCampaignsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await?;
+    let all = read_pages(session, MAX_LISTED, 100, v1::ListCampaignsRequest::default()).await?;
     session.show(&all, |page| show::list(page, &all.campaigns))
 }
 

@@ -50,14 +50,8 @@ async fn get(session: &Session, key: String) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, flag: String) -> Result<(), Failure> {
-    let all =
-        read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListExperimentSummariesRequest {
-            parent: session.parent(),
-            page_size,
-            page_token,
-            flag: flag.clone(),
-        })
-        .await?;
+    let filters = v1::ListExperimentSummariesRequest { flag, ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 200, filters).await?;
     session.show(&all, |page| {
         let headings = ["EXPERIMENT", "FLAG", "ENDED", "USERS", "RESULTS", "SERVED", "SUMMARY"];
         page.table(&headings, all.summaries.iter().map(row).collect(), "no summaries yet");

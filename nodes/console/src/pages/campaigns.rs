@@ -6,13 +6,7 @@ use super::{create_button, experiments, metrics, variations};
 use crate::pages::prelude::*;
 
 pub async fn list(cx: &Context) -> Result<Page> {
-    let page = cx
-        .read(v1::ListCampaignsRequest {
-            parent: cx.parent(),
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-        })
-        .await?;
+    let page = cx.read(cx.current_page::<v1::ListCampaignsRequest>(PAGE_SIZE)).await?;
     Ok(Page::new(
         "Campaigns",
         html! { (card("", overview(cx, &page.campaigns))) (cx.pager(&page.next_page_token)) },

@@ -55,15 +55,8 @@ fn variants(decision: &v1::Decision) -> Vec<String> {
 
 pub async fn list(cx: &Context) -> Result<Page> {
     let (flag, status) = (cx.form.text("q"), cx.form.choice("filter"));
-    let page = cx
-        .read(v1::ListDecisionsRequest {
-            parent: cx.parent(),
-            flag,
-            status,
-            page_size: DECISIONS_PER_PAGE,
-            page_token: cx.page_token(),
-        })
-        .await?;
+    let page =
+        cx.read(v1::ListDecisionsRequest { flag, status, ..cx.current_page(DECISIONS_PER_PAGE) }).await?;
     let rows = page.decisions.iter().map(|decision| {
         let link = html! { a.key href=(cx.url_of("decisions", &decision.name)) { (headline(decision)) } };
         let traffic = html! { @if !decision.weights_after.is_empty() { (chart::split(&variants(decision), &decision.weights_after)) } };

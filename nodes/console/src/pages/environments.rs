@@ -52,13 +52,7 @@ fn definition(flag: &v1::Flag) -> String {
 }
 
 pub async fn list(cx: &Context) -> Result<Page> {
-    let request = v1::ListFlagMatchesRequest {
-        parent: cx.parent(),
-        query: cx.form.text("q"),
-        page_size: FLAGS_PER_PAGE,
-        page_token: cx.page_token(),
-        ..Default::default()
-    };
+    let request = v1::ListFlagMatchesRequest { query: cx.form.text("q"), ..cx.current_page(FLAGS_PER_PAGE) };
     let found = cx.read(request).await?;
     let compared: Vec<&str> = others(cx).take(OTHERS_MAX).collect();
     let mut rows = Vec::new();

@@ -5,13 +5,7 @@ use featureops_guard::wording;
 use crate::pages::prelude::*;
 
 pub async fn list(cx: &Context) -> Result<Page> {
-    let page = cx
-        .read(v1::ListGuardsRequest {
-            parent: cx.parent(),
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-        })
-        .await?;
+    let page = cx.read(cx.current_page::<v1::ListGuardsRequest>(PAGE_SIZE)).await?;
     let rows = page.guards.iter().map(|guard| {
         let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (key_of(&guard.name)) } };
         let inherited = guard.status.iter().flat_map(|status| status.experiment_rules.iter().chain(&status.rollout_rules));

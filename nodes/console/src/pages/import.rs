@@ -18,14 +18,7 @@ async fn read(cx: &Context) -> Result<Import> {
 
     let (mut live, mut page_token) = (Vec::new(), String::new());
     loop {
-        let page = cx
-            .read(v1::ListFlagsRequest {
-                parent: cx.parent(),
-                page_size: 1_000,
-                page_token,
-                ..Default::default()
-            })
-            .await?;
+        let page = cx.read(cx.page_at::<v1::ListFlagsRequest>(1_000, page_token)).await?;
         live.extend(page.flags);
         page_token = page.next_page_token;
         if page_token.is_empty() {

@@ -6,13 +6,7 @@ use super::guardrails;
 use crate::pages::prelude::*;
 
 pub async fn list(cx: &Context) -> Result<Page> {
-    let request = v1::ListIncidentsRequest {
-        parent: cx.parent(),
-        state: cx.form.choice("filter"),
-        page_size: PAGE_SIZE,
-        page_token: cx.page_token(),
-        ..Default::default()
-    };
+    let request = v1::ListIncidentsRequest { state: cx.form.choice("filter"), ..cx.current_page(PAGE_SIZE) };
     let page = cx.read(request).await?;
     let rows = page.incidents.iter().map(|incident| {
         let link = html! { a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) } };

@@ -25,12 +25,7 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
     if !(1..=WORDS_MAX).contains(&query.split_whitespace().count()) {
         return Ok(html! {});
     }
-    let request = v1::ListFlagMatchesRequest {
-        parent: cx.parent(),
-        query: query.clone(),
-        page_size: PAGE_SIZE,
-        ..Default::default()
-    };
+    let request = v1::ListFlagMatchesRequest { query: query.clone(), ..cx.first_page(PAGE_SIZE) };
     let mut found = cx.read(request).await?.flags;
     found.sort_by_key(|flag| !key_of(&flag.name).to_lowercase().starts_with(&query));
     let (experiments, _) = experiments::list::matching(cx, &query, 0, String::new()).await?;

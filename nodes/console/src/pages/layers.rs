@@ -6,20 +6,8 @@ use crate::pages::prelude::*;
 const LISTED_MAX: i32 = 100;
 
 pub async fn all(cx: &Context) -> Result<(Vec<v1::Layer>, Vec<v1::Holdout>)> {
-    let layers = cx
-        .read_or_empty(v1::ListLayersRequest {
-            parent: cx.parent(),
-            page_size: LISTED_MAX,
-            ..Default::default()
-        })
-        .await?;
-    let holdouts = cx
-        .read_or_empty(v1::ListHoldoutsRequest {
-            parent: cx.parent(),
-            page_size: LISTED_MAX,
-            ..Default::default()
-        })
-        .await?;
+    let layers = cx.read_or_empty(cx.first_page::<v1::ListLayersRequest>(LISTED_MAX)).await?;
+    let holdouts = cx.read_or_empty(cx.first_page::<v1::ListHoldoutsRequest>(LISTED_MAX)).await?;
     Ok((layers.layers, holdouts.holdouts))
 }
 

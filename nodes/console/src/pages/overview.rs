@@ -77,12 +77,8 @@ async fn waiting(cx: &Context) -> Result<Markup> {
 }
 
 async fn running(cx: &Context) -> Result<Markup> {
-    let request = v1::ListFlagMatchesRequest {
-        parent: cx.parent(),
-        filter: Filter::RollingOut.into(),
-        page_size: ITEMS_MAX as i32,
-        ..Default::default()
-    };
+    let request =
+        v1::ListFlagMatchesRequest { filter: Filter::RollingOut.into(), ..cx.first_page(ITEMS_MAX as i32) };
     let (rollouts, mut items) = (cx.read(request).await?, Vec::new());
     for flag in &rollouts.flags {
         let rollout =

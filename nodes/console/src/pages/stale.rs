@@ -14,11 +14,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
             ui::empty("Nothing reported this week", "A report over all flags is saved every Monday."),
         )
     } else {
-        let request = v1::GetStaleReportRequest {
-            parent: cx.parent(),
-            page_size: ASSESSED_PER_PAGE,
-            page_token: cx.page_token(),
-        };
+        let request = cx.current_page::<v1::GetStaleReportRequest>(ASSESSED_PER_PAGE);
         (
             cx.read(request).await?,
             ui::empty("No flags to assess", super::create_button(cx, "flags", "Create flag")),

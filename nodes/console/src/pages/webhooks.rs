@@ -18,13 +18,7 @@ const EVENTS: [(&str, &str); 9] = [
 ];
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let page = cx
-        .read(v1::ListWebhooksRequest {
-            parent: cx.parent(),
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-        })
-        .await?;
+    let page = cx.read(cx.current_page::<v1::ListWebhooksRequest>(PAGE_SIZE)).await?;
     let (may_change, teams) = (cx.may(Role::Operate), super::teams::all(cx).await?);
     let rows = page.webhooks.iter().map(|webhook| {
         let (id, delivery) = (key_of(&webhook.name), webhook.delivery.clone().unwrap_or_default());

@@ -8,16 +8,8 @@ use v1::change_request::State;
 use crate::pages::prelude::*;
 
 pub async fn list(cx: &Context) -> Result<Page> {
-    let (parent, state) = (cx.parent(), cx.form.choice("filter"));
-    let page = cx
-        .read(v1::ListChangesRequest {
-            parent,
-            state,
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-            ..Default::default()
-        })
-        .await?;
+    let state = cx.form.choice("filter");
+    let page = cx.read(v1::ListChangesRequest { state, ..cx.current_page(PAGE_SIZE) }).await?;
     let rows = page.changes.iter().map(|change| {
         row![
             ui::titled(link(cx, change), &change.reason),
@@ -62,23 +54,16 @@ pub fn badge(change: &v1::ChangeRequest) -> Markup {
 /// Of one flag, or of all if the key is empty.
 pub async fn pending(cx: &Context, flag: &str) -> Result<Vec<v1::ChangeRequest>> {
     let request = v1::ListChangesRequest {
-        parent: cx.parent(),
         flag: flag.to_owned(),
         state: State::Pending.into(),
-        page_size: PAGE_SIZE,
-        ..Default::default()
+        ..cx.first_page(PAGE_SIZE)
     };
     Ok(cx.read_or_empty(request).await?.changes)
 }
 
 /// The same for pending schedules, earliest first.
 pub async fn schedules(cx: &Context, flag: &str) -> Result<Vec<v1::Schedule>> {
-    let request = v1::ListSchedulesRequest {
-        parent: cx.parent(),
-        flag: flag.to_owned(),
-        page_size: 1_000,
-        ..Default::default()
-    };
+    let request = v1::ListSchedulesRequest { flag: flag.to_owned(), ..cx.first_page(1_000) };
     let mut schedules = cx.read_or_empty(request).await?.schedules;
     schedules.sort_by_key(|schedule| schedule.time.map(|time| time.seconds));
     Ok(schedules)

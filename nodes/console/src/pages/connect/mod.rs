@@ -9,12 +9,7 @@ use crate::pages::prelude::*;
 const FLAGS_MAX: i32 = 200;
 
 pub async fn usage(cx: &Context) -> Result<v1::ListFlagUsageResponse> {
-    cx.read_or_empty(v1::ListFlagUsageRequest {
-        parent: cx.parent(),
-        page_size: FLAGS_MAX,
-        ..Default::default()
-    })
-    .await
+    cx.read_or_empty(cx.first_page::<v1::ListFlagUsageRequest>(FLAGS_MAX)).await
 }
 
 pub fn is_connected(usage: &v1::ListFlagUsageResponse) -> bool {

@@ -29,12 +29,7 @@ pub async fn matching(
 ) -> Result<(Vec<v1::Experiment>, String)> {
     let mut experiments = Vec::new();
     for _ in 0..PAGES_MAX {
-        let request = v1::ListExperimentsRequest {
-            parent: cx.parent(),
-            page_size: ROWS,
-            page_token,
-            ..Default::default()
-        };
+        let request = cx.page_at::<v1::ListExperimentsRequest>(ROWS, page_token);
         let page = cx.read(request).await?;
         experiments.extend(page.experiments.into_iter().filter(|experiment| {
             let texts = [key_of(&experiment.name), &experiment.flag, &experiment.hypothesis];

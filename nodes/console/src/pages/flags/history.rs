@@ -17,12 +17,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         .await?
         .versions;
     let before = |index: usize| versions.iter().skip(index + 1).find_map(|older| older.definition.as_ref());
-    let request = v1::ListChangesRequest {
-        parent: cx.parent(),
-        flag: cx.key().to_owned(),
-        page_size: VERSIONS_MAX,
-        ..Default::default()
-    };
+    let request = v1::ListChangesRequest { flag: cx.key().to_owned(), ..cx.first_page(VERSIONS_MAX) };
     let requests = cx.read_or_empty(request).await?.changes;
     let rows = requests.iter().filter(|own| own.needs_approval || own.apply_time.is_some() || !own.reason.is_empty()).map(|own| {
         let reviewer = html! { @if own.reviewer.is_some() { (ui::titled(text::author(own.reviewer.as_ref()), &own.comment)) } };

@@ -10,13 +10,8 @@ const FAILURE_SECONDS: i64 = 7 * 86_400;
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let requests = changes::pending(cx, cx.key()).await?;
-    let request = v1::ListSchedulesRequest {
-        parent: cx.parent(),
-        flag: cx.key().to_owned(),
-        page_size: 1_000,
-        show_finished: true,
-        ..Default::default()
-    };
+    let request =
+        v1::ListSchedulesRequest { flag: cx.key().to_owned(), show_finished: true, ..cx.first_page(1_000) };
     let mut schedules = cx.read_or_empty(request).await?.schedules;
     let is_recent = |schedule: &v1::Schedule| {
         schedule.finish_time.is_some_and(|time| cx.now_ms / 1_000 - time.seconds < FAILURE_SECONDS)
@@ -52,12 +47,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
 /// Says so if the flag's latest change was rejected in the last days.
 async fn rejection(cx: &Context) -> Result<Markup> {
-    let request = v1::ListChangesRequest {
-        parent: cx.parent(),
-        flag: cx.key().to_owned(),
-        page_size: 1,
-        ..Default::default()
-    };
+    let request = v1::ListChangesRequest { flag: cx.key().to_owned(), ..cx.first_page(1) };
     let latest = cx.optional(request).await?.and_then(|page| page.changes.into_iter().next());
     let is_news = |change: &v1::ChangeRequest| {
         change.state() == v1::change_request::State::Rejected

@@ -19,13 +19,7 @@ pub async fn all(cx: &Context) -> Result<Vec<v1::Metric>> {
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let page = cx
-        .read(v1::ListMetricsRequest {
-            parent: cx.parent(),
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-        })
-        .await?;
+    let page = cx.read(cx.current_page::<v1::ListMetricsRequest>(PAGE_SIZE)).await?;
     let rows = page.metrics.iter().map(|metric| {
         let source = html! { (metric.event) @if !metric.filter.is_empty() { " where " (words::conditions(&metric.filter)) } (metric.steps.join(" → ")) };
         row![

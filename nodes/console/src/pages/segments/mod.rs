@@ -20,13 +20,7 @@ pub async fn all(cx: &Context) -> Result<Vec<v1::Segment>> {
 }
 
 pub async fn list(cx: &Context) -> Result<Page> {
-    let page = cx
-        .read(v1::ListSegmentsRequest {
-            parent: cx.parent(),
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-        })
-        .await?;
+    let page = cx.read(cx.current_page::<v1::ListSegmentsRequest>(PAGE_SIZE)).await?;
     let rows = page.segments.iter().map(|segment| {
         let groups = html! { @for clause in segment.clauses.iter().take(3) { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } } };
         row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, text::count(named::count(segment)), used_by(cx, segment, 3), cx.time(segment.update_time)]
