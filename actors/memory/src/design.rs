@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_decision::draft::{Draft, POWER, units_needed};
+use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::{Direction, Kind};
@@ -195,12 +196,7 @@ fn exclusion_rule(segment: &SegmentBaseline) -> Rule {
     values.extend(segment.value.parse::<f64>().ok().filter(|number| number.abs() < 1e15).map(Value::from));
     Rule {
         id: "outside-segment".to_owned(),
-        conditions: vec![Condition {
-            attribute: segment.attribute.clone(),
-            operator: Operator::NotIn.into(),
-            values,
-            options: None,
-        }],
+        conditions: vec![plain_condition(&segment.attribute, Operator::NotIn, values)],
         serve: Some(Serve::Variant("off".to_owned())),
         name: String::new(),
     }

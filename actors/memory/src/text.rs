@@ -3,8 +3,7 @@
 use std::sync::LazyLock;
 
 use bm25::{DefaultTokenizer, Language, Tokenizer as _};
-use prost_types::Value;
-use prost_types::value::Kind;
+pub use featureops_proto::internal::value::{number_of, string_of};
 
 static TOKENIZER: LazyLock<DefaultTokenizer> = LazyLock::new(|| DefaultTokenizer::new(Language::English));
 
@@ -38,18 +37,4 @@ pub fn slug(text: &str, fallback: &str) -> String {
         text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let slug: String = words.join("-").to_ascii_lowercase().chars().take(48).collect();
     if slug.is_empty() { fallback.to_owned() } else { slug.trim_end_matches('-').to_owned() }
-}
-
-pub fn string_of(value: &Value) -> Option<&str> {
-    match &value.kind {
-        Some(Kind::StringValue(text)) => Some(text),
-        _ => None,
-    }
-}
-
-pub fn number_of(value: &Value) -> Option<f64> {
-    match value.kind {
-        Some(Kind::NumberValue(number)) => Some(number),
-        _ => None,
-    }
 }

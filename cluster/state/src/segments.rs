@@ -13,6 +13,7 @@ mod units;
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::value::string_of;
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Segment};
@@ -85,10 +86,7 @@ fn asks(condition: &Condition) -> bool {
 
 fn named_by(condition: &Condition) -> impl Iterator<Item = &str> {
     let values = condition.values.iter().filter(move |_| asks(condition));
-    values.filter_map(|value| match &value.kind {
-        Some(Kind::StringValue(id)) => Some(id.as_str()),
-        _ => None,
-    })
+    values.filter_map(string_of)
 }
 
 fn named_by_flag(flag: &Flag) -> impl Iterator<Item = &str> {

@@ -5,6 +5,7 @@
 
 use std::sync::OnceLock;
 
+use featureops_proto::internal::value::string_of;
 use prost_types::{Struct, Value, value::Kind};
 
 use crate::limits::MAX_UNIT_BYTES;
@@ -180,10 +181,7 @@ impl<'c> Context<'c> {
     /// The text of the receipt that the caller sent along, unverified.
     #[must_use]
     pub fn receipt_text(&self) -> Option<&'c str> {
-        match &self.field(RECEIPT_ATTRIBUTE)?.kind {
-            Some(Kind::StringValue(text)) => Some(text.as_str()),
-            _ => None,
-        }
+        string_of(self.field(RECEIPT_ATTRIBUTE)?)
     }
 
     /// Verifies a receipt for this context's unit, and keeps it for the evaluations that follow.

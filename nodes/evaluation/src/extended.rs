@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use featureops_proto::internal::flag::time_bound;
+use featureops_proto::internal::value::string_of;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{self, condition::Operator, condition::Options};
 use ipnet::IpNet;
@@ -58,10 +59,7 @@ pub(crate) fn positive(given: &v1::Condition) -> (v1::Condition, bool) {
 }
 
 fn texts<'v>(given: &'v v1::Condition, path: &str) -> Outcome<Vec<&'v str>> {
-    let texts = given.values.iter().map(|value| match &value.kind {
-        Some(Kind::StringValue(text)) => Some(text.as_str()),
-        _ => None,
-    });
+    let texts = given.values.iter().map(string_of);
     match texts.collect::<Option<Vec<_>>>().filter(|texts| !texts.is_empty()) {
         Some(texts) => Ok(texts),
         None => refused(path, given.values.len(), "this operator takes one or more strings"),

@@ -30,10 +30,7 @@ pub fn as_integer(value: &Value) -> Option<i64> {
 /// The value as a double, when it is a number.
 #[must_use]
 pub fn as_float(value: &Value) -> Option<f64> {
-    match value.kind {
-        Some(Kind::NumberValue(number)) => Some(number),
-        _ => None,
-    }
+    featureops_proto::internal::value::number_of(value)
 }
 
 #[cfg(test)]

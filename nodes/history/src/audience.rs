@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_evaluation::events::Filter;
+use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Segment};
 use prost_types::Value;
@@ -104,10 +106,7 @@ impl Audience {
 }
 
 fn texts(condition: &Condition) -> impl Iterator<Item = &str> {
-    condition.values.iter().filter_map(|value| match &value.kind {
-        Some(Kind::StringValue(text)) => Some(text.as_str()),
-        _ => None,
-    })
+    condition.values.iter().filter_map(string_of)
 }
 
 /// Whether the condition names single users, so that their hashes can stand in for it.
@@ -155,12 +154,7 @@ fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
             }
         }
         Some(_) if segments.was_recorded(&definition) => {
-            let member = Condition {
-                attribute: SEGMENTS.to_owned(),
-                operator: Operator::Contains.into(),
-                values: vec![key.into()],
-                options: None,
-            };
+            let member = plain_condition(SEGMENTS, Operator::Contains, vec![key.into()]);
             rules.push(Rule::attribute(&member)?);
         }
         Some(unknown) => {

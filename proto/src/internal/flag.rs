@@ -2,7 +2,7 @@
 
 use crate::v1::condition::Operator;
 use crate::v1::rule::Serve;
-use crate::v1::{Condition, Flag, Rule, ValueType};
+use crate::v1::{Condition, Flag, Rule, SetFlagRequest, ValueType};
 
 macro_rules! fields {
     ($($field:ident $name:literal $kind:ident,)*) => {
@@ -205,6 +205,19 @@ pub fn time_bound(condition: &Condition) -> Option<prost_types::Timestamp> {
 #[must_use]
 pub fn rule_name(rule: &Rule) -> &str {
     if rule.name.is_empty() { &rule.id } else { &rule.name }
+}
+
+/// A condition without options.
+#[must_use]
+pub fn plain_condition(attribute: &str, operator: Operator, values: Vec<prost_types::Value>) -> Condition {
+    Condition { attribute: attribute.to_owned(), operator: operator.into(), values, options: None }
+}
+
+/// A request that writes the fields at `paths`, unless the flag has changed since `etag`.
+#[must_use]
+pub fn set_fields(flag: Flag, paths: Vec<String>, etag: String) -> SetFlagRequest {
+    let update_mask = Some(prost_types::FieldMask { paths });
+    SetFlagRequest { flag: Some(flag), update_mask, etag, ..Default::default() }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ pub mod flag;
 pub mod number;
 pub mod operation;
 pub mod token;
+pub mod value;
 
 use crate::v1;
 

@@ -12,6 +12,7 @@ use featureops_actors::supervisor::{self, FlagKey, Task, TaskSet};
 use featureops_core::replication::freshness;
 use featureops_core::store;
 use featureops_decision::campaign::{self, Plan, Step};
+use featureops_proto::internal::value::number_of;
 use featureops_proto::log::change_campaign::{Change, Empty};
 use featureops_proto::v1::{self, Campaign, CampaignVariant, GenerateVariationsRequest, VariationBrief};
 use featureops_state::campaigns::check_variant;
@@ -76,10 +77,7 @@ pub async fn generate(
     let original = flag.variants.get(&campaign.baseline);
     let exclude = excluded(campaign, brief.exclude.iter().chain(original));
     // The default range refers to the original price. Around each new champion it would drift without limit.
-    let price = match original.and_then(|value| value.kind.as_ref()) {
-        Some(prost_types::value::Kind::NumberValue(price)) => Some(*price),
-        _ => None,
-    };
+    let price = original.and_then(number_of);
     let brief = VariationBrief {
         element: if brief.element.is_empty() {
             campaign.flag.replace(['-', '_', '.'], " ")

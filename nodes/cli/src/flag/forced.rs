@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use featureops_proto::Collection::Flags;
+use featureops_proto::internal::flag::set_fields;
 use featureops_proto::v1;
 
 use super::{fetch, show_written};
@@ -77,12 +78,8 @@ async fn write(
 ) -> Result<(), Failure> {
     let writer = session.writer(args)?;
     let name = session.name(Flags, &flag.name)?;
-    let request = v1::SetFlagRequest {
-        flag: Some(v1::Flag { name, forced, ..v1::Flag::default() }),
-        update_mask: Some(prost_types::FieldMask { paths: vec!["forced".to_owned()] }),
-        etag: flag.etag,
-        ..Default::default()
-    };
+    let request =
+        set_fields(v1::Flag { name, forced, ..v1::Flag::default() }, vec!["forced".to_owned()], flag.etag);
     let flag = writer.change(request).await?;
     show_written(session, &flag, done)
 }

@@ -28,6 +28,7 @@
 
 use crate::bound::{self, Bound};
 use featureops_proto::internal::flag::{is_plain, time_bound};
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, condition::Operator, rule};
 use prost_types::{Value, value::Kind};
 use serde_json::{Value as Json, json};
@@ -406,8 +407,8 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
         Operator::LessOrEqual => ordered("<=", &x, first?)?,
         Operator::Greater => ordered(">", &x, first?)?,
         Operator::GreaterOrEqual => ordered(">=", &x, first?)?,
-        Operator::StartsWith => any(&|part| Some(json!({ "starts_with": [x, text(part)?] })))?,
-        Operator::EndsWith => any(&|part| Some(json!({ "ends_with": [x, text(part)?] })))?,
+        Operator::StartsWith => any(&|part| Some(json!({ "starts_with": [x, string_of(part)?] })))?,
+        Operator::EndsWith => any(&|part| Some(json!({ "ends_with": [x, string_of(part)?] })))?,
         Operator::Contains => any(&|part| contains(&x, part))?,
         Operator::Exists => is_there(&x),
         Operator::NotExists => json!({ "===": [x, null] }),
@@ -557,13 +558,6 @@ fn contains(x: &Json, part: &Value) -> Option<Json> {
 fn scalar(value: &Value) -> Option<Json> {
     match value.kind {
         Some(Kind::BoolValue(_) | Kind::NumberValue(_) | Kind::StringValue(_)) => Some(to_json(value)),
-        _ => None,
-    }
-}
-
-fn text(value: &Value) -> Option<&str> {
-    match &value.kind {
-        Some(Kind::StringValue(text)) => Some(text),
         _ => None,
     }
 }

@@ -13,6 +13,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, condition::Operator};
 use featureops_proto::{Collection, Name};
 use prost_types::value::Kind;
@@ -168,8 +169,5 @@ pub(super) fn with_lists<'s>(
 /// The segments that a condition references.
 pub fn asked(condition: &v1::Condition) -> impl Iterator<Item = &str> {
     let asks = matches!(condition.operator(), Operator::InSegment | Operator::NotInSegment);
-    condition.values.iter().filter(move |_| asks).filter_map(|value| match &value.kind {
-        Some(Kind::StringValue(id)) => Some(id.as_str()),
-        _ => None,
-    })
+    condition.values.iter().filter(move |_| asks).filter_map(string_of)
 }

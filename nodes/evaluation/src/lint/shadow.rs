@@ -5,6 +5,7 @@
 //! types never convert, and `!=`, `not in` and `not exists` hold for a missing attribute.
 
 use featureops_proto::internal::flag::is_plain;
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator as Op;
 use prost_types::{Value, value::Kind};
@@ -191,10 +192,7 @@ pub fn same_values(one: &[Value], other: &[Value]) -> bool {
 }
 
 fn text(value: Option<&Value>) -> Option<&str> {
-    match &value?.kind {
-        Some(Kind::StringValue(text)) => Some(text),
-        _ => None,
-    }
+    string_of(value?)
 }
 
 fn number(value: Option<&Value>) -> Option<f64> {

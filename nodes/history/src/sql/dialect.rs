@@ -1,6 +1,7 @@
 //! Expressions in DuckDB's and ClickHouse's SQL. All text passes through [`Dialect::literal`].
 
 use featureops_evaluation::events::VALUE;
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator;
 use featureops_text::json::Json;
@@ -230,10 +231,7 @@ impl Property<'_> {
             _ => "false".to_owned(),
         };
         let affix = |duckdb: &str, clickhouse: &str, is_start: bool| {
-            let texts = condition.values.iter().filter_map(|value| match &value.kind {
-                Some(Kind::StringValue(text)) => Some(text),
-                _ => None,
-            });
+            let texts = condition.values.iter().filter_map(string_of);
             let tests = texts.map(|text| {
                 let whole = format!(
                     "{}({}, {})",

@@ -1,6 +1,7 @@
 //! Plans operations on experiments, segments and metrics.
 
 use featureops_language::request::{Step, Verb};
+use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::{Policy, State};
@@ -229,12 +230,7 @@ fn members(caller: &Caller, step: &Step) -> Planned {
         }
         let values = users.iter().map(|user| user.as_str().into()).collect();
         segment.clauses.push(v1::SegmentClause {
-            conditions: vec![v1::Condition {
-                attribute: "email".to_owned(),
-                operator: v1::condition::Operator::In.into(),
-                values,
-                options: None,
-            }],
+            conditions: vec![plain_condition("email", v1::condition::Operator::In, values)],
         });
         return set_segment(caller, format!("Add users whose email is {list} to the segment {key}"), segment);
     }

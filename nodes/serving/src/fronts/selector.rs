@@ -22,6 +22,7 @@ use featureops_core::access::grant::Grant;
 use featureops_core::limits::SELECTOR_BYTES_MAX;
 use featureops_core::publish::publisher::Published;
 use featureops_evaluation::{CompiledFlag, Snapshot};
+use featureops_proto::internal::value::string_of;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use tonic::Status;
@@ -351,10 +352,7 @@ impl Selection<'_> {
 }
 
 fn flag_set_id(metadata: Option<&Struct>) -> Option<&str> {
-    match &metadata?.fields.get(FLAG_SET_ID)?.kind {
-        Some(Kind::StringValue(text)) => Some(text),
-        _ => None,
-    }
+    string_of(metadata?.fields.get(FLAG_SET_ID)?)
 }
 
 #[cfg(test)]

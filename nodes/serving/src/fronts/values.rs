@@ -1,6 +1,7 @@
 //! Reads a variant's value as the requested type. Nothing is rounded or truncated; another type is a
 //! mismatch.
 
+use featureops_proto::internal::value::string_of;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
@@ -18,10 +19,7 @@ pub fn as_boolean(value: &Value) -> Option<bool> {
 /// The value as a string.
 #[must_use]
 pub fn as_text(value: &Value) -> Option<String> {
-    match &value.kind {
-        Some(Kind::StringValue(text)) => Some(text.clone()),
-        _ => None,
-    }
+    string_of(value).map(str::to_owned)
 }
 
 /// The value as an object.

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::v1;
 use featureops_proto::v1::condition::Operator;
 use tonic::service::Routes;
@@ -76,12 +77,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
 
 /// Everybody is in one country.
 fn flag() -> v1::Flag {
-    let condition = v1::Condition {
-        attribute: "country".to_owned(),
-        operator: Operator::Equals.into(),
-        values: vec!["DE".into()],
-        options: None,
-    };
+    let condition = plain_condition("country", Operator::Equals, vec!["DE".into()]);
     let rule = v1::Rule {
         id: "at-home".to_owned(),
         conditions: vec![condition],

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::v1::{
     Condition, EvaluateAllRequest, Flag, Rule, ValueType, condition::Operator, rule::Serve,
 };
@@ -180,18 +181,8 @@ fn flag(number: usize) -> Flag {
     let rule = Rule {
         id: "large-accounts".to_owned(),
         conditions: vec![
-            Condition {
-                attribute: "country".to_owned(),
-                operator: Operator::In.into(),
-                values: ["DE", "FR", "NL"].map(Value::from).to_vec(),
-                options: None,
-            },
-            Condition {
-                attribute: "plan".to_owned(),
-                operator: Operator::Equals.into(),
-                values: vec!["enterprise".into()],
-                options: None,
-            },
+            plain_condition("country", Operator::In, ["DE", "FR", "NL"].map(Value::from).to_vec()),
+            plain_condition("plan", Operator::Equals, vec!["enterprise".into()]),
         ],
         serve: Some(Serve::Variant("new".to_owned())),
         name: String::new(),

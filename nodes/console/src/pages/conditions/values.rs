@@ -3,6 +3,7 @@
 //! Values are separated by commas, tabs or lines. A value in double quotes is exactly that text.
 
 use featureops_evaluation::{Bound, TARGETING_KEY_ATTRIBUTE};
+use featureops_proto::internal::flag::plain_condition;
 use featureops_text::json;
 use serde_json::Value;
 use v1::condition::Operator;
@@ -259,12 +260,7 @@ impl ConditionForm {
             }
             (operator, _) => operator,
         };
-        Ok(v1::Condition {
-            attribute: attribute.to_owned(),
-            operator: operator.into(),
-            values,
-            options: None,
-        })
+        Ok(plain_condition(attribute, operator, values))
     }
 }
 

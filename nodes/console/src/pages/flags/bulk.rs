@@ -1,5 +1,6 @@
 //! Archiving or tagging the flags that were selected in the list, as one change.
 
+use featureops_proto::internal::flag::set_fields;
 use prost_types::FieldMask;
 
 use crate::pages::changes::submit::{self as change, Change};
@@ -34,12 +35,8 @@ fn tagging(cx: &Context, flag: v1::Flag) -> Option<Operation> {
         }
     }
     (tags != flag.tags).then(|| {
-        Operation::SetFlag(v1::SetFlagRequest {
-            flag: Some(v1::Flag { name: flag.name, tags, ..Default::default() }),
-            update_mask: Some(FieldMask { paths: vec!["tags".to_owned()] }),
-            etag: flag.etag,
-            ..Default::default()
-        })
+        let tagged = v1::Flag { name: flag.name, tags, ..Default::default() };
+        Operation::SetFlag(set_fields(tagged, vec!["tags".to_owned()], flag.etag))
     })
 }
 

@@ -1,6 +1,7 @@
 //! A flag's rules: each reads as a sentence, and opens for editing in place.
 
 use featureops_evaluation::lint;
+use featureops_proto::internal::flag::plain_condition;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix};
 use super::{exceptions, review, sentences, variant_choices};
@@ -154,12 +155,7 @@ fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
 fn lints(flag: &v1::Flag, rules: &[RuleForm], known: &Known) -> Vec<lint::Finding> {
     let rule = |(index, rule): (usize, &RuleForm)| {
         let unfinished = || {
-            vec![v1::Condition {
-                attribute: format!("unfinished {index}"),
-                operator: v1::condition::Operator::Exists.into(),
-                values: Vec::new(),
-                options: None,
-            }]
+            vec![plain_condition(&format!("unfinished {index}"), v1::condition::Operator::Exists, Vec::new())]
         };
         v1::Rule {
             id: rule.id.clone(),

@@ -1,5 +1,6 @@
 //! A segment's short list of users. It is an ordinary condition on the targeting key, so people can read it and providers need no node.
 
+use featureops_proto::internal::value::string_of;
 use prost_types::value::Kind;
 
 use crate::pages::prelude::*;
@@ -24,10 +25,7 @@ fn lines(text: &str) -> Vec<&str> {
 /// The place of the clause that is the short list, and its keys as lines. Saving those lines gives the same clause.
 pub fn find(segment: &v1::Segment) -> Option<(usize, String)> {
     segment.clauses.iter().enumerate().find_map(|(at, own)| {
-        let texts = own.conditions.first()?.values.iter().filter_map(|value| match &value.kind {
-            Some(Kind::StringValue(key)) => Some(key.as_str()),
-            _ => None,
-        });
+        let texts = own.conditions.first()?.values.iter().filter_map(string_of);
         let text = texts.collect::<Vec<_>>().join("\n");
         let keys = lines(&text);
         (keys.len() <= KEYS_MAX && clause(&keys) == *own).then(|| (at, text.clone()))
