@@ -3,6 +3,7 @@
 use featureops_evaluation::flagd::always_decides;
 use featureops_proto::check_id;
 use featureops_proto::internal::flag::off_variant;
+use featureops_proto::internal::flag::set_fields;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::Policy;
@@ -133,13 +134,7 @@ pub fn operations(
         for path in &paths {
             featureops_proto::internal::flag::copy(&mut written, &wanted, path);
         }
-        let (update_mask, etag) = (Some(FieldMask { paths }), flag.etag.clone());
-        Operation::SetFlag(v1::SetFlagRequest {
-            flag: Some(written),
-            update_mask,
-            etag,
-            ..Default::default()
-        })
+        Operation::SetFlag(set_fields(written, paths, flag.etag.clone()))
     });
     let metrics = new_metrics.into_iter().map(|metric| {
         Operation::SetMetric(v1::SetMetricRequest {

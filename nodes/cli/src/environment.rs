@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use featureops_proto::{environment_of, v1};
+use featureops_terminal::render::split_pair;
 
 use super::failure::Failure;
 use super::flag::{metadata, metadata_text};
@@ -242,11 +243,7 @@ fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Envir
         named = true;
     }
     for text in &args.evaluator {
-        let Some((name, path)) = text.split_once('=') else {
-            return Err(Failure::usage(format!(
-                "--evaluator '{text}' must be NAME=FILE, e.g. staff=staff.json"
-            )));
-        };
+        let (name, path) = split_pair("--evaluator", text, "NAME=FILE, e.g. staff=staff.json")?;
         let rule = render::read_text(Path::new(path))?;
         let rule = render::parse_object(&rule).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
         if rule.get("$evaluators").is_some() {

@@ -17,6 +17,7 @@ use clap::{Args, Subcommand};
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
 pub use featureops_terminal::calls::flag as fetch;
+use featureops_terminal::render::split_pair;
 use featureops_tools::context_table as table;
 
 pub use definition::{Fields, metadata, named, read_flag};
@@ -371,11 +372,7 @@ impl ContextArgs {
             None => serde_json::Map::new(),
         };
         for text in &self.attributes {
-            let Some((name, value)) = text.split_once('=') else {
-                return Err(Failure::usage(format!(
-                    "--attribute '{text}' must be NAME=VALUE, e.g. country=DE"
-                )));
-            };
+            let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
             let value =
                 serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
             crate::render::put_attribute(&mut fields, name, value);

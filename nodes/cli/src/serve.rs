@@ -15,6 +15,7 @@ use std::sync::Arc;
 use clap::Args;
 use featureops_cluster::Environment;
 use featureops_cluster::environment::Clock;
+use featureops_terminal::render::split_pair;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::failure::{Exit, Failure};
@@ -237,11 +238,7 @@ fn load(
         ));
     }
     for setting in args.settings {
-        let Some((name, value)) = setting.split_once('=') else {
-            return Err(Failure::usage(format!(
-                "--set '{setting}' must be NAME=VALUE, e.g. log_format=json"
-            )));
-        };
+        let (name, value) = split_pair("--set", &setting, "NAME=VALUE, e.g. log_format=json")?;
         flags.push((name.to_owned(), value.to_owned()));
     }
     flags.extend(args.data.map(|folder| ("data".to_owned(), folder.to_string_lossy().into_owned())));

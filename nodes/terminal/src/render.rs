@@ -220,6 +220,12 @@ pub fn put_attribute(
     }
 }
 
+/// Splits the `NAME=VALUE` given to `option`. `form` is what the error says it must look like.
+#[doc(hidden)]
+pub fn split_pair<'t>(option: &str, text: &'t str, form: &str) -> Result<(&'t str, &'t str), Failure> {
+    text.split_once('=').ok_or_else(|| Failure::usage(format!("{option} '{text}' must be {form}")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

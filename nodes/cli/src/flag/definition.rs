@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
 use featureops_proto::internal::flag::has_whole_floats;
 use featureops_proto::v1;
+use featureops_terminal::render::split_pair;
 
 use super::show_written;
 use crate::failure::{Exit, Failure};
@@ -342,9 +343,7 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
 
 /// `on=true` by the flag's type. Without a type (an update) a value that reads as JSON is one.
 fn variant(text: &str, kind: Option<Type>) -> Result<(String, prost_types::Value), Failure> {
-    let Some((name, value)) = text.split_once('=') else {
-        return Err(Failure::usage(format!("--variant '{text}' must be NAME=VALUE, e.g. on=true")));
-    };
+    let (name, value) = split_pair("--variant", text, "NAME=VALUE, e.g. on=true")?;
     let wrong = |wanted: &str| Failure::usage(format!("--variant {name}: '{value}' is not {wanted}"));
     let json: Option<serde_json::Value> = serde_json::from_str(value).ok();
     let json = match (kind, json) {
@@ -376,11 +375,7 @@ fn prerequisite(text: &str) -> Result<v1::Prerequisite, Failure> {
 pub fn metadata(given: &[String]) -> Result<prost_types::Struct, Failure> {
     let mut fields = std::collections::BTreeMap::new();
     for text in given {
-        let Some((name, value)) = text.split_once('=') else {
-            return Err(Failure::usage(format!(
-                "--metadata '{text}' must be NAME=VALUE, e.g. team=payments"
-            )));
-        };
+        let (name, value) = split_pair("--metadata", text, "NAME=VALUE, e.g. team=payments")?;
         let value =
             serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
         fields.insert(name.to_owned(), value_of_json(&value));

@@ -6,6 +6,7 @@ use featureops_analysis::input::Missing;
 use featureops_datafile::values::is_missing_arm;
 use featureops_datafile::{Options, Row, Table};
 use featureops_proto::v1;
+use featureops_terminal::render::split_pair;
 
 use super::ReplayArgs;
 use super::sorter::Sorter;
@@ -89,9 +90,7 @@ impl Source {
         };
         let mut outcomes = Vec::new();
         for text in &args.outcome {
-            let Some((metric, column)) = text.split_once('=') else {
-                return Err(Failure::usage(format!("--outcome '{text}' must be METRIC=COLUMN")));
-            };
+            let (metric, column) = split_pair("--outcome", text, "METRIC=COLUMN")?;
             columns.outcomes.push(index(column)?);
             outcomes.push(Outcome { metric: metric.to_owned(), column: column.to_owned(), kind: Kind::Mean });
         }

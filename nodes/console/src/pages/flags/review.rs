@@ -1,5 +1,6 @@
 //! The step between editing a flag and saving it: the review, the predicted impact and conflicts.
 
+use featureops_proto::internal::flag::set_fields;
 use prost_types::FieldMask;
 
 use crate::pages::changes::submit::{self as change, Change};
@@ -22,15 +23,11 @@ fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
     let mut paths = featureops_proto::internal::flag::differing(current, &draft);
     let edited = featureops_proto::internal::flag::differing(&shown, &draft);
     paths.retain(|path| edited.contains(path));
-    let (etag, update_mask) =
-        (current.etag.clone(), Some(FieldMask { paths }).filter(|mask| !mask.paths.is_empty())?);
+    if paths.is_empty() {
+        return None;
+    }
     let flag = v1::Flag { flag_version: 0, update_time: None, allocation: None, ..draft };
-    Some(Operation::SetFlag(v1::SetFlagRequest {
-        flag: Some(flag),
-        update_mask: Some(update_mask),
-        etag,
-        ..Default::default()
-    }))
+    Some(Operation::SetFlag(set_fields(flag, paths, current.etag.clone())))
 }
 
 /// A form without changes, given a later time, takes back what pending schedules write: on on Friday, and off again on Monday.
@@ -41,17 +38,9 @@ async fn restoring(cx: &Context, current: &v1::Flag) -> Result<Option<Operation>
             paths.extend(change.update_mask.map_or_else(|| vec!["*".to_owned()], |mask| mask.paths));
         }
     }
-    let flag = Some(v1::Flag { flag_version: 0, update_time: None, allocation: None, ..current.clone() });
-    let update_mask = Some(FieldMask { paths: paths.into_iter().collect() })
-        .filter(|mask| !mask.paths.is_empty() && cx.has_changes());
-    Ok(update_mask.map(|mask| {
-        Operation::SetFlag(v1::SetFlagRequest {
-            flag,
-            update_mask: Some(mask),
-            etag: current.etag.clone(),
-            ..Default::default()
-        })
-    }))
+    let flag = v1::Flag { flag_version: 0, update_time: None, allocation: None, ..current.clone() };
+    let restores = !paths.is_empty() && cx.has_changes();
+    Ok(restores.then(|| Operation::SetFlag(set_fields(flag, Vec::from_iter(paths), current.etag.clone()))))
 }
 
 /// Saves only what was reviewed: if the input or the stored flag has changed since, the review is shown again.
