@@ -59,16 +59,9 @@ pub enum Notice {
 }
 
 /// The directory has reached its limit of owners.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this node is at its limit of {OWNERS_MAX} experiment actors")]
 pub struct Full;
-
-impl std::fmt::Display for Full {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "this node is at its limit of {OWNERS_MAX} experiment actors")
-    }
-}
-
-impl std::error::Error for Full {}
 
 struct Entry {
     epoch: u64,

@@ -26,16 +26,9 @@ pub struct Owners {
 }
 
 /// The supervisor did not start.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("owner supervisor did not start: {0}")]
 pub struct NotStarted(pub String);
-
-impl std::fmt::Display for NotStarted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "owner supervisor did not start: {}", self.0)
-    }
-}
-
-impl std::error::Error for NotStarted {}
 
 impl Owners {
     /// Starts the supervisor of a node.

@@ -53,19 +53,12 @@ pub struct Name<'a> {
 }
 
 /// Why a name could not be parsed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct NameError {
     /// What was wrong, and the form that is accepted.
     pub message: String,
 }
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for NameError {}
 
 impl<'a> Name<'a> {
     /// Parses `environments/{environment}/{collection}/{id}`.

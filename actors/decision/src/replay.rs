@@ -3,8 +3,6 @@
 //! What `apply` writes into the record (name, status, bounds that held, weights before and applied, inverse, level, principal,
 //! time, versions) is the log's own and is taken from the record as it stands.
 
-use std::fmt;
-
 use featureops_proto::{ALARM_POLICY, v1};
 
 use crate::assessment::Assessment;
@@ -21,40 +19,27 @@ use crate::{harms, rules};
 const FIRST_ENGINE: &str = "featureops-decision/1";
 
 /// Why a recorded decision cannot be recomputed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// An outside monitor's alarm made it, on evidence that no record holds.
+    #[error("it was triggered by an external alarm and has no recorded inputs")]
     Alarm,
     /// The record has no inputs, or has lost its moments: only the newest of a flag keep them.
+    #[error("its inputs are no longer retained")]
     NoInputs,
     /// Another version of the mathematics made it.
+    #[error("engine {0} is not available; this release has {ENGINE}")]
     Engine(String),
     /// A policy or version this build does not have.
+    #[error("policy {0} is not available in this release")]
     Policy(String),
     /// The inputs are refused today.
+    #[error("inputs: {0}")]
     Inputs(InputError),
     /// From these inputs the policy takes no such action: the record and the inputs do not belong together.
+    #[error("the policy takes no action on these inputs")]
     NoAction,
 }
-
-impl fmt::Display for Unavailable {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Alarm => {
-                write!(formatter, "it was triggered by an external alarm and has no recorded inputs")
-            }
-            Self::NoInputs => write!(formatter, "its inputs are no longer retained"),
-            Self::Engine(version) => {
-                write!(formatter, "engine {version} is not available; this release has {ENGINE}")
-            }
-            Self::Policy(policy) => write!(formatter, "policy {policy} is not available in this release"),
-            Self::Inputs(error) => write!(formatter, "inputs: {error}"),
-            Self::NoAction => write!(formatter, "the policy takes no action on these inputs"),
-        }
-    }
-}
-
-impl std::error::Error for Unavailable {}
 
 impl From<InputError> for Unavailable {
     fn from(error: InputError) -> Self {

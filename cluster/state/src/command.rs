@@ -1,7 +1,5 @@
 //! Decodes a log entry into a command.
 
-use std::fmt;
-
 use featureops_proto::log::{CompiledAgainst, Entry, OwnerStamp, entry};
 use featureops_proto::v1::Principal;
 use prost::Message as _;
@@ -29,29 +27,18 @@ pub struct Command {
 }
 
 /// Why an entry could not be decoded. Replicas must agree on every entry, so this halts the state machine.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// Larger than [`MAX_ENTRY_BYTES`].
+    #[error("entry has {0} bytes, more than {MAX_ENTRY_BYTES}")]
     TooLarge(usize),
     /// Not a log message.
+    #[error("entry is not a log message: {0}")]
     Malformed(String),
     /// A command this version does not know.
+    #[error("entry holds a command that this version does not know: upgrade this node")]
     UnknownCommand,
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge(bytes) => write!(f, "entry has {bytes} bytes, more than {MAX_ENTRY_BYTES}"),
-            Self::Malformed(why) => write!(f, "entry is not a log message: {why}"),
-            Self::UnknownCommand => {
-                f.write_str("entry holds a command that this version does not know: upgrade this node")
-            }
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 impl Command {
     /// Decodes an entry. Nesting is bounded by prost's recursion limit of 100.

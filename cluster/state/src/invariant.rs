@@ -68,7 +68,8 @@ impl fmt::Display for Invariant {
 
 /// A broken invariant. The state machine halts at this position, and the process keeps serving the last good
 /// state.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{invariant} at position {position}: {detail}")]
 pub struct Violation {
     /// The invariant.
     pub invariant: Invariant,
@@ -77,14 +78,6 @@ pub struct Violation {
     /// What was found.
     pub detail: String,
 }
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at position {}: {}", self.invariant, self.position, self.detail)
-    }
-}
-
-impl std::error::Error for Violation {}
 
 type Check = fn(&State) -> Result<(), String>;
 

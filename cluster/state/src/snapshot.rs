@@ -9,7 +9,6 @@ mod store;
 mod stream;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use featureops_proto::log::{
@@ -43,21 +42,14 @@ pub struct Section {
 }
 
 /// Why a snapshot cannot be read.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("snapshot section '{section}': {detail}")]
 pub struct SnapshotError {
     /// The section.
     pub section: String,
     /// What is wrong with it.
     pub detail: String,
 }
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "snapshot section '{}': {}", self.section, self.detail)
-    }
-}
-
-impl std::error::Error for SnapshotError {}
 
 impl State {
     /// The whole state, sorted by name.

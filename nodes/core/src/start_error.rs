@@ -1,7 +1,8 @@
 //! The error of a node that did not start.
 
 /// Why a node did not start, and how to fix it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct StartError {
     /// What failed.
     pub message: String,
@@ -12,11 +13,3 @@ impl StartError {
         Self { message: message.to_string() }
     }
 }
-
-impl std::fmt::Display for StartError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for StartError {}

@@ -110,35 +110,24 @@ impl VerifiedReceipt {
 }
 
 /// Why a receipt was not accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiptError {
     /// Not 32 URL-safe base64 characters of a version that is known.
+    #[error("receipt is not 32 characters of url-safe base64 in a known version")]
     Form,
     /// Sealed with a key that is not live any more, or never was.
+    #[error("receipt was signed with a key that is no longer active")]
     UnknownKey,
     /// Changed, or given to another unit.
+    #[error("receipt was changed or belongs to another unit")]
     BadTag,
     /// Issued by the cluster that this one was restored from, after the backup's position.
+    #[error("receipt was issued by the original cluster after the restored backup was taken")]
     OtherCluster,
     /// The context has no unit that it could be verified for.
+    #[error("receipt cannot be verified without a targetingKey")]
     NoUnit,
 }
-
-impl fmt::Display for ReceiptError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Form => "receipt is not 32 characters of url-safe base64 in a known version",
-            Self::UnknownKey => "receipt was signed with a key that is no longer active",
-            Self::BadTag => "receipt was changed or belongs to another unit",
-            Self::OtherCluster => {
-                "receipt was issued by the original cluster after the restored backup was taken"
-            }
-            Self::NoUnit => "receipt cannot be verified without a targetingKey",
-        })
-    }
-}
-
-impl std::error::Error for ReceiptError {}
 
 /// A sealed receipt's 32 characters.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,8 @@ use std::fmt;
 use prost_types::{Value, value::Kind};
 
 /// Why a definition was refused.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{path} '{value}': {message}")]
 pub struct CompileError {
     /// Where, as `rules[2].conditions[0].operator`.
     pub path: String,
@@ -14,14 +15,6 @@ pub struct CompileError {
     /// The problem and the fix.
     pub message: String,
 }
-
-impl fmt::Display for CompileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} '{}': {}", self.path, self.value, self.message)
-    }
-}
-
-impl std::error::Error for CompileError {}
 
 pub(crate) type Outcome<T> = Result<T, CompileError>;
 

@@ -8,46 +8,31 @@
 //! | adjusted | metric and covariate, sum of products | after theta | Var(y) + theta^2 Var(x) - 2 theta Cov (Deng et al. 2013, eq. 4) |
 //! | quantile | the estimate and the ends of its interval | the estimate | n ((upper - lower) / (2 x 1.96))^2 (Woodruff 1952) |
 
-use std::fmt;
-
 /// The 0.975 quantile of the standard normal distribution.
 pub(crate) const Z_975: f64 = 1.959_963_984_540_054;
 
 /// Why an arm's sums cannot be analysed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ArmError {
     /// A sum is infinite or NaN.
+    #[error("{0} is not finite")]
     NotFinite(&'static str),
     /// A count is negative or not whole.
+    #[error("{0} must be a whole number that is not negative")]
     Count(&'static str),
     /// A proportion whose conversions are negative or exceed its units.
+    #[error("sum of a proportion must be between 0 and n")]
     Proportion,
     /// The sum of squares is too small for the sum.
+    #[error("sum_squares is below sum^2 / n, which is impossible")]
     Squares,
     /// The arms are of different kinds.
+    #[error("the arms' statistics are of different kinds")]
     Kinds,
     /// A quantile's level is not between 0 and 1, or its interval's bounds are reversed.
+    #[error("a quantile needs a level in (0, 1) and lower <= estimate <= upper")]
     Quantile,
 }
-
-impl fmt::Display for ArmError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotFinite(what) => write!(formatter, "{what} is not finite"),
-            Self::Count(what) => write!(formatter, "{what} must be a whole number that is not negative"),
-            Self::Proportion => write!(formatter, "sum of a proportion must be between 0 and n"),
-            Self::Squares => {
-                write!(formatter, "sum_squares is below sum^2 / n, which is impossible")
-            }
-            Self::Kinds => write!(formatter, "the arms' statistics are of different kinds"),
-            Self::Quantile => {
-                write!(formatter, "a quantile needs a level in (0, 1) and lower <= estimate <= upper")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ArmError {}
 
 /// Sums of one column over the units of an arm.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]

@@ -43,29 +43,18 @@ const REACH: f64 = 8.5;
 const NODES_MAX: usize = 4_001;
 
 /// Why a design is invalid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DesignError {
     /// Shares must rise, each above 0 and the last at most 1.
+    #[error("looks are rising shares of the horizon, above 0 and at most 1")]
     Shares,
     /// None, or more than [`LOOKS_MAX`].
+    #[error("a design has 1 to {LOOKS_MAX} looks")]
     Looks,
     /// alpha must lie in (0, 1).
+    #[error("alpha must lie between 0 and 1")]
     Alpha,
 }
-
-impl core::fmt::Display for DesignError {
-    fn fmt(&self, formatter: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Shares => {
-                write!(formatter, "looks are rising shares of the horizon, above 0 and at most 1")
-            }
-            Self::Looks => write!(formatter, "a design has 1 to {LOOKS_MAX} looks"),
-            Self::Alpha => write!(formatter, "alpha must lie between 0 and 1"),
-        }
-    }
-}
-
-impl std::error::Error for DesignError {}
 
 /// Density of the paths that have not stopped, on a uniform grid around 0.
 struct Surviving {

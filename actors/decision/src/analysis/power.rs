@@ -27,24 +27,15 @@ pub struct Goal {
 }
 
 /// Why no sample size can be computed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum GoalError {
     /// A value outside its range.
+    #[error("{0}")]
     Range(&'static str),
     /// No size up to 1e15 reaches the power.
+    #[error("no sample size up to 1e15 units reaches this power")]
     Unreachable,
 }
-
-impl core::fmt::Display for GoalError {
-    fn fmt(&self, formatter: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Range(what) => write!(formatter, "{what}"),
-            Self::Unreachable => write!(formatter, "no sample size up to 1e15 units reaches this power"),
-        }
-    }
-}
-
-impl std::error::Error for GoalError {}
 
 /// Maximum control units.
 const UNITS_MAX: f64 = 1e15;

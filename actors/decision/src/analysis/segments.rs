@@ -129,26 +129,18 @@ pub struct Discovery {
 }
 
 /// Why the search input is invalid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SearchError {
     /// Columns of unequal length, codes without a value, too many dimensions or units.
+    #[error("{0}")]
     Shape(&'static str),
     /// A share or alpha outside (0, 1).
+    #[error("{0}")]
     Range(&'static str),
     /// A value is NaN or infinite.
+    #[error("an outcome is not finite")]
     NotFinite,
 }
-
-impl core::fmt::Display for SearchError {
-    fn fmt(&self, formatter: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Shape(what) | Self::Range(what) => formatter.write_str(what),
-            Self::NotFinite => formatter.write_str("an outcome is not finite"),
-        }
-    }
-}
-
-impl std::error::Error for SearchError {}
 
 /// Linearizes a ratio of sums in place: each numerator becomes (above - ratio * below) / mean of below (delta
 /// method; Deng, Knoblich & Lu 2018, section 2). Does nothing unless the denominator's sum is positive.
