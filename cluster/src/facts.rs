@@ -216,10 +216,7 @@ async fn caught_up<F: Fold>(
     tokio::select! {
         biased;
         _ = closing.wait_for(|closing| *closing) => Err(ProposeError::ShuttingDown),
-        known = log_time.wait_for(judged) => match known {
-            Ok(_) => Ok(()),
-            Err(_) => Err(ProposeError::ShuttingDown),
-        },
+        known = log_time.wait_for(judged) => known.map(drop).map_err(|_| ProposeError::ShuttingDown),
         () = tokio::time::sleep(hold) => {
             let why = "events cannot be accepted until a leader sets the cluster time".to_owned();
             Err(ProposeError::NotReady { why })

@@ -313,10 +313,8 @@ impl<F: Fold> Member<F> {
 
     /// As [`Cluster::survey`]; empty while the disk is not open.
     pub async fn survey(&self) -> Vec<Surveyed> {
-        match self.opened() {
-            Ok(opened) => opened.survey().await,
-            Err(_) => Vec::new(),
-        }
+        let Ok(opened) = self.opened() else { return Vec::new() };
+        opened.survey().await
     }
 
     /// As [`Cluster::change`].

@@ -265,10 +265,7 @@ impl<F: Fold> Proposer<F> {
         if let Some(why) = self.0.belonging.excluded() {
             return Err(ProposeError::Excluded { why });
         }
-        match self.0.shared.halted() {
-            Some(halted) => Err(ProposeError::Halted(halted)),
-            None => Ok(()),
-        }
+        self.0.shared.halted().map_or(Ok(()), |halted| Err(ProposeError::Halted(halted)))
     }
 
     /// Why writes must be rejected, if this node bootstrapped a cluster alone and members of another cluster

@@ -100,14 +100,7 @@ pub(super) struct NotConnected(String);
 
 /// Whether a call failed before anything of it was sent.
 pub(crate) fn was_not_sent(status: &tonic::Status) -> bool {
-    let mut source = Error::source(status);
-    while let Some(error) = source {
-        if error.is::<NotConnected>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<NotConnected>())
 }
 
 struct Connector {

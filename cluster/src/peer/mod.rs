@@ -512,11 +512,6 @@ impl Peers {
 
 /// The root cause of a status. The transport's own message is generic.
 fn cause(status: &Status) -> String {
-    let mut text = status.message().to_owned();
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        text = error.to_string();
-        source = error.source();
-    }
-    text
+    let causes = std::iter::successors(std::error::Error::source(status), |&error| error.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }

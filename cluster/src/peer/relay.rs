@@ -30,10 +30,7 @@ impl UnaryService<Vec<u8>> for Method {
     fn call(&mut self, request: Request<Vec<u8>>) -> Self::Future {
         let reply = self.0.as_ref().map(|handler| handler(request.into_inner()));
         Box::pin(async move {
-            match reply {
-                Some(reply) => reply.await.map(Response::new),
-                None => Err(Status::unavailable("the node is starting")),
-            }
+            reply.ok_or_else(|| Status::unavailable("the node is starting"))?.await.map(Response::new)
         })
     }
 }

@@ -241,10 +241,7 @@ impl Producers {
     /// Forgets producers idle for 96 h, a few a call, so that no tick pays for all.
     pub fn sweep(&mut self, now_ms: i64) {
         const A_CALL: usize = 256;
-        let from = match self.swept.take() {
-            Some(id) => std::ops::Bound::Excluded(id),
-            None => std::ops::Bound::Unbounded,
-        };
+        let from = self.swept.take().map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         let looked: Vec<(Arc<str>, bool)> = self
             .by_id
             .range((from, std::ops::Bound::Unbounded))

@@ -114,12 +114,8 @@ impl State {
         if !self.tokens.is_empty() {
             sections.push(section("tokens", self.tokens.values().map(AsRef::as_ref)));
         }
-        if let Some(backup) = &self.backup {
-            sections.push(section("backup", [backup]));
-        }
-        if let Some(members) = self.members_record() {
-            sections.push(section("members", [members]));
-        }
+        sections.extend(self.backup.as_ref().map(|backup| section("backup", [backup])));
+        sections.extend(self.members_record().map(|members| section("members", [members])));
         if !self.liveness.is_empty() {
             sections.push(section("liveness", self.liveness.values()));
         }

@@ -92,10 +92,7 @@ fn is_map(split: &Split, runs: &[Run]) -> bool {
 
 fn map(split: &Split, held: Option<&Split>) -> Vec<Run> {
     let weights: Vec<u32> = split.variants.iter().map(|entry| entry.weight_basis_points).collect();
-    match held.and_then(|held| moved(split, held, weights.clone())) {
-        Some(runs) => runs,
-        None => runs_of(&weights),
-    }
+    held.and_then(|held| moved(split, held, weights.clone())).unwrap_or_else(|| runs_of(&weights))
 }
 
 /// The current map with the fewest buckets moved to reach the new weights. A removed variant gives up all its

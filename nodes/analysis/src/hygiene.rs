@@ -112,10 +112,8 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
             say("missing_covariates", text, false);
         }
     }
-    for line in report.lines.iter().filter(|line| line.segment.is_none()) {
-        if line.absolute.is_err() {
-            say("undefined_effect", format!("{}: {}", line.id(), silence(line, &layout.control)), false);
-        }
+    for line in report.lines.iter().filter(|line| line.segment.is_none() && line.absolute.is_err()) {
+        say("undefined_effect", format!("{}: {}", line.id(), silence(line, &layout.control)), false);
     }
     found.extend(few_units(report));
     found.extend(balance(read, layout, report.srm_threshold));

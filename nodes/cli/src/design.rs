@@ -209,9 +209,7 @@ fn sample_size(output: Option<Output>, args: &SizeArgs) -> Result<(), Failure> {
     let mut value =
         json!({ "alpha": goal.alpha, "power": args.power, "ratio": goal.ratio, "n1_sequential": high });
     if let Some(object) = value.as_object_mut() {
-        for (name, units) in &sizes {
-            object.insert((*name).to_owned(), json!(units));
-        }
+        object.extend(sizes.iter().map(|(name, units)| ((*name).to_owned(), json!(units))));
     }
     let row = |name: &str, what: &str, units: f64| {
         let all = units.ceil() + (units * goal.ratio).ceil();

@@ -372,10 +372,7 @@ impl Core {
     /// Either is the case.
     pub fn accepts_writes(&self) -> Result<(), Status> {
         self.goes_on()?;
-        match self.replica.member().strayed() {
-            Some(why) => Err(Failure::Halted(why).into()),
-            None => Ok(()),
-        }
+        self.replica.member().strayed().map_or(Ok(()), |why| Err(Failure::Halted(why).into()))
     }
 
     /// Fails below a feature level. `what` begins the message, as in "a relay needs".

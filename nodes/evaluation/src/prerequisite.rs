@@ -122,9 +122,8 @@ impl<'s> Asking<'s, '_> {
         flag: &str,
         level: usize,
     ) -> Result<Option<&'s str>, &'static str> {
-        let Some(flag) = self.now.snapshot.get(environment, flag) else {
-            return Err("there is no such flag in this environment");
-        };
+        let flag =
+            self.now.snapshot.get(environment, flag).ok_or("there is no such flag in this environment")?;
         let known =
             self.found.iter().take(self.count).flatten().find(|(other, _)| std::ptr::eq(*other, flag));
         if let Some((_, served)) = known {

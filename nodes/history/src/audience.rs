@@ -80,10 +80,7 @@ impl Audience {
     /// # Errors
     /// A condition is invalid, a segment does not exist, or it reads an attribute that the history does not have.
     pub fn new(filter: &[Condition], excluded: &[String], segments: &dyn Segments) -> Result<Self> {
-        let mut rules = Vec::new();
-        for condition in filter {
-            rules.push(rule_of(condition, segments, 0)?);
-        }
+        let mut rules = filter.iter().map(|own| rule_of(own, segments, 0)).collect::<Result<Vec<_>>>()?;
         for key in excluded {
             rules.push(Rule::Not(Box::new(segment(key, segments, 0)?)));
         }

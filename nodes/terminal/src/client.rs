@@ -383,28 +383,17 @@ fn nothing_written(status: &Status) -> bool {
 
 /// Whether the connection itself failed, so that nothing can have arrived.
 fn never_connected(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    causes(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
 /// The innermost reason, as ` (Connection refused)`.
 fn cause(status: &Status) -> String {
-    let mut source = std::error::Error::source(status);
-    let mut text = String::new();
-    while let Some(error) = source {
-        if error.is::<std::io::Error>() {
-            text.clear();
-            let _ = write!(text, " ({error})");
-        }
-        source = error.source();
-    }
-    text
+    let innermost = causes(status).filter(|error| error.is::<std::io::Error>()).last();
+    innermost.map(|error| format!(" ({error})")).unwrap_or_default()
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |&error| error.source())
 }
 
 /// Half to all of the wait, so that many callers do not return together.

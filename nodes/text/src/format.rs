@@ -72,10 +72,9 @@ pub fn basis_points_of_percent(percent: f64) -> f64 {
 /// The text is neither.
 pub fn parse_fraction(text: &str) -> Result<f64, String> {
     let (number, divisor) = text.strip_suffix('%').map_or((text, 1.0), |percent| (percent, 100.0));
-    match number.trim().parse::<f64>() {
-        Ok(number) => Ok(number / divisor),
-        Err(_) => Err("expected a fraction or a percentage, e.g. 0.05 or 5%".to_owned()),
-    }
+    let number: f64 =
+        number.trim().parse().map_err(|_| "expected a fraction or a percentage, e.g. 0.05 or 5%")?;
+    Ok(number / divisor)
 }
 
 /// A relative change as a signed percentage: 0.0123 → `+1.23%`; what rounds to nothing has no sign of less.

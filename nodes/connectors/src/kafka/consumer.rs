@@ -51,10 +51,7 @@ struct Reader {
 
 impl Reader {
     fn poll(&mut self, limit: usize) -> Result<Polled> {
-        let mut session = match self.session.take() {
-            Some(session) => session,
-            None => self.open()?,
-        };
+        let mut session = self.session.take().map_or_else(|| self.open(), Ok)?;
         if !session.refresh(&self.settings)? {
             drop(session);
             session = self.open()?;

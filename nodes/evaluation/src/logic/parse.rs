@@ -193,10 +193,7 @@ impl Parser<'_> {
     }
 
     fn data(&mut self, json: &Json, place: Place) -> Node {
-        match self.value(json, place.depth) {
-            Some(value) => Node::Data(Box::new(value)),
-            None => Node::Unknown,
-        }
+        self.value(json, place.depth).map_or(Node::Unknown, |value| Node::Data(Box::new(value)))
     }
 
     fn value(&mut self, json: &Json, depth: usize) -> Option<Value> {

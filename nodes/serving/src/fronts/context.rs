@@ -35,9 +35,7 @@ impl Overlay {
     #[must_use]
     pub fn over(&self, context: Option<Struct>, headers: &HeaderMap) -> Struct {
         let mut context = context.unwrap_or_default();
-        for (key, value) in &self.values.fields {
-            context.fields.insert(key.clone(), value.clone());
-        }
+        context.fields.extend(self.values.fields.clone());
         for (header, key) in &self.headers {
             if let Some(value) = headers.get(header) {
                 // Keep as much as possible of a header that is not UTF-8.

@@ -220,10 +220,7 @@ impl FactService for Facts {
             total.join(Some(joined));
         }
         // If any batch is unanswered, the totals would be wrong, so fail and let the client resend.
-        match total.unknown {
-            Some(status) => Err(status),
-            None => Ok(Response::new(total.response)),
-        }
+        total.unknown.map_or_else(|| Ok(Response::new(total.response)), Err)
     }
 }
 

@@ -108,10 +108,7 @@ impl Trials {
         }
         self.taken_ms.push(began.elapsed().as_secs_f64() * 1_000.0);
         self.meanwhile_ms.extend(meanwhile.end().await?);
-        match seats.get_mut(leader) {
-            Some(seat) => seat.power().await,
-            None => Err(Failure::internal("there is no such node")),
-        }
+        seats.get_mut(leader).ok_or_else(|| Failure::internal("there is no such node"))?.power().await
     }
 }
 

@@ -156,9 +156,6 @@ async fn trial_of(seats: &mut [Seat], victim: usize) -> Result<Duration, Failure
         }
         tokio::time::sleep(LOOK).await;
     };
-    match seats.get_mut(victim) {
-        Some(seat) => seat.power().await?,
-        None => return Err(Failure::internal("there is no such node")),
-    }
+    seats.get_mut(victim).ok_or_else(|| Failure::internal("there is no such node"))?.power().await?;
     Ok(taken)
 }

@@ -97,19 +97,17 @@ pub struct RunArgs {
 }
 
 fn parse_window(text: &str) -> Result<Duration, String> {
-    let window = parse_span(text)?;
-    (60..=30 * 86_400)
-        .contains(&window.as_secs())
-        .then_some(window)
-        .ok_or_else(|| "must be 60s to 30d".to_owned())
+    parse_days_at_most(text, 30)
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = parse_span(text)?;
-    (60..=366 * 86_400)
-        .contains(&duration.as_secs())
-        .then_some(duration)
-        .ok_or_else(|| "must be 60s to 366d".to_owned())
+    parse_days_at_most(text, 366)
+}
+
+fn parse_days_at_most(text: &str, days: u64) -> Result<Duration, String> {
+    let span = parse_span(text)?;
+    let is_allowed = (60..=days * 86_400).contains(&span.as_secs());
+    is_allowed.then_some(span).ok_or_else(|| format!("must be 60s to {days}d"))
 }
 
 pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
@@ -125,10 +123,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
         None => None,
     };
     let is_taken = |key: &str| all.iter().any(|own| key_of(&own.name) == key);
-    let key = match &args.name {
-        Some(key) => key.clone(),
-        None => run::free_key(&run::experiment_stem(&flag), is_taken),
-    };
+    let key = args.name.clone().unwrap_or_else(|| run::free_key(&run::experiment_stem(&flag), is_taken));
     let mut experiment = definition(args, session.name(Experiments, &key)?, &flag, &catalog, earlier);
     audience::keep_variants(&mut experiment, &args.variant, earlier)?;
     if let Some((segment, _)) = &segment {
