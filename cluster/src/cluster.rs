@@ -156,6 +156,7 @@ struct Running {
 }
 
 /// A running node; clones are handles to it.
+#[derive(Clone)]
 pub struct Cluster<F: Fold> {
     proposer: Proposer<F>,
     events: EventQueue,
@@ -165,21 +166,6 @@ pub struct Cluster<F: Fold> {
     receiver: Receiver,
     syncs: SyncTimes,
     running: Arc<Mutex<Option<Running>>>,
-}
-
-impl<F: Fold> Clone for Cluster<F> {
-    fn clone(&self) -> Self {
-        Self {
-            proposer: self.proposer.clone(),
-            events: self.events.clone(),
-            clock: self.clock.clone(),
-            seeds: Arc::clone(&self.seeds),
-            joins: self.joins.clone(),
-            receiver: self.receiver.clone(),
-            syncs: self.syncs.clone(),
-            running: Arc::clone(&self.running),
-        }
-    }
 }
 
 impl<F: Fold> Cluster<F> {

@@ -67,13 +67,8 @@ struct Inner<F: Fold> {
 }
 
 /// A handle to a member; clones are the same member.
+#[derive(Clone)]
 pub struct Member<F: Fold>(Arc<Inner<F>>);
-
-impl<F: Fold> Clone for Member<F> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
 
 /// Forwards notifications to the sink only once readers can see this state.
 struct Gate<F: Fold> {

@@ -136,13 +136,8 @@ struct Inner<F: Fold> {
 }
 
 /// Proposes to one node's raft; clones share its bounds.
+#[derive(Clone)]
 pub(crate) struct Proposer<F: Fold>(Arc<Inner<F>>);
-
-impl<F: Fold> Clone for Proposer<F> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
 
 fn overloaded(what: &'static str, bound: usize) -> ProposeError {
     ProposeError::Overloaded { what, bound }

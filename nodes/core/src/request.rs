@@ -24,10 +24,9 @@ pub fn environment<'a>(text: &'a str, field: &str) -> Result<&'a str, Status> {
         return environment_of(text).map_err(refusal::bad_name(field));
     }
     // Validate the id as part of a full name, so that there is only one rule.
-    match environment_of(&format!("environments/{text}")) {
-        Ok(_) => Ok(text),
-        Err(error) => Err(refusal::invalid(field, "", error)),
-    }
+    environment_of(&format!("environments/{text}"))
+        .map(|_| text)
+        .map_err(|error| refusal::invalid(field, "", error))
 }
 
 /// A resource's name.

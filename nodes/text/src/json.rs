@@ -81,33 +81,10 @@ pub fn object(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
     Struct { fields: fields.into_iter().map(|(key, json)| (key, value(json))).collect() }
 }
 
-/// The fields of a JSON object, without building a `serde_json` map first.
+/// The fields of a JSON object.
 #[must_use]
 pub fn parse_fields(text: &str) -> Option<BTreeMap<String, Value>> {
-    struct Fields(BTreeMap<String, Value>);
-
-    impl<'a> Visitor<'a> for Fields {
-        type Value = Self;
-
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("an object")
-        }
-
-        fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
-            while let Some((key, json)) = map.next_entry()? {
-                self.0.insert(key, value(json));
-            }
-            Ok(self)
-        }
-    }
-
-    impl<'a> Deserialize<'a> for Fields {
-        fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
-            deserializer.deserialize_map(Self(BTreeMap::new()))
-        }
-    }
-
-    serde_json::from_str(text).ok().map(|Fields(fields)| fields)
+    serde_json::from_str(text).ok().map(|fields| object(fields).fields)
 }
 
 #[cfg(test)]
