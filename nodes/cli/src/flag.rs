@@ -444,11 +444,8 @@ fn served_text(flag: &v1::Flag) -> String {
 }
 
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {
-    let all = listed(limit, 100, async |page_size, page_token| {
-        let request = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, page_size, page_token };
-        session.read(request).await
-    })
-    .await?;
+    let filters = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, ..Default::default() };
+    let all = read_pages(session, limit, 100, filters).await?;
     let request = v1::ListChangesRequest {
         parent: session.name(Flags, key)?.split("/flags/").next().unwrap_or_default().to_owned(),
         flag: key_of(key).to_owned(),

@@ -17,7 +17,7 @@ use featureops_proto::v1::{self, ChangeRequest};
 use serde_json::{Value as Json, json};
 
 use crate::failure::{Exit, Failure};
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::render;
 use crate::session::{RequestArgs, Session, WriteArgs, print, progress};
 use crate::settings::Output;
@@ -89,13 +89,7 @@ async fn preview(session: &Session, change: ChangeRequest) -> Result<ChangeReque
 /// With archived flags.
 async fn fetch(session: &Session) -> Result<Definitions, Failure> {
     let flags = by_key(crate::flag::fetch_all(session, true).await?.flags, |own| &own.name);
-    let guards: v1::ListGuardsResponse = listed(MAX_LISTED, 500, async |page_size, page_token| {
-        session
-            .client
-            .read(v1::ListGuardsRequest { parent: session.parent(), page_size, page_token }, unary)
-            .await
-    })
-    .await?;
+    let guards = read_pages(session, MAX_LISTED, 500, v1::ListGuardsRequest::default()).await?;
     let mut guardrails = by_key(guards.guards, |own| &own.name);
     guardrails.retain(|key, own| !own.rules.is_empty() && flags.get(key).is_some_and(|flag| !flag.archived));
     Ok(Definitions {

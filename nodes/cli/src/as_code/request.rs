@@ -14,7 +14,7 @@ use super::source::Source;
 use super::{PlanArgs, change_of, preview};
 use crate::change;
 use crate::failure::{Exit, Failure};
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::{Page, Tone};
 use crate::render::{self, key_of};
 use crate::session::{Session, WriteArgs, progress};
@@ -81,18 +81,8 @@ async fn make_plan<'a>(
 }
 
 async fn waiting(session: &Session, name: &str) -> Result<Vec<ChangeRequest>, Failure> {
-    let (parent, state) = (session.parent(), State::Pending.into());
-    let all: v1::ListChangesResponse = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let request = v1::ListChangesRequest {
-            parent: parent.clone(),
-            state,
-            page_size,
-            page_token,
-            flag: String::new(),
-        };
-        session.client.read(request, unary).await
-    })
-    .await?;
+    let filters = v1::ListChangesRequest { state: State::Pending.into(), ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 100, filters).await?;
     let mut found = Vec::new();
     for own in all.changes.iter().filter(|own| own.file.as_ref().is_some_and(|file| file.id == name)) {
         found.push(change::get(session, key_of(&own.name)).await?);

@@ -38,7 +38,7 @@ pub struct Campaign(Traffic);
 
 async fn read(tour: &Tour) -> Result<v1::Campaign, Failure> {
     let request = v1::GetCampaignRequest { name: NAME.to_owned() };
-    reply(CampaignServiceClient::new(tour.channel()).get_campaign(request).await)
+    tour.call(request).await
 }
 
 impl Campaign {
@@ -127,6 +127,6 @@ pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
     });
     let name = format!("{PARENT}/memory-imports/simulated-past");
     let request = v1::ImportMemoryRequest { name, entries: entries.into(), ..Default::default() };
-    reply(MemoryServiceClient::new(tour.channel()).import_memory(request).await)?;
+    tour.call(request).await?;
     tour.show(&["design", "goal", "raise purchases", "--limit", "2"]).await
 }

@@ -93,14 +93,14 @@ impl Users {
 
 async fn status(tour: &Tour) -> Result<ExperimentStatus, Failure> {
     let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
-    reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)
+    tour.call(request).await
 }
 
 /// The newest first.
 pub async fn decisions(tour: &Tour, flag: &str, page_size: i32) -> Result<Vec<v1::Decision>, Failure> {
     let (parent, flag) = (PARENT.to_owned(), flag.to_owned());
     let request = v1::ListDecisionsRequest { parent, flag, page_size, ..Default::default() };
-    Ok(reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions)
+    Ok(tour.call(request).await?.decisions)
 }
 
 async fn ends_within(tour: &Tour, time: Duration) -> Result<bool, Failure> {
@@ -172,7 +172,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
 async fn start(tour: &Tour) -> Result<(), Failure> {
     let settings = Some(v1::HistorySettings { enabled: true, ..Default::default() });
     let request = v1::SetHistoryRequest { settings, ..Default::default() };
-    reply(HistoryServiceClient::new(tour.channel()).set_history(request).await)?;
+    tour.call(request).await?;
     let flag = v1::Flag {
         r#type: v1::ValueType::String as i32,
         variants: BUTTONS.iter().map(|button| (button.variant.to_owned(), button.variant.into())).collect(),

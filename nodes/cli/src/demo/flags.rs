@@ -168,7 +168,7 @@ pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
     tour.show(&["impact", "assess", "new-checkout", "--stages", "5,25,100"]).await?;
     let request =
         v1::AssessImpactRequest { name: format!("{PARENT}/flags/new-checkout"), ..Default::default() };
-    let impact = reply(ImpactServiceClient::new(tour.channel()).assess_impact(request).await)?;
+    let impact = tour.call(request).await?;
     let share = impact.stages.last().and_then(|stage| stage.affected_share.as_ref());
     let is_right = share.is_some_and(|share| (0.65..0.75).contains(&share.estimate));
     tour.check(is_right, "the change affects the 70% of users outside Germany");

@@ -143,7 +143,7 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     Box::pin(campaign::present(&mut tour)).await?;
 
     let request = v1::VerifyAuditRequest {};
-    let audit = reply(AdministrationServiceClient::new(tour.channel()).verify_audit(request).await)?;
+    let audit = tour.call(request).await?;
     tour.check(audit.intact, "the audit log is intact");
     if !tour.unmet.is_empty() {
         let message = format!("expected, but not seen in this run: {}", tour.unmet.join("; "));

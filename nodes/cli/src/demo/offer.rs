@@ -35,7 +35,7 @@ impl Offer {
         };
         let operations = run::operations(&flag, None, &experiment, Vec::new(), false);
         let request = shop::change("test-free-shipping", &experiment.hypothesis, operations);
-        reply(ChangeServiceClient::new(tour.channel()).submit_change(request).await)?;
+        tour.call(request).await?;
         Ok(Self(Traffic::new(tour, FLAG, 1).unpaced()))
     }
 

@@ -54,11 +54,7 @@ impl Release {
 }
 
 async fn share(tour: &Tour) -> Result<u32, Failure> {
-    let flag: v1::Flag = tour
-        .session
-        .client
-        .read(v1::GetFlagRequest { name: format!("{PARENT}/flags/{FLAG}") }, unary)
-        .await?;
+    let flag = tour.session.read(v1::GetFlagRequest { name: format!("{PARENT}/flags/{FLAG}") }).await?;
     Ok(flag.rollout_basis_points())
 }
 
@@ -97,15 +93,13 @@ pub async fn request_next(tour: &Tour) -> Result<(), Failure> {
     let environment = Some(v1::Environment { name: STAGING.to_owned(), ..Default::default() });
     let copy =
         v1::PromoteFlagsRequest { from: PARENT.to_owned(), to: STAGING.to_owned(), ..Default::default() };
-    let mut client =
-        featureops_api::rpc::environment_service_client::EnvironmentServiceClient::new(tour.channel());
-    reply(client.set_environment(v1::SetEnvironmentRequest { environment, ..Default::default() }).await)?;
+    tour.call(v1::SetEnvironmentRequest { environment, ..Default::default() }).await?;
     reply(client.promote_flags(copy).await)?;
     let operations =
         [FLAG, "new-checkout", "wallet-pay"].map(|flag| turn_on(STAGING, flag, Share::default()));
     let mut request = shop::change("try-all", "Try the new features together", operations.into());
     request.change.iter_mut().for_each(|change| change.name = format!("{STAGING}/changes/try-all"));
-    reply(ChangeServiceClient::new(tour.channel()).submit_change(request).await)?;
+    tour.call(request).await?;
 
     let conditions = featureops_text::rule::parse_clause(r#"country = "FR""#)
         .map_err(|error| Failure::internal(error.to_string()))?;

@@ -46,7 +46,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         event: Some(event),
         ..Default::default()
     };
-    reply(IncidentServiceClient::new(tour.channel()).record_incident_event(request).await)?;
+    tour.call(request).await?;
 
     let mut found = v1::Incident::default();
     for ago in (super::release::START + 1..=DEPLOY).rev() {
@@ -87,14 +87,14 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
         ..Default::default()
     };
     let request = v1::SetGuardRequest { guard: Some(guard), ..Default::default() };
-    reply(GuardrailServiceClient::new(tour.channel()).set_guard(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }
 
 /// The newest incident that blames the flag.
 async fn incident(tour: &Tour) -> Result<Option<v1::Incident>, Failure> {
     let request =
         v1::ListIncidentsRequest { parent: PARENT.to_owned(), flag: FLAG.to_owned(), ..Default::default() };
-    let list = reply(IncidentServiceClient::new(tour.channel()).list_incidents(request).await)?;
+    let list = tour.call(request).await?;
     Ok(list.incidents.into_iter().next())
 }
 

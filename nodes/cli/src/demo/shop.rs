@@ -87,7 +87,7 @@ pub fn flag(key: &str, owner: &str, description: &str, rules: &[&str]) -> Result
 
 pub async fn set_flag(tour: &Tour, flag: v1::Flag) -> Result<(), Failure> {
     let request = v1::SetFlagRequest { flag: Some(flag), ..Default::default() };
-    reply(FlagServiceClient::new(tour.channel()).set_flag(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }
 
 pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction) -> Result<(), Failure> {
@@ -99,7 +99,7 @@ pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction
         ..v1::Metric::default()
     };
     let request = v1::SetMetricRequest { metric: Some(metric), ..Default::default() };
-    reply(MetricServiceClient::new(tour.channel()).set_metric(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }
 
 pub fn change(id: &str, reason: &str, operations: Vec<v1::ask_step::Request>) -> v1::SubmitChangeRequest {

@@ -8,7 +8,7 @@ use featureops_proto::v1;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::fixture::{ENVIRONMENT, Fixture, failed, one_of};
+use super::fixture::{ENVIRONMENT, Fixture, exposure, failed, one_of};
 use super::owners::{EXPERIMENTS, PER_METRIC, run_experiments};
 use super::report::{Figure, Target};
 use super::{Plan, processor_seconds};
@@ -64,12 +64,7 @@ async fn send_users(
                 let metric = format!("ordered-{}", number / PER_METRIC);
                 outcomes.outcomes.push(v1::Outcome { metric, unit: unit.clone(), ..Default::default() });
             }
-            batch.exposures.push(v1::Exposure {
-                experiment: experiment.clone(),
-                unit,
-                variant: variant.to_owned(),
-                ..Default::default()
-            });
+            batch.exposures.push(exposure(&experiment, unit, variant));
         }
     }
     FactServiceClient::new(channel.clone())

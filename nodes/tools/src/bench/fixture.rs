@@ -232,3 +232,23 @@ pub fn experiment_of_arms(key: &str) -> v1::Experiment {
         ..v1::Experiment::default()
     }
 }
+
+pub fn exposure(experiment: &str, unit: String, variant: &str) -> v1::Exposure {
+    let (experiment, variant) = (experiment.to_owned(), variant.to_owned());
+    v1::Exposure { experiment, unit, variant, ..Default::default() }
+}
+
+pub fn exposure_batch(
+    producer: String,
+    sequence: u64,
+    exposures: Vec<v1::Exposure>,
+) -> v1::ReportExposuresRequest {
+    v1::ReportExposuresRequest { environment: ENVIRONMENT.to_owned(), producer, sequence, exposures }
+}
+
+/// A producer's first batch: one conversion for each of these units.
+pub fn conversions(producer: String, units: impl Iterator<Item = String>) -> v1::ReportOutcomesRequest {
+    let conversion = |unit| v1::Outcome { metric: CONVERSION.to_owned(), unit, ..Default::default() };
+    let outcomes = units.map(conversion).collect();
+    v1::ReportOutcomesRequest { environment: ENVIRONMENT.to_owned(), producer, sequence: 1, outcomes }
+}

@@ -20,7 +20,8 @@ use tonic::transport::Channel;
 
 use super::Plan;
 use super::fixture::{
-    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, define_metrics, evaluation, one_of, start_experiment,
+    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, conversions, define_metrics, evaluation, exposure,
+    exposure_batch, one_of, start_experiment,
 };
 use super::report::{Figure, Target, median};
 use crate::failure::Failure;
@@ -94,19 +95,9 @@ fn unit(repeat: usize, arm: usize, number: usize) -> String {
 /// Both arms have been shown, equally often.
 async fn expose(channel: &Channel, key: &str, repeat: usize) -> Result<(), Failure> {
     let exposures = ARMS.iter().enumerate().flat_map(|(arm, variant)| {
-        (0..UNITS).map(move |number| Exposure {
-            experiment: key.to_owned(),
-            unit: unit(repeat, arm, number),
-            variant: (*variant).to_owned(),
-            ..Exposure::default()
-        })
+        (0..UNITS).map(move |number| exposure(key, unit(repeat, arm, number), variant))
     });
-    let request = ReportExposuresRequest {
-        environment: ENVIRONMENT.to_owned(),
-        producer: format!("bench-exposures-{repeat}"),
-        sequence: 1,
-        exposures: exposures.collect(),
-    };
+    let request = exposure_batch(format!("bench-exposures-{repeat}"), 1, exposures.collect());
     call(channel, request).await.map(drop)
 }
 
@@ -121,19 +112,11 @@ async fn lag(channel: &Channel, repeat: usize) -> Result<(Duration, bool), Failu
     let key = key(repeat);
 
     let before = propensity(channel, &key).await?;
-    let outcomes = SUCCESSES.iter().enumerate().flat_map(|(arm, successes)| {
-        (0..*successes).map(move |number| Outcome {
-            metric: CONVERSION.to_owned(),
-            unit: unit(repeat, arm, number),
-            ..Outcome::default()
-        })
-    });
-    let request = ReportOutcomesRequest {
-        environment: ENVIRONMENT.to_owned(),
-        producer: format!("bench-outcomes-{repeat}"),
-        sequence: 1,
-        outcomes: outcomes.collect(),
-    };
+    let converted = SUCCESSES
+        .iter()
+        .enumerate()
+        .flat_map(|(arm, successes)| (0..*successes).map(move |number| unit(repeat, arm, number)));
+    let request = conversions(format!("bench-outcomes-{repeat}"), converted);
     let sent: usize = SUCCESSES.iter().sum();
     let counted = call(channel, request).await?.counted;
     let acknowledged = Instant::now();

@@ -14,7 +14,7 @@ use featureops_proto::v1::{Exposure, GetExperimentStatusRequest, ReportExposures
 use tonic::transport::Channel;
 
 use super::events::{EXPERIMENT, Engine, Producers, UNITS, command_bytes, unit};
-use super::fixture::{ARMS, ENVIRONMENT, call, one_of, start_experiment};
+use super::fixture::{ARMS, ENVIRONMENT, call, exposure, exposure_batch, one_of, start_experiment};
 use super::processor_seconds;
 use super::report::{Figure, Target};
 use crate::failure::Failure;
@@ -95,18 +95,10 @@ async fn expose(channel: &Channel, experiment: &str) -> Result<(), Failure> {
     let numbers: Vec<usize> = (0..UNITS).collect();
     let mut counted = 0;
     for (sequence, numbers) in (1..).zip(numbers.chunks(BATCH)) {
-        let exposure = |number: &usize| Exposure {
-            experiment: experiment.to_owned(),
-            unit: unit(*number),
-            variant: ARMS.get(number % ARMS.len()).copied().unwrap_or_default().to_owned(),
-            ..Exposure::default()
-        };
-        let request = ReportExposuresRequest {
-            environment: ENVIRONMENT.to_owned(),
-            producer: format!("bench-{experiment}"),
-            sequence,
-            exposures: numbers.iter().map(exposure).collect(),
-        };
+        let arm = |number: usize| ARMS.get(number % ARMS.len()).copied().unwrap_or_default();
+        let exposures =
+            numbers.iter().map(|&number| exposure(experiment, unit(number), arm(number))).collect();
+        let request = exposure_batch(format!("bench-{experiment}"), sequence, exposures);
         counted += call(channel, request).await?.counted as usize;
     }
     if counted == UNITS {

@@ -9,7 +9,8 @@ use tonic::transport::Channel;
 
 use super::Plan;
 use super::fixture::{
-    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, define_metrics, one_of, start_experiment,
+    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, conversions, define_metrics, exposure, exposure_batch,
+    one_of, start_experiment,
 };
 use super::flight::{self, Caller, Slices};
 use super::report::{Figure, Target};
@@ -60,36 +61,16 @@ fn arm_of(user: u64) -> &'static str {
 
 async fn enroll(channel: &Channel, flag: &str) -> Result<(), Failure> {
     for batch in 0..USERS / BATCH {
-        let exposure = |user: u64| v1::Exposure {
-            experiment: flag.to_owned(),
-            unit: user.to_string(),
-            variant: arm_of(user).to_owned(),
-            ..v1::Exposure::default()
-        };
-        let request = v1::ReportExposuresRequest {
-            environment: ENVIRONMENT.to_owned(),
-            producer: flag.to_owned(),
-            sequence: batch + 1,
-            exposures: (batch * BATCH..(batch + 1) * BATCH).map(exposure).collect(),
-        };
-        call(channel, request).await?;
+        let users = batch * BATCH..(batch + 1) * BATCH;
+        let exposures = users.map(|user| exposure(flag, user.to_string(), arm_of(user))).collect();
+        call(channel, exposure_batch(flag.to_owned(), batch + 1, exposures)).await?;
     }
     Ok(())
 }
 
 /// Evaluation looks users up only after the bandit has moved.
 async fn reallocate(channel: &Channel) -> Result<(), Failure> {
-    let outcome = |user: u64| v1::Outcome {
-        metric: CONVERSION.to_owned(),
-        unit: user.to_string(),
-        ..v1::Outcome::default()
-    };
-    let request = v1::ReportOutcomesRequest {
-        environment: ENVIRONMENT.to_owned(),
-        producer: "conversions".to_owned(),
-        sequence: 1,
-        outcomes: (0..BATCH).step_by(2).map(outcome).collect(),
-    };
+    let request = conversions("conversions".to_owned(), (0..BATCH).step_by(2).map(|user| user.to_string()));
     call(channel, request).await?;
     for _ in 0..100 {
         if call(channel, evaluation(STICKY, 0)).await?.propensity_basis_points() != 5_000 {
