@@ -106,23 +106,11 @@ impl<F: Fold> Member<F> {
         genesis: F,
         sink: Arc<dyn EffectSink<F>>,
     ) -> Result<Self, StartError> {
-        let inner = |standing, environment, options, genesis, sink| {
-            Self(Arc::new(Inner {
-                standing: RwLock::new(standing),
-                environment,
-                options,
-                genesis,
-                sink,
-                closing: watch::Sender::new(false),
-                seeds: Mutex::new(None),
-                keeper: Mutex::new(None),
-            }))
-        };
         // No handle exists yet that could shut it down.
         let (_closing, mut ends) = watch::channel(false);
         let opened = open(&environment, &options, &genesis, Arc::clone(&sink), 0, &mut ends).await;
         let member = match opened {
-            Ok(cluster) => inner(Standing::Open(cluster), environment, options, genesis, sink),
+            Ok(cluster) => Self::of(Standing::Open(cluster), environment, options, genesis, sink),
             Err(error) if !passes(&error) => return Err(error),
             Err(error) => {
                 let (node, first) = (options.node, genesis.clone());
@@ -153,7 +141,7 @@ impl<F: Fold> Member<F> {
                 let state = Arc::new(state);
                 sink.installed(&state, position);
                 let health = Box::new(health);
-                inner(Standing::Waiting { state, health }, environment, options, genesis, sink)
+                Self::of(Standing::Waiting { state, health }, environment, options, genesis, sink)
             }
         };
         let keeper = tokio::spawn(keep(member.clone()));
@@ -165,11 +153,22 @@ impl<F: Fold> Member<F> {
     #[doc(hidden)]
     pub fn detached(environment: Environment, state: F, sink: Arc<dyn EffectSink<F>>) -> Self {
         let health = Box::new(Health { arrived: true, ..Health::default() });
+        let standing = Standing::Waiting { state: Arc::new(state.clone()), health };
+        Self::of(standing, environment, Options::new(0, ""), state, sink)
+    }
+
+    fn of(
+        standing: Standing<F>,
+        environment: Environment,
+        options: Options,
+        genesis: F,
+        sink: Arc<dyn EffectSink<F>>,
+    ) -> Self {
         Self(Arc::new(Inner {
-            standing: RwLock::new(Standing::Waiting { state: Arc::new(state.clone()), health }),
+            standing: RwLock::new(standing),
             environment,
-            options: Options::new(0, ""),
-            genesis: state,
+            options,
+            genesis,
             sink,
             closing: watch::Sender::new(false),
             seeds: Mutex::new(None),

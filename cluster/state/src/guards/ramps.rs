@@ -21,12 +21,7 @@ pub fn pause(flag: &mut Flag, control: &str, now_ms: i64) -> Vec<Rule> {
             start_basis_points: shares::share(&variants, &ramp.variant).min(crate::allocation::BUCKETS),
             ..ramp.clone()
         };
-        paused.push(Rule {
-            id: rule.id.clone(),
-            conditions: Vec::new(),
-            serve: Some(Serve::Ramp(rest)),
-            name: String::new(),
-        });
+        paused.push(Rule { id: rule.id.clone(), serve: Some(Serve::Ramp(rest)), ..Rule::default() });
         variants.retain(|entry| entry.weight_basis_points > 0);
         rule.serve = Some(Serve::Split(Split { variants, ..Split::default() }));
     }

@@ -109,14 +109,15 @@ fn stale(view: &ExperimentView, result: &ExperimentResult) -> Option<ResultNote>
     let is_stale = age_ms > STALE_MS
         && view.experiment.state() == Phase::Running
         && result.reading() != Reading::Blocked;
-    is_stale.then(|| ResultNote {
-        id: "stale".to_owned(),
-        text: format!(
-            "The result is {} hours old. Run 'featureops experiment analyze', and see 'featureops doctor'.",
-            age_ms / 3_600_000
-        ),
-        blocks: false,
-    })
+    let text = format!(
+        "The result is {} hours old. Run 'featureops experiment analyze', and see 'featureops doctor'.",
+        age_ms / 3_600_000
+    );
+    is_stale.then(|| note("stale", text))
+}
+
+fn note(id: &str, text: String) -> ResultNote {
+    ResultNote { id: id.to_owned(), text, blocks: false }
 }
 
 /// What is left of a significant lift once it is known to have been chosen for being significant.
@@ -133,11 +134,7 @@ fn winners_curse(result: &ExperimentResult) -> Option<ResultNote> {
         "Results that are only just significant tend to overstate the effect (winner's curse); plan for {}.",
         percent(lift)
     );
-    (result.reading() == Reading::Better).then(|| ResultNote {
-        id: "winners_curse".to_owned(),
-        text,
-        blocks: false,
-    })
+    (result.reading() == Reading::Better).then(|| note("winners_curse", text))
 }
 
 /// Many events of other users are no sign of bias, but most of them may be.
@@ -150,11 +147,7 @@ fn events_of_others(view: &ExperimentView) -> Option<ResultNote> {
          without an anonymousId.",
         count_text(others)
     );
-    (others >= EVENTS_MIN && others > counted).then(|| ResultNote {
-        id: "no_exposure".to_owned(),
-        text,
-        blocks: false,
-    })
+    (others >= EVENTS_MIN && others > counted).then(|| note("no_exposure", text))
 }
 
 /// New users over the last week, by their own times. `None` in the first hour.

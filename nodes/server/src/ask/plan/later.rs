@@ -138,25 +138,15 @@ impl Planner<'_> {
             () => STAGE.to_owned(),
         };
         let has_base = self.can_switch() && paths.contains("rules");
-        let Flag {
-            rules,
-            default_variant,
-            safe_variant,
-            targeting,
-            disabled,
-            disabled_serves_safe,
-            forced,
-            ..
-        } = after;
-        let forced = if paths.contains("forced") { forced } else { Default::default() };
+        let forced = if paths.contains("forced") { after.forced } else { Default::default() };
         let change = ScheduledChange {
             flag: Some(Flag {
-                rules,
-                default_variant,
-                safe_variant,
-                targeting,
-                disabled,
-                disabled_serves_safe,
+                rules: after.rules,
+                default_variant: after.default_variant,
+                safe_variant: after.safe_variant,
+                targeting: after.targeting,
+                disabled: after.disabled,
+                disabled_serves_safe: after.disabled_serves_safe,
                 forced,
                 ..Flag::default()
             }),
