@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
-use featureops_api::rpc::memory_service_client::MemoryServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::campaign_round::Outcome;
@@ -12,7 +10,7 @@ use featureops_proto::v1::metric::{Direction, Kind};
 
 use super::experiment::{STEP_HOURS, decisions};
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, TIMEOUT, Tour, reply, shop};
+use super::{PARENT, TIMEOUT, Tour, shop};
 use crate::failure::Failure;
 
 const FLAG: &str = "checkout-button";
@@ -64,12 +62,11 @@ impl Campaign {
             min_duration_seconds: i64::from(shop::WINDOW_DAYS) * 86_400,
             ..Default::default()
         };
-        let mut client = CampaignServiceClient::new(tour.channel());
         let request = v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() };
-        reply(client.create_campaign(request).await)?;
+        tour.call(request).await?;
         wait_until(tour, |campaign| campaign.needs_approval).await?;
         let request = v1::ReviewCampaignRequest { name: NAME.to_owned(), ..Default::default() };
-        reply(client.review_campaign(request).await)?;
+        tour.call(request).await?;
         wait_until(tour, |campaign| !campaign.rounds.is_empty()).await?;
         Ok(Self(Traffic::new(tour, FLAG, 9).unpaced()))
     }

@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops_api::rpc::decision_service_client::DecisionServiceClient;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::history_service_client::HistoryServiceClient;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel, ExperimentStatus};
@@ -17,7 +14,7 @@ use super::campaign::Campaign;
 use super::offer::Offer;
 use super::shop::{self, BEST, BUTTONS};
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, TIMEOUT, Tour, reply};
+use super::{PARENT, TIMEOUT, Tour};
 use crate::failure::Failure;
 
 /// Leaves time beyond the default minimum duration of seven days.
@@ -207,13 +204,12 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
         seed: 1,
         ..v1::Experiment::default()
     };
-    let mut client = ExperimentServiceClient::new(tour.channel());
     let request = v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() };
-    reply(client.create_experiment(request).await)?;
+    tour.call(request).await?;
     let request = v1::StartExperimentRequest {
         name: NAME.to_owned(),
         autonomy: AutonomyLevel::A5Autopilot as i32,
         ..Default::default()
     };
-    reply(client.start_experiment(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }

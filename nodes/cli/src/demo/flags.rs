@@ -2,14 +2,12 @@
 
 use std::ops::Range;
 
-use featureops_api::rpc::impact_service_client::ImpactServiceClient;
-use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient;
 use featureops_proto::v1::stale_assessment::Category;
 use featureops_proto::v1::{self, Purpose};
 use featureops_server::store::AggregateWriter;
 use featureops_state::learning::{DAY_MS, USAGE};
 
-use super::{ENVIRONMENT, PARENT, Tour, reply, shop};
+use super::{ENVIRONMENT, PARENT, Tour, shop};
 use crate::failure::Failure;
 
 pub const HISTORY_DAYS: i64 = 180;
@@ -142,18 +140,17 @@ pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
         references.count += 1;
         references.locations.push(location.to_owned());
     }
-    let mut client = StaleFlagServiceClient::new(tour.channel());
     let request = v1::UploadCodeScanRequest {
         name: format!("{PARENT}/scans/shop"),
         scan: Some(scan),
         ..Default::default()
     };
-    reply(client.upload_code_scan(request).await)?;
+    tour.call(request).await?;
 
     tour.screen.heading("5. Six months of usage reveal stale flags");
     tour.show(&["stale", "report"]).await?;
     let request = v1::GetStaleReportRequest { parent: PARENT.to_owned(), ..Default::default() };
-    let report = reply(client.get_stale_report(request).await)?;
+    let report = tour.call(request).await?;
     let is = |key: &str, category: Category| {
         report.flags.iter().any(|flag| flag.flag == key && flag.category() == category)
     };

@@ -19,8 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::internal::unary;
 use featureops_cluster::Environment;
+use featureops_proto::internal::Rpc;
 use featureops_proto::v1;
 use featureops_server::config::NodeConfig;
 use featureops_server::host::Host;
@@ -211,6 +212,11 @@ enum ShownDesign {
 impl Tour {
     fn channel(&self) -> Channel {
         self.channel.clone()
+    }
+
+    /// Calls the method that takes this request, once.
+    async fn call<R: Rpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
+        reply(unary(self.channel.clone(), tonic::Request::new(request)).await)
     }
 
     fn check(&mut self, holds: bool, expectation: &'static str) {

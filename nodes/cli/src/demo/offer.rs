@@ -1,7 +1,6 @@
 //! Part 2 of the tour: an A/B test brings more orders, but less revenue and more refunds.
 
 use featureops_analysis::run;
-use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::experiment_result::Reading;
@@ -9,7 +8,7 @@ use featureops_proto::v1::metric::{Direction, Kind};
 
 use super::experiment::STEP_HOURS;
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, Tour, reply, shop};
+use super::{PARENT, Tour, shop};
 use crate::failure::Failure;
 
 const FLAG: &str = "free-shipping";
@@ -64,8 +63,7 @@ pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
     tour.screen.say("During the same days, an A/B test offered free shipping.");
     let request =
         v1::AnalyzeExperimentRequest { name: format!("{PARENT}/experiments/{KEY}"), ..Default::default() };
-    let analysis: v1::ExperimentAnalysis =
-        tour.session.client.read(request, featureops_api::internal::unary).await?;
+    let analysis = tour.session.read(request).await?;
     let result = analysis.result.clone().unwrap_or_default();
     tour.session
         .show(&analysis, |page| crate::experiment::results::describe(page, &result, None))

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use featureops_api::internal::unary;
-use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -13,7 +12,7 @@ use tokio::time::Instant;
 
 use super::rollout::MINUTE_MS;
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, Tour, reply, shop};
+use super::{PARENT, Tour, shop};
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::settings::Settings;
@@ -94,7 +93,7 @@ pub async fn request_next(tour: &Tour) -> Result<(), Failure> {
     let copy =
         v1::PromoteFlagsRequest { from: PARENT.to_owned(), to: STAGING.to_owned(), ..Default::default() };
     tour.call(v1::SetEnvironmentRequest { environment, ..Default::default() }).await?;
-    reply(client.promote_flags(copy).await)?;
+    tour.call(copy).await?;
     let operations =
         [FLAG, "new-checkout", "wallet-pay"].map(|flag| turn_on(STAGING, flag, Share::default()));
     let mut request = shop::change("try-all", "Try the new features together", operations.into());

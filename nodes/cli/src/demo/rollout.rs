@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use featureops_api::rpc::guardrail_service_client::GuardrailServiceClient;
-use featureops_api::rpc::incident_service_client::IncidentServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::incident::Recovery;
@@ -11,7 +9,7 @@ use featureops_proto::v1::metric::{Direction, Kind};
 use serde_json::{Value, json};
 
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, TIMEOUT, Tour, reply, shop};
+use super::{PARENT, TIMEOUT, Tour, shop};
 use crate::failure::Failure;
 
 const FLAG: &str = "wallet-pay";

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_text::rule::parse_rule;
 use prost_types::Value;
 
-use super::{PARENT, Tour, reply};
+use super::{PARENT, Tour};
 use crate::failure::Failure;
 
 pub struct Button {
