@@ -102,10 +102,8 @@ async fn step(
         drop(sender.send(actions.map(|actions| (logic, actions))));
     };
     ports.compute.run(Box::new(work)).await;
-    match receiver.await {
-        Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
-        Err(_) => crash("the step did not finish"),
-    }
+    let Ok(result) = receiver.await else { crash("the step did not finish") };
+    result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
 async fn answer(sequence: u64, submission: Submission) -> Event {

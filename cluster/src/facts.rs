@@ -124,10 +124,8 @@ async fn write<F: Fold>(proposer: Proposer<F>, mut gathered: Gathered) {
     // One attempt at the known leader, and one more if the leader changed.
     for _ in 0..2 {
         if proposer.leader_elsewhere().is_some() {
-            match forward(&proposer, gathered).await {
-                Some(own) => gathered = own,
-                None => return,
-            }
+            let Some(own) = forward(&proposer, gathered).await else { return };
+            gathered = own;
         }
         let count = gathered.batches.len();
         let ingest = Ingest { batches: std::mem::take(&mut gathered.batches) };

@@ -137,10 +137,8 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                     format!("It would lower the growth autonomy of flag {} to A2 recommend.", key_of(&flag));
                 return if is_lowered { session.say(|page| page.line(Tone::Warn, words)) } else { Ok(()) };
             }
-            match demotion(key_of(&flag), before, growth(session, &flag).await) {
-                Some(words) => session.say(|page| page.line(Tone::Warn, words)),
-                None => Ok(()),
-            }
+            let words = demotion(key_of(&flag), before, growth(session, &flag).await);
+            words.map_or(Ok(()), |words| session.say(|page| page.line(Tone::Warn, words)))
         }
         DecisionCommand::Digest { last } => crate::campaign::digest(session, last).await,
         DecisionCommand::Replay { number } => replay(session, &number).await,

@@ -390,10 +390,8 @@ impl Core {
 
     /// Whether this node's unit key matches the cluster's.
     pub fn unit_key_standing(&self) -> Standing {
-        match self.publisher.load().unit_key_id {
-            Some(wanted) => Standing::of(self.unit_key.get(), wanted),
-            None => Standing::Unasked,
-        }
+        let wanted = self.publisher.load().unit_key_id;
+        wanted.map_or(Standing::Unasked, |wanted| Standing::of(self.unit_key.get(), wanted))
     }
 
     /// The unit key, if it is the cluster's. Reads the published state, so event intake takes no lock.

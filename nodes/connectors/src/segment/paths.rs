@@ -53,9 +53,11 @@ impl Node {
         if self.children.is_empty() {
             return Ok(());
         }
-        members(json, |key, value| match self.children.iter().find(|child| child.key == key) {
-            Some(child) => child.collect(value, found),
-            None => Ok(()),
+        members(json, |key, value| {
+            self.children
+                .iter()
+                .find(|child| child.key == key)
+                .map_or(Ok(()), |child| child.collect(value, found))
         })
     }
 }

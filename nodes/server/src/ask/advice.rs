@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::{Caller, answer, clarification};
 use crate::memory;
+use crate::services::memory::Memories;
 
 /// Memory rejects a request that lacks something, such as a current price, and says what.
 fn ask_back(status: Status) -> Result<AskResponse, Status> {
@@ -109,9 +110,7 @@ pub async fn forecast(caller: &Caller, intent: &Intent) -> Result<AskResponse, S
         query: intent.query.clone(),
         ..Default::default()
     };
-    let found = crate::services::memory::Memories(caller.host.clone())
-        .find_similar_experiments(caller.request(request))
-        .await?;
+    let found = Memories(caller.host.clone()).find_similar_experiments(caller.request(request)).await?;
     Ok(answer(&[
         format!("Past experiments similar to \"{}\":", intent.query),
         memory::text::matches(found.get_ref()),
@@ -121,10 +120,7 @@ pub async fn forecast(caller: &Caller, intent: &Intent) -> Result<AskResponse, S
 pub async fn win_rate(caller: &Caller) -> Result<AskResponse, Status> {
     caller.may_call("MemoryService/GetMemoryStats")?;
     let request = v1::GetMemoryStatsRequest { parent: caller.parent(), ..Default::default() };
-    let stats = crate::services::memory::Memories(caller.host.clone())
-        .get_memory_stats(caller.request(request))
-        .await?
-        .into_inner();
+    let stats = Memories(caller.host.clone()).get_memory_stats(caller.request(request)).await?.into_inner();
     let overall = stats.overall.filter(|all| all.variants > 0);
     let text = overall.map_or_else(
         || "No past experiment has a result yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
@@ -144,10 +140,7 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
         query: intent.query.clone(),
         ..Default::default()
     };
-    let found = crate::services::memory::Memories(caller.host.clone())
-        .search_memory(caller.request(request))
-        .await?
-        .into_inner();
+    let found = Memories(caller.host.clone()).search_memory(caller.request(request)).await?.into_inner();
     let heading = match intent.query.as_str() {
         "" => "Past experiments:".to_owned(),
         query => format!("Past experiments about \"{query}\":"),

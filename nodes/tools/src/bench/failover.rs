@@ -83,10 +83,8 @@ impl Trials {
         let other = other.ok_or_else(|| Failure::internal("there is no other node"))?;
         let mut writer = FlagServiceClient::new(other.channel().await?);
         let mut left = Vec::with_capacity(NODES - 1);
-        for (at, seat) in seats.iter().enumerate() {
-            if at != leader {
-                left.push(seat.channel().await?);
-            }
+        for (_, seat) in seats.iter().enumerate().filter(|(at, _)| *at != leader) {
+            left.push(seat.channel().await?);
         }
         let calm = Evaluations::start(&left);
         tokio::time::sleep(CALM).await;
