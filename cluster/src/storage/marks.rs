@@ -232,7 +232,7 @@ impl MarkFile {
     /// # Errors
     /// An I/O error.
     pub fn create(path: &Path, mark: Mark) -> io::Result<Self> {
-        let draft = draft_path(path);
+        let draft = path.with_extension("draft");
         let mut bytes = vec![0; FILE_BYTES];
         if let Some(slot) = bytes.get_mut(..SLOT_BYTES) {
             slot.copy_from_slice(&encode(&mark, 0));
@@ -280,10 +280,6 @@ impl MarkFile {
         }
         Ok(())
     }
-}
-
-fn draft_path(path: &Path) -> PathBuf {
-    path.with_extension("draft")
 }
 
 impl Marks for MarkFile {
