@@ -210,10 +210,6 @@ enum ShownDesign {
 }
 
 impl Tour {
-    fn channel(&self) -> Channel {
-        self.channel.clone()
-    }
-
     /// Calls the method that takes this request, once.
     async fn call<R: Rpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
         reply(unary(self.channel.clone(), tonic::Request::new(request)).await)

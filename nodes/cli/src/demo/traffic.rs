@@ -27,7 +27,7 @@ impl Traffic {
     pub fn new(tour: &Tour, flag: &'static str, population: u64) -> Self {
         let audience = Audience { unexposed_share: 0.0, ..Audience::of(6_000.0) };
         Self {
-            channel: tour.channel(),
+            channel: tour.channel.clone(),
             flag,
             model: traffic::Traffic::new(tour.seed.wrapping_add(population), audience),
             rate: tour.rate,

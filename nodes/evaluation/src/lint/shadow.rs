@@ -8,7 +8,7 @@ use featureops_proto::internal::flag::is_plain;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator as Op;
-use prost_types::{Value, value::Kind};
+use prost_types::Value;
 
 /// Whether every context that matches `later` matches `earlier`.
 #[must_use]

@@ -57,12 +57,9 @@ impl AdministrationService for Administration {
     async fn trip_flag(&self, request: Request<TripFlagRequest>) -> Reply<Flag> {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
-        let command = entry::Command::TripFlag(log::TripFlag {
-            name: request.name,
-            reason: text(&request.reason, "reason")?,
-            alarm: false,
-            source: String::new(),
-        });
+        let reason = text(&request.reason, "reason")?;
+        let command =
+            entry::Command::TripFlag(log::TripFlag { name: request.name, reason, ..Default::default() });
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let flag = self.0.write(write, named_flag).await?;
         Ok(Response::new(

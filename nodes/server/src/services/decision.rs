@@ -15,7 +15,6 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, id_of};
 use tonic::{Request, Response, Status};
 
-use crate::access::grant::granted;
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
@@ -104,9 +103,7 @@ impl DecisionService for Decisions {
         };
         let (mut decisions, next_page_token) =
             page.read(read, |decision| id_of(&decision.name, Collection::Decisions).to_owned());
-        if let Some(grant) = granted(&extensions) {
-            decisions.retain(|decision| grant.covers_flag(&decision.flag));
-        }
+        decisions.retain(|decision| super::sees(&extensions, &decision.flag));
         Ok(Response::new(ListDecisionsResponse { decisions, next_page_token }))
     }
 

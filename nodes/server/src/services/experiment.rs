@@ -19,7 +19,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::access::grant::granted;
 use crate::host::{Host, Write};
 use crate::insights::{hygiene, status};
 use crate::refusal;
@@ -91,9 +90,7 @@ impl ExperimentService for Experiments {
             |after: &str, limit| self.0.replica.read(|state| state.experiments(environment, after, limit));
         let (mut experiments, next_page_token) =
             page.read(read, |experiment| id_of(&experiment.name, Collection::Experiments).to_owned());
-        if let Some(grant) = granted(&extensions) {
-            experiments.retain(|experiment| grant.covers_flag(&experiment.flag));
-        }
+        experiments.retain(|experiment| super::sees(&extensions, &experiment.flag));
         Ok(Response::new(ListExperimentsResponse { experiments, next_page_token }))
     }
 

@@ -71,9 +71,7 @@ impl FlagService for Flags {
             let shared = self.0.replica.read(|state| state.environment(environment));
             flags = flags.into_iter().map(|flag| warned(flag, &shared)).collect();
         }
-        if let Some(grant) = granted(&extensions) {
-            flags.retain(|flag| grant.covers_flag(&flag.name));
-        }
+        flags.retain(|flag| super::sees(&extensions, &flag.name));
         Ok(Response::new(ListFlagsResponse { flags, next_page_token }))
     }
 

@@ -122,3 +122,8 @@ async fn report<T: Send + 'static>(
 ) -> Reply<T> {
     featureops_core::offload(host, work).await.map(Response::new)
 }
+
+/// Whether the caller's token, if there is one, covers this flag.
+fn sees(extensions: &tonic::Extensions, flag: &str) -> bool {
+    granted(extensions).is_none_or(|grant| grant.covers_flag(flag))
+}

@@ -180,8 +180,7 @@ fn plan(
 fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, Flag>, Status> {
     let mut held = BTreeMap::new();
     for (at, id) in named.iter().enumerate() {
-        let flag = state.flag(from, id).filter(|flag| !flag.archived);
-        let Some(flag) = flag else {
+        let Some(flag) = state.flag(from, id).filter(|flag| !flag.archived) else {
             let name = Name::format(from, Collection::Flags, id);
             return Err(refusal::not_found(&format!("flags[{at}]"), &name));
         };

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::rollout_service_server::RolloutService;
-use featureops_core::access::grant::granted;
 use featureops_core::offload;
 use featureops_core::replication::freshness;
 use featureops_proto::log::{self, entry::Command};
@@ -68,9 +67,7 @@ impl RolloutService for Rollouts {
         let page = Page::of(request.page_size, &request.page_token, &["rollouts", environment])?;
         let (found, next_page_token) = self.0.replica.read(|state| {
             let flags = state.environment_flags(environment).map(|own| &own.flag);
-            let flags = flags.filter(|flag| {
-                **flag > page.after && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
-            });
+            let flags = flags.filter(|flag| **flag > page.after && super::sees(&extensions, flag));
             let all = flags.filter_map(|flag| Some((state.rollout(environment, flag)?, flag)));
             let shown = all.filter(|(own, _)| request.show_ended || own.end_time.is_none());
             let (found, token) =

@@ -15,7 +15,6 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::access::caller;
-use crate::access::grant::granted;
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::flag::definition;
@@ -80,9 +79,7 @@ impl ScheduleService for Schedules {
         };
         let (mut schedules, next_page_token) =
             page.read(read, |schedule| id_of(&schedule.name, Collection::Schedules).to_owned());
-        if let Some(grant) = granted(&extensions) {
-            schedules.retain(|schedule| grant.covers_flag(&schedule.flag));
-        }
+        schedules.retain(|schedule| super::sees(&extensions, &schedule.flag));
         Ok(Response::new(ListSchedulesResponse { schedules, next_page_token }))
     }
 

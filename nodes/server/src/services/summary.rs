@@ -36,8 +36,7 @@ impl SummaryService for Summaries {
         let environment = super::parent(&request.parent)?;
         let keep = |summary: &ExperimentSummary| {
             let flag = flag_of(summary);
-            (request.flag.is_empty() || request.flag == flag)
-                && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
+            (request.flag.is_empty() || request.flag == flag) && super::sees(&extensions, flag)
         };
         let (summaries, next_page_token) =
             store::list(&self.0.replica, environment, request.page_size, &request.page_token, keep)?;

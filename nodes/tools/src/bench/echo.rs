@@ -27,7 +27,7 @@ use featureops_server::services::Streamed;
 
 /// A running echo, ended with this value.
 pub struct Echo {
-    address: SocketAddr,
+    pub address: SocketAddr,
     serving: JoinHandle<()>,
 }
 
@@ -49,11 +49,6 @@ impl Echo {
             }
         });
         Ok(Self { address, serving })
-    }
-
-    /// Where it listens.
-    pub const fn address(&self) -> SocketAddr {
-        self.address
     }
 }
 

@@ -48,7 +48,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
 
     let answer = sample(&control).await?;
     let echo = Echo::of_evaluations(answer.clone()).await?;
-    let bare = connect(echo.address(), CONNECTIONS).await?;
+    let bare = connect(echo.address, CONNECTIONS).await?;
 
     let known = Units::Known;
     let warm = Duration::from_millis(300);

@@ -117,7 +117,6 @@ pub fn outcomes(receipts: &[String], with_receipts: bool) -> Vec<Vec<Outcome>> {
             unit: unit(*number),
             value: Some(1.25),
             receipt: if with_receipts { String::clone(receipt) } else { String::new() },
-            id: String::new(),
             ..Outcome::default()
         };
         units.iter().map(outcome).collect()
@@ -134,9 +133,7 @@ pub fn command_bytes(with_receipts: bool) -> usize {
         metric: 2,
         unit_hash: u64::MAX,
         value: 1_250_000,
-        minute: 0,
         receipt: with_receipts.then_some(receipt),
-        bad_receipt: false,
         ..Default::default()
     };
     let batch = Batch {

@@ -47,7 +47,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     }
     let bytes = prost::Message::encoded_len(&answer);
     let echo = Echo::start(Routes::new(ServiceServer::new(Constant(Arc::new(answer))))).await?;
-    let bare = connect(echo.address(), CONNECTIONS).await?;
+    let bare = connect(echo.address, CONNECTIONS).await?;
 
     let warm = Duration::from_millis(300);
     unary(&node, warm).await?;
@@ -122,53 +122,40 @@ async fn unary(channels: &[Channel], slice: Duration) -> Result<Run, Failure> {
 /// Answers a constant.
 struct Constant(Arc<ResolveStringResponse>);
 
+type Reply<T> = Result<Response<T>, Status>;
+
 fn only_texts() -> Status {
     Status::unimplemented("the echo resolves texts")
 }
 
 #[tonic::async_trait]
 impl Service for Constant {
-    async fn resolve_string(
-        &self,
-        _request: Request<ResolveStringRequest>,
-    ) -> Result<Response<ResolveStringResponse>, Status> {
+    async fn resolve_string(&self, _request: Request<ResolveStringRequest>) -> Reply<ResolveStringResponse> {
         Ok(Response::new(ResolveStringResponse::clone(&self.0)))
     }
 
     async fn resolve_boolean(
         &self,
         _request: Request<ResolveBooleanRequest>,
-    ) -> Result<Response<ResolveBooleanResponse>, Status> {
+    ) -> Reply<ResolveBooleanResponse> {
         Err(only_texts())
     }
 
-    async fn resolve_float(
-        &self,
-        _request: Request<ResolveFloatRequest>,
-    ) -> Result<Response<ResolveFloatResponse>, Status> {
+    async fn resolve_float(&self, _request: Request<ResolveFloatRequest>) -> Reply<ResolveFloatResponse> {
         Err(only_texts())
     }
 
-    async fn resolve_int(
-        &self,
-        _request: Request<ResolveIntRequest>,
-    ) -> Result<Response<ResolveIntResponse>, Status> {
+    async fn resolve_int(&self, _request: Request<ResolveIntRequest>) -> Reply<ResolveIntResponse> {
         Err(only_texts())
     }
 
-    async fn resolve_object(
-        &self,
-        _request: Request<ResolveObjectRequest>,
-    ) -> Result<Response<ResolveObjectResponse>, Status> {
+    async fn resolve_object(&self, _request: Request<ResolveObjectRequest>) -> Reply<ResolveObjectResponse> {
         Err(only_texts())
     }
 
     type EventStreamStream = Streamed<EventStreamResponse>;
 
-    async fn event_stream(
-        &self,
-        _request: Request<EventStreamRequest>,
-    ) -> Result<Response<Self::EventStreamStream>, Status> {
+    async fn event_stream(&self, _request: Request<EventStreamRequest>) -> Reply<Self::EventStreamStream> {
         Err(only_texts())
     }
 }

@@ -11,10 +11,8 @@
 use std::time::Duration;
 
 use featureops_cluster::Options;
+use featureops_proto::v1::EvaluateRequest;
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{
-    EvaluateRequest, Exposure, Outcome, ReportExposuresRequest, ReportOutcomesRequest,
-};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
