@@ -11,8 +11,8 @@ use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    Arm, Condition, DaysLeft, DesignExperimentRequest, Experiment, Flag, GoalDesign, GoalHypothesis,
-    Guardrail, Metric, Purpose, Rule, SegmentBaseline, ValueType,
+    Arm, DaysLeft, DesignExperimentRequest, Experiment, Flag, GoalDesign, GoalHypothesis, Guardrail, Metric,
+    Purpose, Rule, SegmentBaseline, ValueType,
 };
 use featureops_proto::{Collection, id_of};
 use prost_types::Value;

@@ -9,7 +9,6 @@ use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{self, AutonomyLevel, Environment, Experiment, Flag, GuardRule, Metric};
-use prost_types::FieldMask;
 
 use featureops_text::format::key_of;
 

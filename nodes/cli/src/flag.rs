@@ -23,7 +23,7 @@ use featureops_tools::context_table as table;
 pub use definition::{Fields, metadata, named, read_flag};
 
 use super::failure::Failure;
-use super::listing::{MAX_LISTED, listed, parse_limit, read_pages};
+use super::listing::{MAX_LISTED, parse_limit, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};

@@ -9,7 +9,6 @@ use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Segment};
 use prost_types::Value;
-use prost_types::value::Kind;
 
 use crate::Result;
 use crate::ids::IdSet;

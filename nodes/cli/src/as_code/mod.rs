@@ -10,7 +10,6 @@ pub mod source;
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{self, ChangeRequest};

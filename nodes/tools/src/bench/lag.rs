@@ -18,8 +18,8 @@ use tonic::transport::Channel;
 
 use super::Plan;
 use super::fixture::{
-    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, conversions, define_metrics, evaluation, exposure,
-    exposure_batch, one_of, start_experiment,
+    ARMS, Fixture, call, conversions, define_metrics, evaluation, exposure, exposure_batch, one_of,
+    start_experiment,
 };
 use super::report::{Figure, Target, median};
 use crate::failure::Failure;

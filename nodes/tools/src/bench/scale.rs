@@ -10,9 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use featureops_proto::internal::flag::plain_condition;
-use featureops_proto::v1::{
-    Condition, EvaluateAllRequest, Flag, Rule, ValueType, condition::Operator, rule::Serve,
-};
+use featureops_proto::v1::{EvaluateAllRequest, Flag, Rule, ValueType, condition::Operator, rule::Serve};
 use prost_types::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

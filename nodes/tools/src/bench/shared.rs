@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
+use featureops_proto::v1::GetExperimentStatusRequest;
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{Exposure, GetExperimentStatusRequest, ReportExposuresRequest};
 use tonic::transport::Channel;
 
 use super::events::{EXPERIMENT, Engine, Producers, UNITS, command_bytes, unit};

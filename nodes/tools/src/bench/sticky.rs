@@ -9,8 +9,7 @@ use tonic::transport::Channel;
 
 use super::Plan;
 use super::fixture::{
-    ARMS, CONVERSION, ENVIRONMENT, Fixture, call, conversions, define_metrics, exposure, exposure_batch,
-    one_of, start_experiment,
+    ARMS, Fixture, call, conversions, define_metrics, exposure, exposure_batch, one_of, start_experiment,
 };
 use super::flight::{self, Caller, Slices};
 use super::report::{Figure, Target};

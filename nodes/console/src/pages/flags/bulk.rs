@@ -1,7 +1,6 @@
 //! Archiving or tagging the flags that were selected in the list, as one change.
 
 use featureops_proto::internal::flag::set_fields;
-use prost_types::FieldMask;
 
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;

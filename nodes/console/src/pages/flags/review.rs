@@ -1,7 +1,6 @@
 //! The step between editing a flag and saving it: the review, the predicted impact and conflicts.
 
 use featureops_proto::internal::flag::set_fields;
-use prost_types::FieldMask;
 
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;

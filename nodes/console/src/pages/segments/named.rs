@@ -1,7 +1,6 @@
 //! A segment's short list of users. It is an ordinary condition on the targeting key, so people can read it and providers need no node.
 
 use featureops_proto::internal::value::string_of;
-use prost_types::value::Kind;
 
 use crate::pages::prelude::*;
 
