@@ -2,8 +2,7 @@
 
 use featureops_evaluation::flagd::always_decides;
 use featureops_proto::check_id;
-use featureops_proto::internal::flag::off_variant;
-use featureops_proto::internal::flag::set_fields;
+use featureops_proto::internal::flag::{off_variant, set_fields};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::Policy;

@@ -51,10 +51,9 @@ impl State {
         if section.name.matches('/').count() == 1 {
             for record in records::<LedgerRecord>(section)? {
                 let number = record.experiment;
-                let experiment = self
-                    .experiments
-                    .get(&number)
-                    .ok_or_else(|| error(&section.name, "no such experiment"))?;
+                let Some(experiment) = self.experiments.get(&number) else {
+                    return Err(error(&section.name, "no such experiment"));
+                };
                 let strata = record.frozen.iter().flat_map(|frozen| &frozen.strata).chain(&record.strata);
                 if !strata.into_iter().all(|stratum| in_range(record.base_minute, stratum)) {
                     return Err(error(&section.name, "a stratum ends beyond all time"));

@@ -3,7 +3,7 @@
 use featureops_decision::analysis::winners_curse::corrected;
 use featureops_decision::hygiene::Finding;
 use featureops_decision::internal::is_crossing_a_fault;
-use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in};
+use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in, percent};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
@@ -13,6 +13,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_state::ExperimentView;
+use featureops_text::format::count_text;
 use tonic::Status;
 
 const DAY_MS: i64 = 86_400_000;

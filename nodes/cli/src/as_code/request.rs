@@ -1,6 +1,5 @@
 //! Turns a file's plan into its one change request, and reports what became of it.
 
-use featureops_api::internal::unary;
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::token::Role;

@@ -53,11 +53,9 @@ impl Node {
         if self.children.is_empty() {
             return Ok(());
         }
-        members(json, |key, value| {
-            self.children
-                .iter()
-                .find(|child| child.key == key)
-                .map_or(Ok(()), |child| child.collect(value, found))
+        members(json, |key, value| match self.children.iter().find(|child| child.key == key) {
+            Some(child) => child.collect(value, found),
+            None => Ok(()),
         })
     }
 }

@@ -118,11 +118,9 @@ impl Door<'_> {
         if event.forced {
             return Err(Verdict::Forced);
         }
-        let experiment = self
-            .published
-            .registry
-            .experiment(environment, &event.experiment)
-            .ok_or(Verdict::UnknownExperiment)?;
+        let Some(experiment) = self.published.registry.experiment(environment, &event.experiment) else {
+            return Err(Verdict::UnknownExperiment);
+        };
         let served = experiment.arm(&event.variant).ok_or(Verdict::UnknownVariant)?;
         let flag = self.published.snapshot.get(environment, &experiment.flag);
         let flag = flag.filter(|flag| flag.experiment() == Some(experiment.number));
@@ -173,8 +171,9 @@ impl Door<'_> {
 
     fn outcome(&self, environment: &str, index: u32, event: &Outcome) -> Result<OutcomeFact, Verdict> {
         check_outcome(event)?;
-        let metric =
-            self.published.registry.metric(environment, &event.metric).ok_or(Verdict::UnknownMetric)?;
+        let Some(metric) = self.published.registry.metric(environment, &event.metric) else {
+            return Err(Verdict::UnknownMetric);
+        };
         let value = fixed_point(&metric, event.value)?;
         Ok(OutcomeFact { metric: metric.number, value, ..self.unmeasured(environment, index, event)? })
     }

@@ -160,10 +160,11 @@ impl GuardrailService for Guardrails {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
         let page = Page::of(request.page_size, &request.page_token, &["guards", environment])?;
-        let flags =
-            self.0.replica.read(State::guarded_flags).into_iter().filter(|(own, flag)| {
-                own == environment && *flag > page.after && super::sees(&extensions, flag)
-            });
+        let flags = self.0.replica.read(State::guarded_flags).into_iter().filter(|(own, flag)| {
+            own == environment
+                && *flag > page.after
+                && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
+        });
         let dropped = self.0.replica.read(|state| health::dropped_telemetry(state, environment));
         let guards = flags.filter_map(|(_, flag)| {
             let mut guard = self.0.replica.read(|state| status::describe(state, environment, &flag))?;

@@ -27,6 +27,7 @@ use featureops_server::services::Streamed;
 
 /// A running echo, ended with this value.
 pub struct Echo {
+    /// Where it listens.
     pub address: SocketAddr,
     serving: JoinHandle<()>,
 }
