@@ -11,7 +11,7 @@ use featureops_proto::v1;
 use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::{key_of, share_text};
-use super::session::{Session, WriteArgs, rehearsed};
+use super::session::{Session, WriteArgs};
 use featureops_text::span::{moment_text, parse_moment, parse_span};
 
 /// Who may act without a person.
@@ -160,10 +160,7 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
                 ..Default::default()
             };
             let flag = writer.change(request).await?;
-            session.show(&flag, |page| {
-                describe_flag(page, &flag);
-                rehearsed(page, &write);
-            })
+            session.show_write(&flag, &write, describe_flag)
         }
         AutonomyCommand::Limit { levels, action, new_arm_budget, request } => {
             if levels.is_empty() && action.is_empty() && new_arm_budget.is_none() {
@@ -183,10 +180,7 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
                 now.new_arm_budget_basis_points = new_arm_budget;
             }
             let written = write(session, now, &request).await?;
-            session.show(&written, |page| {
-                describe(page, &written);
-                rehearsed(page, &request);
-            })
+            session.show_write(&written, &request, describe)
         }
     }
 }
@@ -230,10 +224,7 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
         }
     };
     let written = write(session, now, &request).await?;
-    session.show(&written, |page| {
-        freezes(page, &written);
-        rehearsed(page, &request);
-    })
+    session.show_write(&written, &request, freezes)
 }
 
 async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {

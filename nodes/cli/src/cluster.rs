@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::failure::{Exit, Failure};
 use super::page::{Cell, Page, Tone};
 use super::render::{count_text, word_of};
-use super::session::{RequestArgs, Session, WriteArgs, principal_text, rehearsed, verb};
+use super::session::{RequestArgs, Session, WriteArgs, principal_text, verb};
 use super::upgrade::fetch_plan;
 use featureops_api::internal::unary;
 use featureops_proto::internal::Rpc;
@@ -182,20 +182,14 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             let message = v1::DrainMemberRequest { node, undo, ..v1::DrainMemberRequest::default() };
             let cluster = session.writer(&request)?.write(message).await?;
             if undo || request.dry_run {
-                return session.show(&cluster, |page| {
-                    members(page, &cluster);
-                    rehearsed(page, &request);
-                });
+                return session.show_write(&cluster, &request, members);
             }
             return drained(session, node, Duration::from_secs(wait), cluster).await;
         }
         ClusterCommand::Weight { node, weight, request } => {
             let message = v1::SetOwnerWeightRequest { node, owner_weight: weight, ..Default::default() };
             let cluster = session.writer(&request)?.write(message).await?;
-            return session.show(&cluster, |page| {
-                members(page, &cluster);
-                rehearsed(page, &request);
-            });
+            return session.show_write(&cluster, &request, members);
         }
         ClusterCommand::Rebalance { request } => {
             let response = session.writer(&request)?.write(v1::RebalanceOwnersRequest::default()).await?;

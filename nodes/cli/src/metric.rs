@@ -8,7 +8,7 @@ use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Aggregation;
 pub use featureops_terminal::calls::metric as fetch;
-pub use featureops_terminal::calls::set_metric as write;
+
 use featureops_text::rule::describe_clause;
 
 use super::failure::Failure;
@@ -323,14 +323,9 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         None => definition(&args)?,
     };
     metric.name = name;
-    let id = args.write.request.id()?;
-    let request = v1::SetMetricRequest {
-        metric: Some(metric),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-        etag: args.etag.unwrap_or_default(),
-    };
-    let metric = write(session, id, request).await?;
+    let etag = args.etag.unwrap_or_default();
+    let request = v1::SetMetricRequest { metric: Some(metric), etag, ..Default::default() };
+    let metric = session.writer(&args.write)?.change(request).await?;
     session.show(&metric, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         page.line(Tone::Good, format!("{verb} metric {}, etag {}", key_of(&metric.name), metric.etag));

@@ -74,10 +74,7 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
             let request =
                 v1::RollbackModelRequest { name: name.full(), to_version: to, ..Default::default() };
             let model = session.writer(&write)?.write(request).await?;
-            session.show(&model, |page| {
-                summarize(page, &model);
-                rehearsed(page, &write);
-            })
+            session.show_write(&model, &write, summarize)
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::guardrail::{self, RuleArg, parse_rule};
 use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::Tone;
 use crate::render::key_of;
-use crate::session::{Session, WriteArgs, progress, rehearsed};
+use crate::session::{Session, WriteArgs, progress};
 use crate::telemetry::parse_seconds;
 
 /// What a rollback does.
@@ -258,10 +258,7 @@ async fn submit(
     let change =
         change::send(session, ChangeRequest { reason, operations, ..Default::default() }, write).await?;
     if write.dry_run || change.state() != v1::change_request::State::Applied {
-        return session.show(&change, |page| {
-            change::describe(page, &change);
-            rehearsed(page, write);
-        });
+        return session.show_write(&change, write, change::describe);
     }
     let rollout = fetch(session, flag)
         .await

@@ -7,7 +7,7 @@ use featureops_text::format::plural;
 use crate::failure::Failure;
 use crate::page::{Cell, Page};
 use crate::render::{count_text, key_of};
-use crate::session::{Session, WriteArgs, rehearsed, verb};
+use crate::session::{Session, WriteArgs, verb};
 
 #[derive(Debug, Subcommand)]
 pub enum TeamCommand {
@@ -120,10 +120,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let etag = std::mem::take(&mut team.etag);
     let request = v1::SetTeamRequest { team: Some(team), etag, ..Default::default() };
     let team = writer.write(request).await?;
-    session.show(&team, |page| {
-        table(page, std::slice::from_ref(&team));
-        rehearsed(page, &args.write);
-    })
+    session.show_write(&team, &args.write, |page, team| table(page, std::slice::from_ref(team)))
 }
 
 fn table(page: &mut Page, teams: &[v1::Team]) {

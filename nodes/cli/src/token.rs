@@ -196,10 +196,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
                 (Some(rights.token(&resolve(session, name_or_secret).await?)?), session.writer(&write)?);
             let request = v1::UpdateTokenRequest { token, ..Default::default() };
             let token = writer.write(request).await?;
-            session.show(&token, |page| {
-                describe(page, &token);
-                crate::session::rehearsed(page, &write);
-            })
+            session.show_write(&token, &write, describe)
         }
         TokenCommand::List => list(session).await,
         TokenCommand::Get { name_or_secret } => {

@@ -6,7 +6,7 @@ use featureops_proto::v1;
 use super::failure::Failure;
 use super::page::{Cell, Page, Tone};
 use super::render::word_of;
-use super::session::{Session, WriteArgs, rehearsed};
+use super::session::{Session, WriteArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
@@ -37,10 +37,7 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
         UpgradeCommand::Raise { to, request } => {
             let message = v1::RaiseLevelRequest { feature_level: to, ..Default::default() };
             let plan = session.writer(&request)?.write(message).await?;
-            session.show(&plan, |page| {
-                describe(page, &plan);
-                rehearsed(page, &request);
-            })
+            session.show_write(&plan, &request, describe)
         }
     }
 }

@@ -156,6 +156,20 @@ impl Session {
         self.show(message, |page| page.line(Tone::Good, done))
     }
 
+    /// Prints the answer to a write. `table` describes it, and a dry run says that nothing was written.
+    #[doc(hidden)]
+    pub fn show_write<M: Named>(
+        &self,
+        message: &M,
+        write: &WriteArgs,
+        table: impl FnOnce(&mut Page, &M),
+    ) -> Result<(), Failure> {
+        self.show(message, |page| {
+            table(page, message);
+            rehearsed(page, write);
+        })
+    }
+
     /// Prints what is no message of the API in the form asked for.
     pub fn show_value(
         &self,

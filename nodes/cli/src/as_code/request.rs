@@ -49,7 +49,7 @@ async fn make_plan<'a>(
     if !source.keeps_drift && (args.keep || args.overwrite.is_some()) {
         return Err(Failure::usage("--keep and --overwrite are for a file that says 'drift: keep'"));
     }
-    let caller = session.client.read(v1::GetCallerRequest {}, unary).await?;
+    let caller = session.read(v1::GetCallerRequest {}).await?;
     check_environment(source, args, &caller, id)?;
     if source.keeps_drift && caller.feature_level < RECORD_LEVEL {
         let message =
@@ -60,7 +60,7 @@ async fn make_plan<'a>(
     if source.keeps_drift {
         let request = v1::GetAppliedFileRequest { parent: session.parent(), id: source.name.clone() };
         let choice = Choice { keep: args.keep, overwrite: args.overwrite.as_deref() };
-        drift = Some(Drift::new(source, id, choice, session.client.read(request, unary).await?));
+        drift = Some(Drift::new(source, id, choice, session.read(request).await?));
     }
     if drift.as_ref().is_some_and(|drift| drift.is_of_other_files(&file)) {
         let message = format!("other flags were applied to {id} under the name '{}'", source.name);

@@ -9,7 +9,7 @@ use featureops_proto::v1;
 
 use crate::failure::Failure;
 use crate::listing::{MAX_LISTED, read_pages};
-use crate::session::{Session, WriteArgs, rehearsed};
+use crate::session::{Session, WriteArgs};
 
 #[derive(Debug, Args)]
 pub struct Target {
@@ -73,10 +73,7 @@ pub async fn run(session: &Session, command: CampaignCommand) -> Result<(), Fail
         CampaignCommand::Resume(target) => (change(session, &target, Change::Resume).await?, target),
         CampaignCommand::Stop(target) => (change(session, &target, Change::Stop).await?, target),
     };
-    session.show(&campaign, |page| {
-        show::summary(page, &campaign);
-        rehearsed(page, &target.write);
-    })
+    session.show_write(&campaign, &target.write, show::summary)
 }
 
 async fn change(session: &Session, target: &Target, change: Change) -> Result<v1::Campaign, Failure> {

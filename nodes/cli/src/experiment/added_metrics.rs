@@ -1,7 +1,7 @@
 //! `experiment add-metric` and `experiment remove-metric`.
 
 use clap::Args;
-use featureops_api::internal::unary;
+
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
@@ -22,7 +22,7 @@ pub struct MetricsArgs {
 pub async fn add(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
     let (key, dry_run) = (&args.key, args.change.write.dry_run);
     let request = v1::ChangeAddedMetricsRequest { add: args.metrics.clone(), ..request(session, &args)? };
-    let changed = send(session, request).await?;
+    let changed = session.writer(&args.change.write)?.change(request).await?;
     session.show(&changed, |page| {
         let verb = verb(dry_run, "added", "would add");
         page.line(Tone::Good, format!("{verb} {} to experiment {key}", args.metrics.join(", ")));
@@ -37,7 +37,7 @@ pub async fn add(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
 
 pub async fn remove(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
     let request = v1::ChangeAddedMetricsRequest { remove: args.metrics.clone(), ..request(session, &args)? };
-    let changed = send(session, request).await?;
+    let changed = session.writer(&args.change.write)?.change(request).await?;
     let verb = verb(args.change.write.dry_run, "removed", "would remove");
     session.show_done(&changed, format!("{verb} {} from experiment {}", args.metrics.join(", "), args.key))
 }
@@ -45,14 +45,8 @@ pub async fn remove(session: &Session, args: MetricsArgs) -> Result<(), Failure>
 fn request(session: &Session, args: &MetricsArgs) -> Result<v1::ChangeAddedMetricsRequest, Failure> {
     Ok(v1::ChangeAddedMetricsRequest {
         name: session.name(Experiments, &args.key)?,
-        request_id: args.change.write.request.id()?,
-        validate_only: args.change.write.dry_run,
+
         etag: args.change.etag.clone().unwrap_or_default(),
         ..Default::default()
     })
-}
-
-async fn send(session: &Session, request: v1::ChangeAddedMetricsRequest) -> Result<v1::Experiment, Failure> {
-    let id = request.request_id.clone();
-    session.client.change(&id, request, unary).await
 }

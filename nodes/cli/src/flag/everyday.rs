@@ -16,7 +16,7 @@ use crate::change;
 use crate::failure::Failure;
 use crate::page::{Page, Tone};
 use crate::render::{key_of, parse_share};
-use crate::session::{Session, WriteArgs, rehearsed, verb};
+use crate::session::{Session, WriteArgs, verb};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -136,9 +136,8 @@ async fn edit(session: &Session, key: &str, edit: Edit, when: &WhenArgs) -> Resu
         ..Default::default()
     };
     let Some(change) = submit(session, request, change, &when.write).await? else { return Ok(()) };
-    session.show(&change, |page| {
-        describe(page, &change, &session.settings.environment, when);
-        rehearsed(page, &when.write);
+    session.show_write(&change, &when.write, |page, change| {
+        describe(page, change, &session.settings.environment, when)
     })
 }
 
