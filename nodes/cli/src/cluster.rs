@@ -368,51 +368,30 @@ fn standing(member: &v1::Member) -> String {
 fn members(page: &mut Page, cluster: &Cluster) {
     outside(page, cluster);
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let rows = cluster.members.iter().map(|member| {
+    page.list(&cluster.members, "the node is not in a cluster", |member| {
         let tone = match member.role() {
             member::Role::Leader => Tone::Good,
             _ if !member.fault.is_empty() => Tone::Bad,
             _ => Tone::Plain,
         };
-        vec![
-            Cell::new(member.node.to_string()),
-            Cell::new(word_of(member.role().as_str_name(), "ROLE_")).tone(tone),
-            Cell::new(&member.address),
-            Cell::new(or_dash(member.lag_entries.map(|lag| format!("{} entries", count_text(lag))))),
-            Cell::new(or_dash(member.heard_ms_ago.map(|ago| format!("{ago} ms ago")))),
-            Cell::new(match &member.changed_by {
-                Some(principal) => {
-                    format!(
-                        "{}, {}",
-                        principal_text(Some(principal)),
-                        moment_text(member.change_time.as_ref())
-                    )
-                }
-                None => "-".to_owned(),
-            }),
-            Cell::new(standing(member)),
-            Cell::new(count_text(u64::from(member.owners))),
-            Cell::new(match member.owner_weight {
-                0 => "-".to_owned(),
-                weight => count_text(u64::from(weight)),
-            }),
-            Cell::new(&member.fault),
+        let behind = member.lag_entries.map(|lag| format!("{} entries", count_text(lag)));
+        let changed = member.changed_by.as_ref().map(|principal| {
+            format!("{}, {}", principal_text(Some(principal)), moment_text(member.change_time.as_ref()))
+        });
+        let weight = (member.owner_weight != 0).then(|| count_text(u64::from(member.owner_weight)));
+        [
+            ("NODE", Cell::new(member.node.to_string())),
+            ("ROLE", Cell::new(word_of(member.role().as_str_name(), "ROLE_")).tone(tone)),
+            ("ADDRESS", Cell::new(&member.address)),
+            ("BEHIND", Cell::new(or_dash(behind))),
+            ("LAST SEEN", Cell::new(or_dash(member.heard_ms_ago.map(|ago| format!("{ago} ms ago"))))),
+            ("CHANGED BY", Cell::new(or_dash(changed))),
+            ("STATUS", Cell::new(standing(member))),
+            ("OWNERS", Cell::new(count_text(u64::from(member.owners)))),
+            ("WEIGHT", Cell::new(or_dash(weight))),
+            ("FAULT", Cell::new(&member.fault)),
         ]
     });
-    let rows = rows.collect();
-    let heads = [
-        "NODE",
-        "ROLE",
-        "ADDRESS",
-        "BEHIND",
-        "LAST SEEN",
-        "CHANGED BY",
-        "STATUS",
-        "OWNERS",
-        "WEIGHT",
-        "FAULT",
-    ];
-    page.table(&heads, rows, "the node is not in a cluster");
     if cluster.leader != 0 && cluster.leader != cluster.node && !cluster.members.is_empty() {
         page.line(
             Tone::Faint,

@@ -91,21 +91,22 @@ async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure
     let state = i32::from(if open { v1::incident::State::Open } else { v1::incident::State::Unspecified });
     let filters = v1::ListIncidentsRequest { flag, state, ..Default::default() };
     let all = read_pages(session, MAX_LISTED, 200, filters).await?;
-    let row = |incident: &v1::Incident| {
-        vec![
-            Cell::number(key_of(&incident.name)),
-            Cell::new(word_of(incident.state().as_str_name(), "STATE_")),
-            Cell::new(moment_text(incident.onset_time.as_ref())),
-            Cell::new(blamed(incident)),
-            Cell::new(incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding)),
-        ]
-    };
+
     session.show(&all, |page| {
-        page.table(
-            &["INCIDENT", "STATE", "ONSET", "FLAG", "FINDING"],
-            all.incidents.iter().map(row).collect(),
-            "no incidents",
-        )
+        page.list(&all.incidents, "no incidents", |incident| {
+            [
+                ("INCIDENT", Cell::number(key_of(&incident.name))),
+                ("STATE", Cell::new(word_of(incident.state().as_str_name(), "STATE_"))),
+                ("ONSET", Cell::new(moment_text(incident.onset_time.as_ref()))),
+                ("FLAG", Cell::new(blamed(incident))),
+                (
+                    "FINDING",
+                    Cell::new(
+                        incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding),
+                    ),
+                ),
+            ]
+        });
     })
 }
 

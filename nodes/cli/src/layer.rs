@@ -173,17 +173,15 @@ async fn fetch(session: &Session, key: &str) -> Result<v1::Layer, Failure> {
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = read_pages(session, MAX_LISTED, 200, v1::ListLayersRequest::default()).await?;
     session.show(&all, |page| {
-        let row = |layer: &v1::Layer| {
-            vec![
-                Cell::new(key_of(&layer.name)),
-                Cell::number(layer.occupants.len().to_string()),
-                Cell::number(share_text(layer.free_basis_points)),
-                Cell::new(&layer.description),
+        let none = "no layers in this environment; create one with: featureops layer set";
+        page.list(&all.layers, none, |layer| {
+            [
+                ("LAYER", Cell::new(key_of(&layer.name))),
+                ("EXPERIMENTS", Cell::number(layer.occupants.len().to_string())),
+                ("FREE", Cell::number(share_text(layer.free_basis_points))),
+                ("DESCRIPTION", Cell::new(&layer.description)),
             ]
-        };
-        let rows = all.layers.iter().map(row).collect();
-        let headings = ["LAYER", "EXPERIMENTS", "FREE", "DESCRIPTION"];
-        page.table(&headings, rows, "no layers in this environment; create one with: featureops layer set");
+        });
     })
 }
 
@@ -284,22 +282,16 @@ async fn fetch_holdout(session: &Session, key: &str) -> Result<v1::Holdout, Fail
 async fn list_holdouts(session: &Session) -> Result<(), Failure> {
     let all = read_pages(session, MAX_LISTED, 200, v1::ListHoldoutsRequest::default()).await?;
     session.show(&all, |page| {
-        let row = |holdout: &v1::Holdout| {
-            vec![
-                Cell::new(key_of(&holdout.name)),
-                Cell::number(share_text(holdout.basis_points)),
-                Cell::new(where_text(holdout)),
-                Cell::number(holdout.experiments.len().to_string()),
-                Cell::new(&holdout.description),
+        let none = "no holdouts in this environment; create one with: featureops holdout set";
+        page.list(&all.holdouts, none, |holdout| {
+            [
+                ("HOLDOUT", Cell::new(key_of(&holdout.name))),
+                ("HOLDS", Cell::number(share_text(holdout.basis_points))),
+                ("APPLIES TO", Cell::new(where_text(holdout))),
+                ("ACTIVE EXPERIMENTS", Cell::number(holdout.experiments.len().to_string())),
+                ("DESCRIPTION", Cell::new(&holdout.description)),
             ]
-        };
-        let rows = all.holdouts.iter().map(row).collect();
-        let headings = ["HOLDOUT", "HOLDS", "APPLIES TO", "ACTIVE EXPERIMENTS", "DESCRIPTION"];
-        page.table(
-            &headings,
-            rows,
-            "no holdouts in this environment; create one with: featureops holdout set",
-        );
+        });
     })
 }
 
