@@ -94,17 +94,13 @@ async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure
 
     session.show(&all, |page| {
         page.list(&all.incidents, "no incidents", |incident| {
+            let finding = incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding);
             [
                 ("INCIDENT", Cell::number(key_of(&incident.name))),
                 ("STATE", Cell::new(word_of(incident.state().as_str_name(), "STATE_"))),
                 ("ONSET", Cell::new(moment_text(incident.onset_time.as_ref()))),
                 ("FLAG", Cell::new(blamed(incident))),
-                (
-                    "FINDING",
-                    Cell::new(
-                        incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding),
-                    ),
-                ),
+                ("FINDING", Cell::new(finding)),
             ]
         });
     })

@@ -24,26 +24,22 @@ pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
         };
         finding.conditions.iter().map(one).collect::<Vec<_>>().join(" and ")
     };
-    let rows = search.findings.iter().map(|finding| {
-        vec![
-            Cell::new(conditions(finding)),
-            Cell::new(&finding.variant),
-            Cell::number(part_text(finding.share)),
-            Cell::number(format!("{} ± {}", digits(finding.effect, 3), digits(finding.standard_error, 2))),
-            Cell::number(digits(finding.others_effect, 3)),
-            Cell::number(p_text(finding.adjusted_p_value)),
-        ]
-    });
     let none = format!(
         "none among {} segments ({} sampled units)",
         count_text(search.candidates),
         count_text(search.units)
     );
-    page.table(
-        &["SEGMENT", "ARM", "SHARE", "DIFFERENCE ± SE", "ELSEWHERE", "P (ALL)"],
-        rows.collect(),
-        &none,
-    );
+    page.list(&search.findings, &none, |finding| {
+        let difference = format!("{} ± {}", digits(finding.effect, 3), digits(finding.standard_error, 2));
+        [
+            ("SEGMENT", Cell::new(conditions(finding))),
+            ("ARM", Cell::new(&finding.variant)),
+            ("SHARE", Cell::number(part_text(finding.share))),
+            ("DIFFERENCE ± SE", Cell::number(difference)),
+            ("ELSEWHERE", Cell::number(digits(finding.others_effect, 3))),
+            ("P (ALL)", Cell::number(p_text(finding.adjusted_p_value))),
+        ]
+    });
     for finding in &search.findings {
         let Some(confirmation) = &finding.confirmation else { continue };
         let takes = confirmation.duration.as_ref().map(|left| format!(", {}", days_text(left)));

@@ -108,22 +108,9 @@ pub fn run(as_json: bool, runs: u32, folder: Option<&Path>) -> Result<(), Failur
          and power with one"
         ),
     );
-    let cells = rows
-        .iter()
-        .map(|(name, scenario, row, their, apart)| table_row(name, scenario, row, *their, *apart, runs));
-    let heads = [
-        "SCENARIO",
-        "LOOKS",
-        "METHOD",
-        "ANY LOOK",
-        "LAST LOOK",
-        "INTERVAL MISSED",
-        "LOOKS TAKEN",
-        "GOLDEN",
-        "APART",
-        "",
-    ];
-    page.table(&heads, cells.collect(), "none");
+    page.list(&rows, "none", |(name, scenario, row, their, apart)| {
+        table_row(name, scenario, row, *their, *apart, runs)
+    });
     print(&page.into_text())
 }
 
@@ -134,7 +121,7 @@ fn table_row(
     their: Option<f64>,
     apart: Option<f64>,
     runs: u32,
-) -> Vec<Cell> {
+) -> [(&'static str, Cell); 10] {
     // Three standard deviations of this many runs around the promise.
     let most = 0.05 + 3.0 * (0.0475 / f64::from(runs.max(1))).sqrt();
     let error = if name.starts_with("AA") { row.any_look } else { 0.0 };
@@ -146,16 +133,16 @@ fn table_row(
         _ if valid(&row.method) => ("ok", Tone::Good),
         _ => ("", Tone::Plain),
     };
-    vec![
-        Cell::new(name),
-        Cell::number(scenario.looks.to_string()),
-        Cell::new(&row.method),
-        Cell::number(part_text(row.any_look)),
-        Cell::number(part_text(row.final_look)),
-        Cell::number(row.missed.map(part_text).unwrap_or_default()),
-        Cell::number(format!("{:.1}", row.mean_looks)),
-        Cell::number(their.map(part_text).unwrap_or_default()),
-        Cell::number(apart.map(|apart| format!("{apart:+.1} sd")).unwrap_or_default()),
-        Cell::new(word).tone(tone),
+    [
+        ("SCENARIO", Cell::new(name)),
+        ("LOOKS", Cell::number(scenario.looks.to_string())),
+        ("METHOD", Cell::new(&row.method)),
+        ("ANY LOOK", Cell::number(part_text(row.any_look))),
+        ("LAST LOOK", Cell::number(part_text(row.final_look))),
+        ("INTERVAL MISSED", Cell::number(row.missed.map(part_text).unwrap_or_default())),
+        ("LOOKS TAKEN", Cell::number(format!("{:.1}", row.mean_looks))),
+        ("GOLDEN", Cell::number(their.map(part_text).unwrap_or_default())),
+        ("APART", Cell::number(apart.map(|apart| format!("{apart:+.1} sd")).unwrap_or_default())),
+        ("", Cell::new(word).tone(tone)),
     ]
 }

@@ -20,24 +20,18 @@ fn interval(estimate: Option<UpliftEstimate>) -> String {
 }
 
 fn segments(page: &mut Page, title: &str, segments: &[UpliftSegment]) {
-    let row = |segment: &UpliftSegment| {
-        vec![
-            Cell::new(&segment.name),
-            Cell::number(count_text(segment.users.into())),
-            Cell::number(digits(segment.predicted_effect, 3)),
-            Cell::new(interval(segment.effect)),
-            Cell::number(
-                segment.propensity.map_or_else(|| "-".to_owned(), |share| format!("{:.1}%", share * 100.0)),
-            ),
-            Cell::number(format!("{:.0}%", segment.targeted * 100.0)),
-        ]
-    };
     page.heading(title);
-    page.table(
-        &["GROUP", "USERS", "PREDICTED", "MEASURED", "PROPENSITY", "TARGETED"],
-        segments.iter().map(row).collect(),
-        "none",
-    );
+    page.list(segments, "none", |segment| {
+        let propensity = segment.propensity.map(|share| format!("{:.1}%", share * 100.0));
+        [
+            ("GROUP", Cell::new(&segment.name)),
+            ("USERS", Cell::number(count_text(segment.users.into()))),
+            ("PREDICTED", Cell::number(digits(segment.predicted_effect, 3))),
+            ("MEASURED", Cell::new(interval(segment.effect))),
+            ("PROPENSITY", Cell::number(propensity.as_deref().unwrap_or("-"))),
+            ("TARGETED", Cell::number(format!("{:.0}%", segment.targeted * 100.0))),
+        ]
+    });
 }
 
 pub fn describe(page: &mut Page, report: &UpliftReport) {
