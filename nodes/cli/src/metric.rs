@@ -8,7 +8,6 @@ use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Aggregation;
 pub use featureops_terminal::calls::metric as fetch;
-
 use featureops_text::rule::describe_clause;
 
 use super::failure::Failure;
@@ -401,7 +400,7 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
 /// Says which way a metric is better, when something starts to optimize it.
 pub(crate) async fn state_goal(session: &Session, key: &str) {
     let Ok(name) = session.name(featureops_proto::Collection::Metrics, key) else { return };
-    match session.client.read(v1::GetMetricRequest { name }, featureops_api::internal::unary).await {
+    match session.read(v1::GetMetricRequest { name }).await {
         Ok(metric) => {
             crate::session::progress(&format!("goal: {}", featureops_text::internal::result::goal(&metric)))
         }

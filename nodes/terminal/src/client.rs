@@ -5,7 +5,6 @@
 //! (unknown). The two have different exit codes because only the second one needs a second look.
 
 use std::any::Any;
-
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;

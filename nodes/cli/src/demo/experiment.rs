@@ -15,6 +15,7 @@ use super::offer::Offer;
 use super::shop::{self, BEST, BUTTONS};
 use super::traffic::{Traffic, outcome};
 use super::{PARENT, TIMEOUT, Tour};
+use crate::experiment::status::is_running;
 use crate::failure::Failure;
 
 /// Leaves time beyond the default minimum duration of seven days.
@@ -109,10 +110,6 @@ async fn ends_within(tour: &Tour, time: Duration) -> Result<bool, Failure> {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(true)
-}
-
-fn is_running(status: &ExperimentStatus) -> bool {
-    status.experiment.as_ref().is_some_and(|experiment| experiment.state() == State::Running)
 }
 
 pub async fn run(tour: &mut Tour) -> Result<(), Failure> {

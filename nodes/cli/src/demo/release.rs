@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use featureops_api::internal::unary;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -113,6 +112,6 @@ pub async fn request_next(tour: &Tour) -> Result<(), Failure> {
     // An approver is never the author.
     let author =
         Session::new(Settings { principal: "human:payments".to_owned(), ..tour.session.settings.clone() })?;
-    let _: v1::ChangeRequest = author.client.read(request, unary).await?;
+    author.read(request).await?;
     Ok(())
 }

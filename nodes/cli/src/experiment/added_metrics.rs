@@ -1,7 +1,6 @@
 //! `experiment add-metric` and `experiment remove-metric`.
 
 use clap::Args;
-
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
@@ -45,7 +44,6 @@ pub async fn remove(session: &Session, args: MetricsArgs) -> Result<(), Failure>
 fn request(session: &Session, args: &MetricsArgs) -> Result<v1::ChangeAddedMetricsRequest, Failure> {
     Ok(v1::ChangeAddedMetricsRequest {
         name: session.name(Experiments, &args.key)?,
-
         etag: args.change.etag.clone().unwrap_or_default(),
         ..Default::default()
     })

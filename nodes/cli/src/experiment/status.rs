@@ -96,7 +96,7 @@ fn holds(page: &mut Page, status: &v1::ExperimentStatus, result: &v1::Experiment
     page.section("Automatic decisions", Tone::Plain, reasons.map(|reason| format!("- {reason}")));
 }
 
-fn is_running(status: &v1::ExperimentStatus) -> bool {
+pub fn is_running(status: &v1::ExperimentStatus) -> bool {
     status.experiment.as_ref().is_some_and(|own| own.state() == v1::experiment::State::Running)
 }
 

@@ -39,15 +39,11 @@ pub async fn run(session: &Session, UsageArgs { key, days }: UsageArgs) -> Resul
     }
     let all = fetch_all(session, days).await?;
     session.show(&all, |page| {
-        let rows = all.flags.iter().map(|usage| {
+        page.list(&all.flags, "no flags in this environment", |usage| {
             let [evaluations, last_use] = cells(Some(usage));
-            vec![Cell::new(&usage.flag), evaluations, last_use, variants_text(&usage.variants).into()]
+            let (flag, variants) = (Cell::new(&usage.flag), variants_text(&usage.variants).into());
+            [("FLAG", flag), ("EVALUATIONS", evaluations), ("LAST USED", last_use), ("VARIANTS", variants)]
         });
-        page.table(
-            &["FLAG", "EVALUATIONS", "LAST USED", "VARIANTS"],
-            rows.collect(),
-            "no flags in this environment",
-        );
         warn_if_incomplete(page, all.flags.first());
         unknown_keys(page, &all.unknown_keys);
     })
