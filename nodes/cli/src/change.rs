@@ -296,11 +296,9 @@ pub fn describe_effect(page: &mut Page, review: &v1::ChangeReview) {
         page.blank();
         page.table(&["FLAG", "AUDIENCE", "BEFORE", "AFTER"], review.audiences.iter().map(row).collect(), "");
     }
-    for line in
-        review.impacts.iter().filter_map(|(flag, own)| featureops_text::internal::review::impact(flag, own))
-    {
-        page.line(Tone::Plain, line);
-    }
+    let impacts =
+        review.impacts.iter().filter_map(|(flag, own)| featureops_text::internal::review::impact(flag, own));
+    page.lines(Tone::Plain, impacts);
     for own in &review.experiments {
         page.blank();
         page.listed_facts(featureops_text::internal::review::plan(own));

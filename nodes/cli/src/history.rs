@@ -180,9 +180,7 @@ fn describe(page: &mut Page, history: &v1::History) {
         page.heading("Storage");
     }
     for (tone, lines) in [(Tone::Bad, &history.check_problems), (Tone::Plain, &history.check_notes)] {
-        for line in lines {
-            page.line(tone, format!("- {line}"));
-        }
+        page.lines(tone, lines.iter().map(|line| format!("- {line}")));
     }
     gaps(page, &history.gaps);
 }

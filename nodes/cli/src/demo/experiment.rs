@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel, ExperimentStatus};
 use featureops_state::learning::{DAY_MS, HOUR_MS};
