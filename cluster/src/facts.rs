@@ -124,10 +124,8 @@ async fn write<F: Fold>(proposer: Proposer<F>, mut gathered: Gathered) {
     // One attempt at the known leader, and one more if the leader changed.
     for _ in 0..2 {
         if proposer.leader_elsewhere().is_some() {
-            match forward(&proposer, gathered).await {
-                Some(own) => gathered = own,
-                None => return,
-            }
+            let Some(own) = forward(&proposer, gathered).await else { return };
+            gathered = own;
         }
         let count = gathered.batches.len();
         let ingest = Ingest { batches: std::mem::take(&mut gathered.batches) };
@@ -216,10 +214,7 @@ async fn caught_up<F: Fold>(
     tokio::select! {
         biased;
         _ = closing.wait_for(|closing| *closing) => Err(ProposeError::ShuttingDown),
-        known = log_time.wait_for(judged) => match known {
-            Ok(_) => Ok(()),
-            Err(_) => Err(ProposeError::ShuttingDown),
-        },
+        known = log_time.wait_for(judged) => known.map(drop).map_err(|_| ProposeError::ShuttingDown),
         () = tokio::time::sleep(hold) => {
             let why = "events cannot be accepted until a leader sets the cluster time".to_owned();
             Err(ProposeError::NotReady { why })

@@ -136,13 +136,8 @@ struct Inner<F: Fold> {
 }
 
 /// Proposes to one node's raft; clones share its bounds.
+#[derive(Clone)]
 pub(crate) struct Proposer<F: Fold>(Arc<Inner<F>>);
-
-impl<F: Fold> Clone for Proposer<F> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
 
 fn overloaded(what: &'static str, bound: usize) -> ProposeError {
     ProposeError::Overloaded { what, bound }
@@ -265,10 +260,7 @@ impl<F: Fold> Proposer<F> {
         if let Some(why) = self.0.belonging.excluded() {
             return Err(ProposeError::Excluded { why });
         }
-        match self.0.shared.halted() {
-            Some(halted) => Err(ProposeError::Halted(halted)),
-            None => Ok(()),
-        }
+        self.0.shared.halted().map_or(Ok(()), |halted| Err(ProposeError::Halted(halted)))
     }
 
     /// Why writes must be rejected, if this node bootstrapped a cluster alone and members of another cluster

@@ -137,10 +137,8 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                     format!("It would lower the growth autonomy of flag {} to A2 recommend.", key_of(&flag));
                 return if is_lowered { session.say(|page| page.line(Tone::Warn, words)) } else { Ok(()) };
             }
-            match demotion(key_of(&flag), before, growth(session, &flag).await) {
-                Some(words) => session.say(|page| page.line(Tone::Warn, words)),
-                None => Ok(()),
-            }
+            let words = demotion(key_of(&flag), before, growth(session, &flag).await);
+            words.map_or(Ok(()), |words| session.say(|page| page.line(Tone::Warn, words)))
         }
         DecisionCommand::Digest { last } => crate::campaign::digest(session, last).await,
         DecisionCommand::Replay { number } => replay(session, &number).await,
@@ -235,14 +233,12 @@ async fn list(
         Some(Status::Reverted) => S::Reverted,
         Some(Status::Superseded) => S::Superseded,
     };
-    let all = read_pages(session, limit, 100, |page_size, page_token| v1::ListDecisionsRequest {
-        parent: session.parent(),
+    let filters = v1::ListDecisionsRequest {
         flag: flag.as_deref().map(key_of).unwrap_or_default().to_owned(),
-        page_size,
-        page_token,
         status: status.into(),
-    })
-    .await?;
+        ..Default::default()
+    };
+    let all = read_pages(session, limit, 100, filters).await?;
     session.show(&all, |page| {
         page.list(&all.decisions, "no decisions", |decision| {
             let (status, tone) = status_of(decision);

@@ -17,12 +17,13 @@ use clap::{Args, Subcommand};
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
 pub use featureops_terminal::calls::flag as fetch;
+use featureops_terminal::render::split_pair;
 use featureops_tools::context_table as table;
 
 pub use definition::{Fields, metadata, named, read_flag};
 
 use super::failure::Failure;
-use super::listing::{MAX_LISTED, listed, parse_limit, read_pages};
+use super::listing::{MAX_LISTED, parse_limit, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
@@ -170,13 +171,8 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
 
 /// Reads all flags of the environment.
 pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsResponse, Failure> {
-    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListFlagsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-        show_archived: archived,
-    })
-    .await
+    let filters = v1::ListFlagsRequest { show_archived: archived, ..Default::default() };
+    read_pages(session, MAX_LISTED, 200, filters).await
 }
 
 async fn list(session: &Session, args: filters::ListArgs) -> Result<(), Failure> {
@@ -376,11 +372,7 @@ impl ContextArgs {
             None => serde_json::Map::new(),
         };
         for text in &self.attributes {
-            let Some((name, value)) = text.split_once('=') else {
-                return Err(Failure::usage(format!(
-                    "--attribute '{text}' must be NAME=VALUE, e.g. country=DE"
-                )));
-            };
+            let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
             let value =
                 serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
             crate::render::put_attribute(&mut fields, name, value);
@@ -452,11 +444,8 @@ fn served_text(flag: &v1::Flag) -> String {
 }
 
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {
-    let all = listed(limit, 100, async |page_size, page_token| {
-        let request = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, page_size, page_token };
-        session.read(request).await
-    })
-    .await?;
+    let filters = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, ..Default::default() };
+    let all = read_pages(session, limit, 100, filters).await?;
     let request = v1::ListChangesRequest {
         parent: session.name(Flags, key)?.split("/flags/").next().unwrap_or_default().to_owned(),
         flag: key_of(key).to_owned(),

@@ -89,29 +89,20 @@ fn blamed(incident: &v1::Incident) -> &str {
 
 async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure> {
     let state = i32::from(if open { v1::incident::State::Open } else { v1::incident::State::Unspecified });
-    let all = read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListIncidentsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-        flag: flag.clone(),
-        state,
-    })
-    .await?;
-    let row = |incident: &v1::Incident| {
-        vec![
-            Cell::number(key_of(&incident.name)),
-            Cell::new(word_of(incident.state().as_str_name(), "STATE_")),
-            Cell::new(moment_text(incident.onset_time.as_ref())),
-            Cell::new(blamed(incident)),
-            Cell::new(incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding)),
-        ]
-    };
+    let filters = v1::ListIncidentsRequest { flag, state, ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 200, filters).await?;
+
     session.show(&all, |page| {
-        page.table(
-            &["INCIDENT", "STATE", "ONSET", "FLAG", "FINDING"],
-            all.incidents.iter().map(row).collect(),
-            "no incidents",
-        )
+        page.list(&all.incidents, "no incidents", |incident| {
+            let finding = incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding);
+            [
+                ("INCIDENT", Cell::number(key_of(&incident.name))),
+                ("STATE", Cell::new(word_of(incident.state().as_str_name(), "STATE_"))),
+                ("ONSET", Cell::new(moment_text(incident.onset_time.as_ref()))),
+                ("FLAG", Cell::new(blamed(incident))),
+                ("FINDING", Cell::new(finding)),
+            ]
+        });
     })
 }
 

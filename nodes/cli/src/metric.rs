@@ -8,7 +8,6 @@ use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Aggregation;
 pub use featureops_terminal::calls::metric as fetch;
-pub use featureops_terminal::calls::set_metric as write;
 use featureops_text::rule::describe_clause;
 
 use super::failure::Failure;
@@ -249,12 +248,7 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
 }
 
 pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> {
-    read_pages(session, MAX_LISTED, 200, |page_size, page_token| v1::ListMetricsRequest {
-        parent: session.parent(),
-        page_size,
-        page_token,
-    })
-    .await
+    read_pages(session, MAX_LISTED, 200, v1::ListMetricsRequest::default()).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
@@ -328,14 +322,9 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         None => definition(&args)?,
     };
     metric.name = name;
-    let id = args.write.request.id()?;
-    let request = v1::SetMetricRequest {
-        metric: Some(metric),
-        request_id: id.clone(),
-        validate_only: args.write.dry_run,
-        etag: args.etag.unwrap_or_default(),
-    };
-    let metric = write(session, id, request).await?;
+    let etag = args.etag.unwrap_or_default();
+    let request = v1::SetMetricRequest { metric: Some(metric), etag, ..Default::default() };
+    let metric = session.writer(&args.write)?.change(request).await?;
     session.show(&metric, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         page.line(Tone::Good, format!("{verb} metric {}, etag {}", key_of(&metric.name), metric.etag));
@@ -411,7 +400,7 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
 /// Says which way a metric is better, when something starts to optimize it.
 pub(crate) async fn state_goal(session: &Session, key: &str) {
     let Ok(name) = session.name(featureops_proto::Collection::Metrics, key) else { return };
-    match session.client.read(v1::GetMetricRequest { name }, featureops_api::internal::unary).await {
+    match session.read(v1::GetMetricRequest { name }).await {
         Ok(metric) => {
             crate::session::progress(&format!("goal: {}", featureops_text::internal::result::goal(&metric)))
         }

@@ -20,7 +20,7 @@ use crate::guardrail::{self, RuleArg, parse_rule};
 use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::Tone;
 use crate::render::key_of;
-use crate::session::{Session, WriteArgs, progress, rehearsed};
+use crate::session::{Session, WriteArgs, progress};
 use crate::telemetry::parse_seconds;
 
 /// What a rollback does.
@@ -209,10 +209,8 @@ async fn status(session: &Session, flag: &str) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, show_ended: bool) -> Result<(), Failure> {
-    let all: v1::ListRolloutsResponse = read_pages(session, MAX_LISTED, 500, |page_size, page_token| {
-        v1::ListRolloutsRequest { parent: session.parent(), page_size, page_token, show_ended }
-    })
-    .await?;
+    let filters = v1::ListRolloutsRequest { show_ended, ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 500, filters).await?;
     session.show(&all, |page| show::list(page, &all.rollouts))
 }
 
@@ -260,10 +258,7 @@ async fn submit(
     let change =
         change::send(session, ChangeRequest { reason, operations, ..Default::default() }, write).await?;
     if write.dry_run || change.state() != v1::change_request::State::Applied {
-        return session.show(&change, |page| {
-            change::describe(page, &change);
-            rehearsed(page, write);
-        });
+        return session.show_write(&change, write, change::describe);
     }
     let rollout = fetch(session, flag)
         .await

@@ -196,10 +196,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
                 (Some(rights.token(&resolve(session, name_or_secret).await?)?), session.writer(&write)?);
             let request = v1::UpdateTokenRequest { token, ..Default::default() };
             let token = writer.write(request).await?;
-            session.show(&token, |page| {
-                describe(page, &token);
-                crate::session::rehearsed(page, &write);
-            })
+            session.show_write(&token, &write, describe)
         }
         TokenCommand::List => list(session).await,
         TokenCommand::Get { name_or_secret } => {
@@ -278,11 +275,7 @@ async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Fa
 }
 
 async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure> {
-    read_pages(session, MAX_LISTED, 500, |page_size, page_token| v1::ListTokensRequest {
-        page_size,
-        page_token,
-    })
-    .await
+    read_pages(session, MAX_LISTED, 500, v1::ListTokensRequest::default()).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

@@ -372,10 +372,7 @@ impl Core {
     /// Either is the case.
     pub fn accepts_writes(&self) -> Result<(), Status> {
         self.goes_on()?;
-        match self.replica.member().strayed() {
-            Some(why) => Err(Failure::Halted(why).into()),
-            None => Ok(()),
-        }
+        self.replica.member().strayed().map_or(Ok(()), |why| Err(Failure::Halted(why).into()))
     }
 
     /// Fails below a feature level. `what` begins the message, as in "a relay needs".
@@ -393,10 +390,8 @@ impl Core {
 
     /// Whether this node's unit key matches the cluster's.
     pub fn unit_key_standing(&self) -> Standing {
-        match self.publisher.load().unit_key_id {
-            Some(wanted) => Standing::of(self.unit_key.get(), wanted),
-            None => Standing::Unasked,
-        }
+        let wanted = self.publisher.load().unit_key_id;
+        wanted.map_or(Standing::Unasked, |wanted| Standing::of(self.unit_key.get(), wanted))
     }
 
     /// The unit key, if it is the cluster's. Reads the published state, so event intake takes no lock.

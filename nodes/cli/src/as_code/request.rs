@@ -1,6 +1,5 @@
 //! Turns a file's plan into its one change request, and reports what became of it.
 
-use featureops_api::internal::unary;
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::token::Role;
@@ -14,7 +13,7 @@ use super::source::Source;
 use super::{PlanArgs, change_of, preview};
 use crate::change;
 use crate::failure::{Exit, Failure};
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 use crate::page::{Page, Tone};
 use crate::render::{self, key_of};
 use crate::session::{Session, WriteArgs, progress};
@@ -50,7 +49,7 @@ async fn make_plan<'a>(
     if !source.keeps_drift && (args.keep || args.overwrite.is_some()) {
         return Err(Failure::usage("--keep and --overwrite are for a file that says 'drift: keep'"));
     }
-    let caller = session.client.read(v1::GetCallerRequest {}, unary).await?;
+    let caller = session.read(v1::GetCallerRequest {}).await?;
     check_environment(source, args, &caller, id)?;
     if source.keeps_drift && caller.feature_level < RECORD_LEVEL {
         let message =
@@ -61,7 +60,7 @@ async fn make_plan<'a>(
     if source.keeps_drift {
         let request = v1::GetAppliedFileRequest { parent: session.parent(), id: source.name.clone() };
         let choice = Choice { keep: args.keep, overwrite: args.overwrite.as_deref() };
-        drift = Some(Drift::new(source, id, choice, session.client.read(request, unary).await?));
+        drift = Some(Drift::new(source, id, choice, session.read(request).await?));
     }
     if drift.as_ref().is_some_and(|drift| drift.is_of_other_files(&file)) {
         let message = format!("other flags were applied to {id} under the name '{}'", source.name);
@@ -81,18 +80,8 @@ async fn make_plan<'a>(
 }
 
 async fn waiting(session: &Session, name: &str) -> Result<Vec<ChangeRequest>, Failure> {
-    let (parent, state) = (session.parent(), State::Pending.into());
-    let all: v1::ListChangesResponse = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let request = v1::ListChangesRequest {
-            parent: parent.clone(),
-            state,
-            page_size,
-            page_token,
-            flag: String::new(),
-        };
-        session.client.read(request, unary).await
-    })
-    .await?;
+    let filters = v1::ListChangesRequest { state: State::Pending.into(), ..Default::default() };
+    let all = read_pages(session, MAX_LISTED, 100, filters).await?;
     let mut found = Vec::new();
     for own in all.changes.iter().filter(|own| own.file.as_ref().is_some_and(|file| file.id == name)) {
         found.push(change::get(session, key_of(&own.name)).await?);

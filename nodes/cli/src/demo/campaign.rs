@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
-use featureops_api::rpc::memory_service_client::MemoryServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::campaign_round::Outcome;
@@ -12,7 +10,7 @@ use featureops_proto::v1::metric::{Direction, Kind};
 
 use super::experiment::{STEP_HOURS, decisions};
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, TIMEOUT, Tour, reply, shop};
+use super::{PARENT, TIMEOUT, Tour, shop};
 use crate::failure::Failure;
 
 const FLAG: &str = "checkout-button";
@@ -38,7 +36,7 @@ pub struct Campaign(Traffic);
 
 async fn read(tour: &Tour) -> Result<v1::Campaign, Failure> {
     let request = v1::GetCampaignRequest { name: NAME.to_owned() };
-    reply(CampaignServiceClient::new(tour.channel()).get_campaign(request).await)
+    tour.call(request).await
 }
 
 impl Campaign {
@@ -64,12 +62,11 @@ impl Campaign {
             min_duration_seconds: i64::from(shop::WINDOW_DAYS) * 86_400,
             ..Default::default()
         };
-        let mut client = CampaignServiceClient::new(tour.channel());
         let request = v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() };
-        reply(client.create_campaign(request).await)?;
+        tour.call(request).await?;
         wait_until(tour, |campaign| campaign.needs_approval).await?;
         let request = v1::ReviewCampaignRequest { name: NAME.to_owned(), ..Default::default() };
-        reply(client.review_campaign(request).await)?;
+        tour.call(request).await?;
         wait_until(tour, |campaign| !campaign.rounds.is_empty()).await?;
         Ok(Self(Traffic::new(tour, FLAG, 9).unpaced()))
     }
@@ -127,6 +124,6 @@ pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
     });
     let name = format!("{PARENT}/memory-imports/simulated-past");
     let request = v1::ImportMemoryRequest { name, entries: entries.into(), ..Default::default() };
-    reply(MemoryServiceClient::new(tour.channel()).import_memory(request).await)?;
+    tour.call(request).await?;
     tour.show(&["design", "goal", "raise purchases", "--limit", "2"]).await
 }

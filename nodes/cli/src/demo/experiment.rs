@@ -3,10 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops_api::rpc::decision_service_client::DecisionServiceClient;
-use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::history_service_client::HistoryServiceClient;
-use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel, ExperimentStatus};
 use featureops_state::learning::{DAY_MS, HOUR_MS};
@@ -17,7 +13,8 @@ use super::campaign::Campaign;
 use super::offer::Offer;
 use super::shop::{self, BEST, BUTTONS};
 use super::traffic::{Traffic, outcome};
-use super::{PARENT, TIMEOUT, Tour, reply};
+use super::{PARENT, TIMEOUT, Tour};
+use crate::experiment::status::is_running;
 use crate::failure::Failure;
 
 /// Leaves time beyond the default minimum duration of seven days.
@@ -93,14 +90,14 @@ impl Users {
 
 async fn status(tour: &Tour) -> Result<ExperimentStatus, Failure> {
     let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
-    reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)
+    tour.call(request).await
 }
 
 /// The newest first.
 pub async fn decisions(tour: &Tour, flag: &str, page_size: i32) -> Result<Vec<v1::Decision>, Failure> {
     let (parent, flag) = (PARENT.to_owned(), flag.to_owned());
     let request = v1::ListDecisionsRequest { parent, flag, page_size, ..Default::default() };
-    Ok(reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions)
+    Ok(tour.call(request).await?.decisions)
 }
 
 async fn ends_within(tour: &Tour, time: Duration) -> Result<bool, Failure> {
@@ -112,10 +109,6 @@ async fn ends_within(tour: &Tour, time: Duration) -> Result<bool, Failure> {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(true)
-}
-
-fn is_running(status: &ExperimentStatus) -> bool {
-    status.experiment.as_ref().is_some_and(|experiment| experiment.state() == State::Running)
 }
 
 pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
@@ -172,7 +165,7 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
 async fn start(tour: &Tour) -> Result<(), Failure> {
     let settings = Some(v1::HistorySettings { enabled: true, ..Default::default() });
     let request = v1::SetHistoryRequest { settings, ..Default::default() };
-    reply(HistoryServiceClient::new(tour.channel()).set_history(request).await)?;
+    tour.call(request).await?;
     let flag = v1::Flag {
         r#type: v1::ValueType::String as i32,
         variants: BUTTONS.iter().map(|button| (button.variant.to_owned(), button.variant.into())).collect(),
@@ -207,13 +200,12 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
         seed: 1,
         ..v1::Experiment::default()
     };
-    let mut client = ExperimentServiceClient::new(tour.channel());
     let request = v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() };
-    reply(client.create_experiment(request).await)?;
+    tour.call(request).await?;
     let request = v1::StartExperimentRequest {
         name: NAME.to_owned(),
         autonomy: AutonomyLevel::A5Autopilot as i32,
         ..Default::default()
     };
-    reply(client.start_experiment(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }

@@ -2,14 +2,12 @@
 
 use std::ops::Range;
 
-use featureops_api::rpc::impact_service_client::ImpactServiceClient;
-use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient;
 use featureops_proto::v1::stale_assessment::Category;
 use featureops_proto::v1::{self, Purpose};
 use featureops_server::store::AggregateWriter;
 use featureops_state::learning::{DAY_MS, USAGE};
 
-use super::{ENVIRONMENT, PARENT, Tour, reply, shop};
+use super::{ENVIRONMENT, PARENT, Tour, shop};
 use crate::failure::Failure;
 
 pub const HISTORY_DAYS: i64 = 180;
@@ -142,18 +140,17 @@ pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
         references.count += 1;
         references.locations.push(location.to_owned());
     }
-    let mut client = StaleFlagServiceClient::new(tour.channel());
     let request = v1::UploadCodeScanRequest {
         name: format!("{PARENT}/scans/shop"),
         scan: Some(scan),
         ..Default::default()
     };
-    reply(client.upload_code_scan(request).await)?;
+    tour.call(request).await?;
 
     tour.screen.heading("5. Six months of usage reveal stale flags");
     tour.show(&["stale", "report"]).await?;
     let request = v1::GetStaleReportRequest { parent: PARENT.to_owned(), ..Default::default() };
-    let report = reply(client.get_stale_report(request).await)?;
+    let report = tour.call(request).await?;
     let is = |key: &str, category: Category| {
         report.flags.iter().any(|flag| flag.flag == key && flag.category() == category)
     };
@@ -168,7 +165,7 @@ pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
     tour.show(&["impact", "assess", "new-checkout", "--stages", "5,25,100"]).await?;
     let request =
         v1::AssessImpactRequest { name: format!("{PARENT}/flags/new-checkout"), ..Default::default() };
-    let impact = reply(ImpactServiceClient::new(tour.channel()).assess_impact(request).await)?;
+    let impact = tour.call(request).await?;
     let share = impact.stages.last().and_then(|stage| stage.affected_share.as_ref());
     let is_right = share.is_some_and(|share| (0.65..0.75).contains(&share.estimate));
     tour.check(is_right, "the change affects the 70% of users outside Germany");

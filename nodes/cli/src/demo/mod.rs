@@ -19,8 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::internal::unary;
 use featureops_cluster::Environment;
+use featureops_proto::internal::Rpc;
 use featureops_proto::v1;
 use featureops_server::config::NodeConfig;
 use featureops_server::host::Host;
@@ -143,7 +144,7 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     Box::pin(campaign::present(&mut tour)).await?;
 
     let request = v1::VerifyAuditRequest {};
-    let audit = reply(AdministrationServiceClient::new(tour.channel()).verify_audit(request).await)?;
+    let audit = tour.call(request).await?;
     tour.check(audit.intact, "the audit log is intact");
     if !tour.unmet.is_empty() {
         let message = format!("expected, but not seen in this run: {}", tour.unmet.join("; "));
@@ -209,8 +210,9 @@ enum ShownDesign {
 }
 
 impl Tour {
-    fn channel(&self) -> Channel {
-        self.channel.clone()
+    /// Calls the method that takes this request, once.
+    async fn call<R: Rpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
+        reply(unary(self.channel.clone(), tonic::Request::new(request)).await)
     }
 
     fn check(&mut self, holds: bool, expectation: &'static str) {

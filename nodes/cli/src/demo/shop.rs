@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_text::rule::parse_rule;
 use prost_types::Value;
 
-use super::{PARENT, Tour, reply};
+use super::{PARENT, Tour};
 use crate::failure::Failure;
 
 pub struct Button {
@@ -87,7 +85,7 @@ pub fn flag(key: &str, owner: &str, description: &str, rules: &[&str]) -> Result
 
 pub async fn set_flag(tour: &Tour, flag: v1::Flag) -> Result<(), Failure> {
     let request = v1::SetFlagRequest { flag: Some(flag), ..Default::default() };
-    reply(FlagServiceClient::new(tour.channel()).set_flag(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }
 
 pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction) -> Result<(), Failure> {
@@ -99,7 +97,7 @@ pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction
         ..v1::Metric::default()
     };
     let request = v1::SetMetricRequest { metric: Some(metric), ..Default::default() };
-    reply(MetricServiceClient::new(tour.channel()).set_metric(request).await).map(drop)
+    tour.call(request).await.map(drop)
 }
 
 pub fn change(id: &str, reason: &str, operations: Vec<v1::ask_step::Request>) -> v1::SubmitChangeRequest {
