@@ -50,6 +50,14 @@ pub(crate) fn require_all_files(source: &Source) -> Result<()> {
     source.gaps().into_iter().next().map_or(Ok(()), |gap| refuse(gap.text))
 }
 
+/// For each of these keyed ids, whether the files have it.
+///
+/// # Errors
+/// A file cannot be read, so an id may have been missed.
+pub fn known_ids(source: &Source, environment: &str, ids: &[u64]) -> Result<Vec<bool>> {
+    Ok(contents(source, environment, ids)?.iter().map(Option::is_some).collect())
+}
+
 /// For each of these keyed ids that the files have, the fingerprint of its row. 0: it has none.
 ///
 /// # Errors

@@ -37,7 +37,22 @@ impl History {
         Ok(source)
     }
 
-    /// For each keyed event id, the fingerprint of its row, if the history has it among the events from `since_ms` on.
+    /// For each keyed event id, whether the history has it among the events from `since_ms` on.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn known_ids(
+        &self,
+        state: &State,
+        environment: &str,
+        ids: &[u64],
+        since_ms: i64,
+    ) -> Result<Vec<bool>, Status> {
+        Ok(self.known_contents(state, environment, ids, since_ms)?.iter().map(Option::is_some).collect())
+    }
+
+    /// The same with the fingerprint of each row that it has.
     ///
     /// # Errors
     /// A file cannot be read.
