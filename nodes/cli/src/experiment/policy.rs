@@ -159,15 +159,14 @@ pub fn status(page: &mut Page, status: &v1::ExperimentStatus) {
     }
     if !policy.trials.is_empty() {
         page.heading(&format!("Trials ({} of {})", policy.trials.len(), settings.trials));
-        let rows = policy.trials.iter().map(|trial| {
-            vec![
-                Cell::new(&trial.variant),
-                Cell::new(search::describe(settings, &trial.values)),
-                Cell::number(count_text(trial.users)),
-                Cell::number(number_text(trial.mean)),
-                Cell::new(&trial.state),
+        page.list(&policy.trials, "", |trial| {
+            [
+                ("VARIANT", Cell::new(&trial.variant)),
+                ("VALUE", Cell::new(search::describe(settings, &trial.values))),
+                ("USERS", Cell::number(count_text(trial.users))),
+                ("ADJUSTED MEAN", Cell::number(number_text(trial.mean))),
+                ("STATE", Cell::new(&trial.state)),
             ]
         });
-        page.table(&["VARIANT", "VALUE", "USERS", "ADJUSTED MEAN", "STATE"], rows.collect(), "");
     }
 }

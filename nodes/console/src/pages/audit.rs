@@ -18,13 +18,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }),
     };
     let request = v1::ListAuditRequest {
-        page_size: PAGE_SIZE,
-        page_token: cx.page_token(),
         resource: cx.form.text("q"),
         principal: cx.form.text("person").replace('@', ":"),
         start_time: bound("from", 0)?,
         end_time: bound("until", DAY_SECONDS)?,
-        ..Default::default()
+        ..cx.current_page(PAGE_SIZE)
     };
     let page = cx.read(request).await?;
     let rows = page.records.iter().map(|record| {

@@ -62,77 +62,68 @@ pub fn serve(
     drain_timeout: Duration,
 ) -> BoxFuture<'static, ()> {
     // Boxed, so that HTTP/2 is compiled in this crate, with its optimization level.
-    Box::pin(accept(listener, middleware, limits, observation, leaving, drain_timeout))
-}
-
-async fn accept(
-    listener: Box<dyn Listener>,
-    middleware: Front,
-    limits: Limits,
-    observation: Arc<Observation>,
-    leaving: Leaving,
-    drain_timeout: Duration,
-) {
-    let mut drain = leaving.drain.clone();
-    let limits = Arc::new(limits);
-    let mut slots = Places::new(limits.connections, limits.connection_idle.min(EVICTION_IDLE));
-    let mut connections = JoinSet::new();
-    let mut seated = Vec::new();
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = drained(&mut drain) => break,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => {
-                // Beyond the limit, one connection waits here and the rest in the kernel's backlog.
-                let place = tokio::select! {
-                    biased;
-                    () = drained(&mut drain) => break,
-                    place = slots.take(&seated) => place,
-                };
-                let Some(place) = place else { break };
-                let middleware = middleware.connected(peer.ip());
-                seated.retain(|connection: &Weak<Connection>| connection.strong_count() > 0);
-                let held = Arc::clone(middleware.connection());
-                seated.push(Arc::downgrade(&held));
-                observation.connections_taken.fetch_add(1, Ordering::Relaxed);
-                let served = connection(
-                    Arc::clone(&limits),
-                    stream,
-                    middleware,
-                    leaving.clone(),
-                    Arc::clone(&observation),
-                );
-                if place.is_spare {
-                    held.set_spare();
-                    held.crowd().full.note();
-                }
-                connections.spawn(async move {
-                    let mut served = std::pin::pin!(served);
-                    if place.is_spare && timeout(SPARE_TIME, served.as_mut()).await.is_ok() {
-                        return;
-                    }
+    Box::pin(async move {
+        let mut drain = leaving.drain.clone();
+        let limits = Arc::new(limits);
+        let mut slots = Places::new(limits.connections, limits.connection_idle.min(EVICTION_IDLE));
+        let mut connections = JoinSet::new();
+        let mut seated = Vec::new();
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = drained(&mut drain) => break,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((stream, peer)) => {
+                    // Beyond the limit, one connection waits here and the rest in the kernel's backlog.
+                    let place = tokio::select! {
+                        biased;
+                        () = drained(&mut drain) => break,
+                        place = slots.take(&seated) => place,
+                    };
+                    let Some(place) = place else { break };
+                    let middleware = middleware.connected(peer.ip());
+                    seated.retain(|connection: &Weak<Connection>| connection.strong_count() > 0);
+                    let held = Arc::clone(middleware.connection());
+                    seated.push(Arc::downgrade(&held));
+                    observation.connections_taken.fetch_add(1, Ordering::Relaxed);
+                    let served = connection(
+                        Arc::clone(&limits),
+                        stream,
+                        middleware,
+                        leaving.clone(),
+                        Arc::clone(&observation),
+                    );
                     if place.is_spare {
-                        held.ask_to_leave();
+                        held.set_spare();
+                        held.crowd().full.note();
                     }
-                    served.await;
-                    drop(place);
-                });
+                    connections.spawn(async move {
+                        let mut served = std::pin::pin!(served);
+                        if place.is_spare && timeout(SPARE_TIME, served.as_mut()).await.is_ok() {
+                            return;
+                        }
+                        if place.is_spare {
+                            held.ask_to_leave();
+                        }
+                        served.await;
+                        drop(place);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(error = %error, "could not accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
             }
-            Err(error) => {
-                tracing::warn!(error = %error, "could not accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+            while connections.try_join_next().is_some() {}
         }
-        while connections.try_join_next().is_some() {}
-    }
-    drop(listener);
-    let finished = async { while connections.join_next().await.is_some() {} };
-    if timeout(drain_timeout, finished).await.is_err() {
-        tracing::warn!("in-flight requests were cancelled at the drain timeout");
-    }
+        drop(listener);
+        let finished = async { while connections.join_next().await.is_some() {} };
+        if timeout(drain_timeout, finished).await.is_err() {
+            tracing::warn!("in-flight requests were cancelled at the drain timeout");
+        }
+    })
 }
 
 fn builder(limits: &Limits, tasks: Tasks) -> Builder<Tasks> {

@@ -8,14 +8,8 @@ use crate::pages::prelude::*;
 const VERSIONS_MAX: i32 = 100;
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    let versions = cx
-        .read(v1::ListFlagVersionsRequest {
-            name: cx.resource(),
-            page_size: VERSIONS_MAX,
-            ..Default::default()
-        })
-        .await?
-        .versions;
+    let request = v1::ListFlagVersionsRequest { name: cx.resource(), ..cx.first_page(VERSIONS_MAX) };
+    let versions = cx.read(request).await?.versions;
     let before = |index: usize| versions.iter().skip(index + 1).find_map(|older| older.definition.as_ref());
     let request = v1::ListChangesRequest { flag: cx.key().to_owned(), ..cx.first_page(VERSIONS_MAX) };
     let requests = cx.read_or_empty(request).await?.changes;

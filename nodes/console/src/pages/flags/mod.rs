@@ -11,7 +11,7 @@ mod pending;
 pub mod release;
 mod review;
 pub mod rollout;
-mod rule_form;
+pub mod rule_form;
 mod sentences;
 mod settings;
 pub mod switch;

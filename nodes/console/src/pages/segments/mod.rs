@@ -6,6 +6,7 @@ mod upload;
 use super::changes::submit::{self as change, Change};
 use super::conditions::{self, ConditionForm, Known};
 use super::create_button;
+use super::flags::rule_form::prefix;
 use crate::pages::prelude::*;
 
 const CHOICES_MAX: i32 = 1_000;
@@ -53,10 +54,6 @@ async fn stored(cx: &Context) -> Result<v1::Segment> {
     } else {
         cx.read(v1::GetSegmentRequest { name: cx.resource() }).await
     }
-}
-
-fn prefix(index: usize) -> String {
-    format!("rule.{index}")
 }
 
 fn submitted_groups(cx: &Context) -> Vec<Vec<ConditionForm>> {
