@@ -140,3 +140,9 @@ class Pages(NodeTest):
         node.ok("experiment close offer")
         for path in ("flags/offer", "environments"):
             self.assertRegex(node.page(path), "(?i)enrollment is closed")
+
+    def test_a_share_that_hides_a_scheduled_end_says_so(self):
+        self.node.ok("flag create sale")
+        self.node.ok("flag on sale --until +2h --reason test")
+        ended = self.node.command("flag on sale --share 40%")
+        self.assertIn("it will change nobody", ended.stdout + ended.stderr)

@@ -379,3 +379,12 @@ class Sentences(NodeTest):
                 self.assertIn("0 of these", self.node.ok("memory search popups"))
             ideas = self.node.ok("design goal 'reduce cancel'")
             self.assertTrue("tips" in ideas and "popups" not in ideas, ideas)
+
+    def test_an_answer_drops_neither_a_negation_nor_a_prerequisite(self):
+        self.create("base")
+        self.create("extra", 'plan = "pro" -> on')
+        for audience in ("who are not pro", "not in France", "outside France"):
+            self.assertIn("Whom do you mean", self.ask(f"is extra on for users {audience}?")["text"])
+        self.node.ok("flag set extra --update --prerequisite base=on")
+        self.assertIn("only for those who get on from base", self.ask("is extra on for pro users?")["text"])
+        self.assertRegex(self.ask("what do pro users get?")["text"], r"^If plan[^(]*Off \(2\)")

@@ -107,6 +107,14 @@ class Export(NodeTest):
         self.settle()
         self.erased = int(self.node.read("unit hash u")["units"][0]["userHash"])
 
+    def test_a_load_does_not_export_an_erased_user_again(self) -> None:
+        path, then = Path(self.node.folder, "users.csv"), int(time.time()) - 9000
+        path.write_text(f"user_id,time,variant\nu,{then},control\nv,{then},new\n")
+        self.node.run("unit erase --key u")
+        self.node.run(f"exposure load {path} --experiment old --metric orders")
+        self.settle()
+        self.assertEqual(self.count("exposures"), 0)
+
     def test_rows_that_a_later_load_may_replace_stay_out(self) -> None:
         path, now = Path(self.node.folder, "users.csv"), int(time.time())
         path.write_text(f"user_id,time,variant\nx,{now - 9000},control\ny,{now - 9000},new\n")

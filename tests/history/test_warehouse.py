@@ -92,6 +92,25 @@ class Corrections(TableTest):
         self.replace(rows[::2], "--allow-removal")
         self.assertEqual(self.result_totals(), [300, 0])
 
+    def test_a_table_of_other_rows_replaces_nothing(self):
+        rows = self.orders(self.enroll([30] * 40))
+        self.replace(rows)
+        for change in ({"id": "app-{id}"}, {"user_id": "C{user_id}"}):
+            other = [row | {name: form.format(**row) for name, form in change.items()} for row in rows]
+            self.assertRegex(self.refused("", self.replacing(other)), "users of 100% .*--allow-removal")
+        self.assertEqual(self.result_totals(), [200, 200])
+        self.assertIn("replacing loads", self.node.run("experiment series test"))
+
+    def test_both_parts_of_a_ratio_end_with_the_earlier_load(self):
+        self.node.run("metric set returns --event return --kind count")
+        self.node.run("metric set rate --kind ratio --numerator returns --denominator orders")
+        early = self.orders(self.enroll([30] * 8))
+        self.replace(early + [row | {"id": 100 + row["id"], "time": stamp(self.now - HOUR)} for row in early])
+        self.replace(early, f"--complete-until {self.now - 5 * HOUR}", "return")
+        self.assertEqual([row["mean"] for row in self.node.query("--metric rate")["rows"]], [1, 1])
+        for dialect, run in ENGINES.items():
+            self.assertEqual(list(run(self.node.run(f"experiment query test --metric rate --sql {dialect}"))["mean"]), [1, 1])
+
     def test_live_events_stay_and_are_not_counted_twice_unasked(self):
         users = self.enroll([5] * 2)
         self.node.send(events=[event(ORDER, "test-0", self.now - HOUR, total=3)])
@@ -136,7 +155,8 @@ class Corrections(TableTest):
             node.run(line)
         node.run("change submit --id more --reason test --request-approval -- segment add early --unit kim --unit lee")
         self.assertRegex(node.run("unit erase --key kim --all-environments"), "as an override .*flags/tips")
-        node.run("--principal human:lead change approve more")
+        self.assertIn("not added: 1 of 2", node.run("--principal human:lead change approve more"))
+        self.assertIn("only production was searched", node.run("unit erase --key nobody"))
         self.assertEqual(node.read("segment get early")["unitCount"], "1")
         self.assertEqual(self.replace(rows)["erased"], 2)
 

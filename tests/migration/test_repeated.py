@@ -249,3 +249,23 @@ class Repeated(MovingTest):
         served = [self.values({"targetingKey": f"u{at}", "shopId": f"s{at // 2}"}) for at in range(60)]
         self.assertEqual(served[::2], served[1::2])
         self.assertEqual({tuple(own.values()) for own in served}, {(True,) * 3, (False,) * 3})
+
+    def test_a_segment_of_other_flags_is_not_replaced_unasked(self):
+        def load(key, country, options=""):
+            constraint = {"contextName": "country", "operator": "IN", "values": [country]}
+            own = feature(key) | {"strategies": [{"name": "default", "segments": [1]}]}
+            segments = [{"id": 1, "name": "early", "constraints": [constraint]}]
+            path = self.file({"version": 2, "features": [own], "segments": segments})
+            return self.command(f"flag import {path} {options}")
+
+        self.assertEqual(load("first", "NO").returncode, 0)
+        self.assertIn("used here by first", load("second", "PT").stderr)
+        self.assertEqual(self.values({"country": "NO"}), {"first": True})
+        self.assertIn("also first", load("second", "PT", "--overwrite").stdout)
+
+    def test_a_share_is_not_added_to_an_imported_one(self):
+        constraint = {"contextName": "country", "operator": "IN", "values": ["NO"]}
+        wider = feature("both", 70)["strategies"][0] | {"constraints": [constraint]}
+        self.load(feature("both") | {"strategies": [*feature("both", 20)["strategies"], wider]})
+        ended = self.command(f"flag on both --share 10%")
+        self.assertIn("would add to it", ended.stderr)

@@ -139,6 +139,9 @@ impl Parser {
             .find(|token| token.kind == Kind::Word && token.is_key() && !token.is("answers_any"));
         let question = match unknown {
             _ if tokens.has("ask_later") => Some("I answer now, and cannot tell you later. `featureops webhook create` sets up notifications.".to_owned()),
+            _ if tokens.has("ask_negated_audience") && !first.intent.audience.is_empty() => {
+                Some("Whom do you mean? Name what these users are, as in \"for free users\", and not what they are not.".to_owned())
+            }
             _ if is_about_flag && unused.iter().any(|phrase| phrase.has("ask_changing")) && !tokens.has("question") => {
                 Some("That sounds like a change, but I did not understand all of it. Send the instruction alone.".to_owned())
             }

@@ -137,7 +137,8 @@ impl State {
     }
 
     /// The log time of an event's first replacing load.
-    pub(crate) fn replaced_since_ms(&self, environment: &str, event: &str) -> Option<i64> {
+    #[doc(hidden)]
+    pub fn replaced_since_ms(&self, environment: &str, event: &str) -> Option<i64> {
         self.store
             .get(ReplacedRows::COLLECTION, &key(environment, &record_id(event)))
             .map(|own| own.create_ms)

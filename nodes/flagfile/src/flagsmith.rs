@@ -189,7 +189,10 @@ fn condition(root: &Value, segment: &str, given: &Value, out: &mut Builder) -> R
             )
         }
         ("IS_SET" | "IS_NOT_SET", _) => negate_if(operator == "IS_NOT_SET", present(&subject)),
-        (_, Some(version)) if !relation.is_empty() => forms::version(&subject, relation, version),
+        (_, Some(version)) if !relation.is_empty() => {
+            out.note("a version with fewer than three parts, such as 5.10, is compared here, and never matches in Flagsmith");
+            forms::version(&subject, relation, version)
+        }
         ("EQUAL" | "NOT_EQUAL", _) => {
             // The value is read in the type of each user's trait.
             let truth = matches!(text.as_str(), "true" | "True" | "false" | "False")

@@ -111,6 +111,8 @@ pub struct Measure {
     pub(crate) reader: EventReader,
     pub(crate) window_minutes: i64,
     pub(crate) start_minutes: i64,
+    /// Later events do not count, because the other part of its ratio is not known beyond this time.
+    pub(crate) until_ms: Option<i64>,
     pub(crate) scale: u32,
     pub(crate) cap: Option<f64>,
     /// The quantile of users' totals that takes the place of `cap`.
@@ -134,6 +136,7 @@ impl Measure {
             reader: EventReader::with_filter(metric, event_filter).map_err(|error| error.to_string())?,
             window_minutes,
             start_minutes: metric.window_start_seconds / 60,
+            until_ms: None,
             scale: if metric.kind() == Kind::Mean { metric.decimal_scale.unwrap_or(6) } else { 0 },
             cap: metric.cap,
             cap_quantile: Some(metric.cap_quantile).filter(|level| *level > 0.0),
@@ -261,7 +264,9 @@ impl MetricPlan {
     /// Whether a query adds up all users' totals as the ledger does.
     #[must_use]
     pub fn has_plain_totals(&self) -> bool {
-        self.start_minutes() == 0 && self.cap_quantiles() == [None; 2]
+        self.start_minutes() == 0
+            && self.cap_quantiles() == [None; 2]
+            && self.measures.iter().all(|own| own.until_ms.is_none())
     }
 
     /// For each user's value and denominator, the quantile that caps it.
@@ -342,7 +347,14 @@ pub struct Plan {
 
 impl Plan {
     #[must_use]
-    pub fn new(subject: Subject, metrics: Vec<MetricPlan>, scaler: Scaler) -> Self {
+    pub fn new(subject: Subject, mut metrics: Vec<MetricPlan>, scaler: Scaler) -> Self {
+        for metric in metrics.iter_mut().filter(|own| own.shape == Shape::Ratio) {
+            if let [numerator, denominator] = metric.measures.as_mut_slice()
+                && numerator.event != denominator.event
+            {
+                (numerator.until_ms, denominator.until_ms) = (metric.loaded_ms, metric.loaded_ms);
+            }
+        }
         Self {
             subject,
             metrics,

@@ -190,6 +190,42 @@ impl Rows<'_> {
         Ok(found.into_inner())
     }
 
+    /// The events that count in a load's period: all, and those whose user or id the load lacks. Of a large load, a sample.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn lacking(
+        &self,
+        source: &Source,
+        (load, sent): (u32, u64),
+        period: &Range<i64>,
+    ) -> Result<[u64; 2]> {
+        let is_sampled =
+            |row: &Row| (row.user.cast_unsigned() >> 32).is_multiple_of(sent / IDS_PER_PASS * 2 + 1);
+        let (own, counts) = (Mutex::new([IdSet::default(), IdSet::default()]), Mutex::new([0; 2]));
+        source.each_file(Table::Events, &|file| {
+            let wanted =
+                |key: &Key| (self.has(key) && load_of_tag(&key.tag) == Some(load)).then_some(Read::Numbers);
+            file.each(&wanted, &mut |_, columns| {
+                let [users, ids] = &mut *own.lock();
+                users.extend(columns.rows().filter(is_sampled).map(|row| row.user));
+                ids.extend(columns.rows().filter(is_sampled).map(|row| row.detail).filter(|id| *id < 0));
+            })
+        })?;
+        let [users, ids] = own.into_inner();
+        let wanted = |key: &Key| (self.has(key) && load_of_tag(&key.tag).is_some()).then_some(Read::Numbers);
+        source.each(Table::Events, &wanted, &|_, columns| {
+            let [all, lacking] = &mut *counts.lock();
+            for row in columns.rows().filter(|row| period.contains(&row.event_time) && is_sampled(row)) {
+                let lacks_id = row.detail < 0 && !ids.is_empty() && !ids.contains(&row.detail);
+                (*all, *lacking) = (*all + 1, *lacking + u64::from(lacks_id || !users.contains(&row.user)));
+            }
+        })?;
+        require_all_files(source)?;
+        Ok(counts.into_inner())
+    }
+
     /// The rows that the history has of a load, committed or not.
     ///
     /// # Errors

@@ -345,6 +345,7 @@ impl Scan<'_> {
         let counts = is_after_start
             && row.event_time >= subject.since_ms
             && is_before_end
+            && measure.until_ms.is_none_or(|ms| row.event_time <= ms)
             && (measure.start_minutes..=measure.window_minutes).contains(&age)
             && minute <= row.time / MINUTE_MS + EARLY_MINUTES;
         counts.then(|| (((row.event_time - unit.time_ms).max(0) / DAY_MS) as i32, age as u32))

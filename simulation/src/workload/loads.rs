@@ -75,7 +75,13 @@ async fn load(client: &mut Client, start_ms: i64, possible: &mut BTreeSet<u64>) 
     client.roam(50);
     // A delayed copy of a refused commit can still succeed.
     possible.insert(rows);
-    let request = v1::CommitReplacementRequest { parent, replacement, load: Some(load), rows };
+    let request = v1::CommitReplacementRequest {
+        parent,
+        replacement,
+        load: Some(load),
+        rows,
+        check_earlier_rows: false,
+    };
     client.send(rpc!(LoadServiceClient, commit_replacement), &request).await.0.ok()?;
     *possible = BTreeSet::from([rows]);
     client.recorder.count(counter::LOAD_REPLACED);

@@ -113,6 +113,14 @@ class Outages(NodeTest):
             signed_in = EvaluationContext(user, {"anonymousId": f"device-{user}"})
             self.assertEqual(client.get_string_value(flag, "", signed_in), first, user)
 
+    def test_a_split_takes_ids_of_64_bits(self) -> None:
+        self.cli("flag set wide --type string --variant a=a --variant b=b --default a")
+        self.cli("flag on wide --variant b --share 50% --by player")
+        _, client = self.connect(self.url)
+        for player in range(2**60, 2**60 + 20):
+            served = {client.get_string_value("wide", "", EvaluationContext("u", {"player": own})) for own in (player, str(player))}
+            self.assertEqual(len(served), 1)
+
     def test_the_cache_keeps_only_the_latest_values(self) -> None:
         flag, relay = self.experiment("bounded"), self.relay()
         _, client = self.connect(relay.url, cache_bytes=2_000, extra=False)

@@ -371,7 +371,14 @@ impl State {
             if let Some(C::UpdateSegmentUnits(update)) = &mut entry.command {
                 // A user who was erased while the request waited stays off the list.
                 let created_ms = request.create_time.as_ref().map(unix_ms);
+                let asked = update.add.len();
                 update.add.retain(|user| self.erased_ms(environment, *user) < created_ms);
+                if let Some(review) = request.review.as_mut().filter(|_| update.add.len() < asked) {
+                    let skipped = asked - update.add.len();
+                    review.warnings.push(format!(
+                        "Erased since the request, and therefore not added: {skipped} of {asked}."
+                    ));
+                }
             }
             // A step with a time of its own ends the change.
             let end = step.schedule.as_ref().and_then(|schedule| schedule.time);

@@ -25,6 +25,8 @@ use crate::learning::millis;
 
 const MAX_RELATED: usize = 12;
 const MAX_TRACES: usize = 3;
+/// So many events of a variant, well after its rollout was undone, are more than stragglers.
+const STILL_SERVED: f64 = 3.0;
 /// The periods after a rollback for which recovery is checked closely, and at all.
 const RECOVERY_PERIODS: (i64, i64) = (60, 360);
 /// How long before the onset a change counts as related.
@@ -255,14 +257,13 @@ fn judged(
     let is_judged = |variant: &str| finding.variant.is_empty() || variant == finding.variant;
     let earlier = observed.merged(|variant| if is_judged(variant) { ALL_TRAFFIC } else { variant });
     // After an undo, some users may keep the variant. The others must not dilute its failures.
-    let keeps_variant =
-        window.core.replica.read(|state| state.guard_plan(window.environment, flag)).is_some_and(|plan| {
-            plan.arms.iter().any(|arm| arm.variant == finding.variant && arm.basis_points > 0)
-        });
-    if keeps_variant && observed.split.has_events(ended + 2) {
-        return Some(earlier.into_measured(rule));
+    let earlier = earlier.into_measured(rule);
+    if !finding.variant.is_empty()
+        && earlier.pooled(ALL_TRAFFIC, 10_000, ended + 3..=i64::MAX).events >= STILL_SERVED
+    {
+        return Some(earlier);
     }
-    let [mut all, mut later] = [earlier, later].map(|traffic| traffic.into_measured(rule));
+    let (mut all, mut later) = (earlier, later.into_measured(rule));
     for (into, from) in [(&mut all.values, &mut later.values), (&mut all.attempts, &mut later.attempts)] {
         let after = from.remove(ALL_TRAFFIC).unwrap_or_default().split_off(&(ended + 1));
         into.entry(ALL_TRAFFIC.to_owned()).or_default().extend(after);
@@ -369,9 +370,11 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
         .last()
         .filter(|last| last.action() > GuardAction::StepDown)
         .map(|last| millis(last.time) / period_ms);
-    if let Some(ended) =
-        ended.filter(|ended| now - ended <= RECOVERY_PERIODS.1 && incident.recovery() != Recovery::Recovered)
-        && let Some(finding) = wording::leading(&incident.findings)
+    // After an undo, other rules may still serve the variant, so a quick recovery is checked for longer.
+    let confirmed = if applied.last().is_some_and(|last| last.undo) { HORIZON } else { -1 };
+    if let Some(ended) = ended.filter(|ended| {
+        now - ended <= if incident.recovery() == Recovery::Recovered { confirmed } else { RECOVERY_PERIODS.1 }
+    }) && let Some(finding) = wording::leading(&incident.findings)
         && let Some(rule) = &finding.rule
     {
         let after = (ended + 1).max(window.complete() - HORIZON)..=window.complete();

@@ -117,7 +117,12 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
     let mut stored = open.unwrap_or_else(|| new_incident(state, flag.environment, flag.id));
     let incident = &mut stored.value;
     let is_shared = !incident.actions.is_empty() && incident.flag != flag.id;
-    if incident.findings.is_empty() || !(findings.is_empty() || is_shared) {
+    // A later decision may rest on a longer stretch, whose healthy start would move the onset and dilute the harm.
+    let is_diluted = !incident.actions.is_empty()
+        && incident.variant == decision.variant
+        && shares_metric(incident, &findings)
+        && millis(onset_time) < millis(incident.onset_time) - SAME_ONSET * state.telemetry_period_ms();
+    if incident.findings.is_empty() || !(findings.is_empty() || is_shared || is_diluted) {
         (incident.findings, incident.onset_time) = (findings, onset_time);
         incident.variant.clone_from(&decision.variant);
     }

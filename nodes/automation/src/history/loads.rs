@@ -23,6 +23,23 @@ pub(super) fn replaced(state: &State) -> Replaced {
 
 impl History {
     /// One table of the wanted parts, and the buffer.
+    /// See [`Rows::lacking`].
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn lacking_rows(
+        &self,
+        state: &State,
+        rows: &Rows<'_>,
+        load: (u32, u64),
+        period: &Range<i64>,
+    ) -> Result<[u64; 2], Status> {
+        let is_inside =
+            |part: &HistoryPart| part.max_event_ms >= period.start && part.min_event_ms < period.end;
+        rows.lacking(&self.search(state, Table::Events, is_inside)?, load, period).map_err(unavailable)
+    }
+
     fn search(
         &self,
         state: &State,

@@ -201,6 +201,7 @@ impl<'a> Evidence<'a> {
                     there.purpose().as_str_name().to_lowercase()
                 ));
             }
+            found.extend(there.trip.is_some().then(|| format!("it is tripped in {other}")));
             if !state.schedules(&other, "", 1, key, false).is_empty() {
                 found.push(format!("a change to it is scheduled in {other}"));
             }

@@ -50,6 +50,9 @@ fn describe(page: &mut Page, series: &v1::ExperimentSeries) {
         Tone::Strong,
         format!("{} of {}: completed periods in the last {last}", series.metric, key_of(&series.name)),
     );
+    if series.lacks_replaced_events {
+        page.line(Tone::Warn, "warning: this series leaves out the events of replacing loads; 'featureops experiment query' counts them");
+    }
     page.blank();
     let mut rows = Vec::new();
     for period in &series.periods {

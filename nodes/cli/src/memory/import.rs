@@ -111,8 +111,12 @@ fn parse(
     Ok(Some((entry, effect)))
 }
 
-/// `costs` are the metrics for which lower is better.
-fn read(args: &ImportArgs, source: &str, costs: &[String]) -> Result<Vec<MemoryEntry>, Failure> {
+/// `costs` are the metrics for which lower is better, and `known` are all that are defined.
+fn read(
+    args: &ImportArgs,
+    source: &str,
+    [costs, known]: &[Vec<String>; 2],
+) -> Result<Vec<MemoryEntry>, Failure> {
     let in_file = in_file(&args.file);
     let expected = sheet::headings();
     let mut table =
@@ -154,16 +158,27 @@ fn read(args: &ImportArgs, source: &str, costs: &[String]) -> Result<Vec<MemoryE
             "warning: most effects exceed +100%; if they are percentages, divide them by 100 and import again",
         );
     }
+    let metrics = entries.iter().flat_map(|entry| &entry.effects).map(|effect| effect.metric.as_str());
+    let is_unknown =
+        |name: &&str| !name.is_empty() && !known.iter().any(|own| featureops_datafile::same_name(own, name));
+    let unknown =
+        Vec::from_iter(std::collections::BTreeSet::from_iter(metrics.filter(is_unknown))).join(", ");
+    if !unknown.is_empty() && find(&table, &["lower_is_better"]).is_none() {
+        progress(&format!(
+            "warning: higher counts as better for {unknown:.200}; if lower is, define the metric with 'featureops metric set KEY --direction lower'"
+        ));
+    }
     Ok(entries)
 }
 
-async fn costs(session: &Session) -> Result<Vec<String>, Failure> {
+async fn metrics(session: &Session) -> Result<[Vec<String>; 2], Failure> {
     use featureops_proto::v1::{ListMetricsRequest, metric::Direction};
     let listed = session
         .read(ListMetricsRequest { parent: session.parent(), page_size: 1_000, ..Default::default() })
         .await?;
     let costs = listed.metrics.iter().filter(|metric| metric.direction() == Direction::LowerIsBetter);
-    Ok(costs.map(|metric| crate::render::key_of(&metric.name).to_owned()).collect())
+    let key = |metric: &featureops_proto::v1::Metric| crate::render::key_of(&metric.name).to_owned();
+    Ok([costs.map(key).collect(), listed.metrics.iter().map(key).collect()])
 }
 
 pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
@@ -180,7 +195,7 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
     let writer = session.writer(&args.write)?;
     let request = ImportMemoryRequest {
         name: super::import_name(session, &source),
-        entries: read(args, &source, &costs(session).await?)?,
+        entries: read(args, &source, &metrics(session).await?)?,
         benchmark: args.benchmark,
         ..Default::default()
     };

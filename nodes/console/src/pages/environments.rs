@@ -147,7 +147,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
                 (_, Some(other)) => (ui::diff(&featureops_diff::lines(own.as_deref().unwrap_or_default(), other, None))),
             }
             @if has_other_overrides { p { "Its overrides differ." } }
-            @if has_segments && other.is_some() { p.muted { "Each environment has its own segments, which may hold other users. The review of a copy compares them." } }
+            @if has_segments && other.is_some() { p.muted { "Each environment has its own segments, which may hold other users." } }
             div.actions {
                 @if cx.may_request(here) && (own != other || has_segments) {
                     @if own.is_some() { (copy_link(key, here, id, &format!("Copy to {id}"))) }

@@ -310,6 +310,8 @@ impl Writer<'_> {
         } else {
             String::new()
         };
+        let before_end =
+            before_end + &measure.until_ms.map(|ms| format!(" and event_ms <= {ms}")).unwrap_or_default();
         self.add(format!("hits{at}"), format!(
             "select owner, amount, event_ms, label as own_label, arm as own_arm, {age} >= 0 as is_after\n  from events{at} join units on unit = owner\n  \
              where amount is not null and (({age} < 0 and event_ms >= start_ms - {PRE_PERIOD_MS} and own_id = unit)\n  \

@@ -52,6 +52,9 @@ def _plain(value: object, depth: int = 0) -> Any:
         return _plain(value.value, depth + 1)
     if value is None or isinstance(value, bool):
         return value
+    if isinstance(value, int) and 2**53 <= abs(value) < 2**128:
+        # Such a number is an id, and a node would round it.
+        return str(value)
     if isinstance(value, Real | Decimal):
         number = _number(value)
         return value if number is not None and isinstance(value, int) else number

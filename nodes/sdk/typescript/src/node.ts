@@ -168,7 +168,9 @@ export class FeatureOpsProvider implements Provider {
       throw error;
     } finally {
       // Another provider does not say whether an experiment chose the value.
-      const read = { errorCode, needsContext: answer ? answer.needsContext : true, noExposure: answer?.reason === "STALE" };
+      // A node would otherwise enroll the sampled reads of a tripped flag, if it is resumed before they arrive.
+      const noExposure = answer && (answer.reason === "STALE" || !(answer.needsContext || answer.reason === "SPLIT"));
+      const read = { errorCode, needsContext: answer ? answer.needsContext : true, noExposure };
       await this.reporter.evaluatedPatiently(flag, errorCode ? undefined : resolved?.variant, fields, read);
     }
   }

@@ -62,7 +62,12 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
         1..=MAX_PARTS => format!("{listed}otherwise {rest}"),
         _ => format!("{listed}further rules decide for the others"),
     };
-    (text, reach)
+    let required =
+        flag.prerequisites.iter().map(|own| format!("{} from {}", own.variants.join(" or "), own.flag));
+    match Vec::from_iter(required.filter(|_| reach[0])).join(" and ") {
+        required if required.is_empty() => (text, reach),
+        required => (format!("{text}, but only for those who get {required}"), [true, false]),
+    }
 }
 
 pub fn of_flag(flag: &Flag, intent: &Intent, values: &Values) -> Vec<String> {
@@ -78,9 +83,21 @@ pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<St
         let (mut whole, mut part, mut settings, mut off) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for flag in &flags {
             let (text, reach) = served(flag, group);
+            let is_unmet = |own: &v1::Prerequisite| {
+                let other = flags.iter().find(|other| key_of(&other.name) == own.flag);
+                other.is_some_and(|other| {
+                    !served(other, group).1[0]
+                        && off_variant(other).is_some_and(|off| !own.variants.contains(off))
+                })
+            };
             let section = match reach {
                 _ if is_setting(flag) => &mut settings,
                 [false, _] => &mut off,
+                _ if flag.default_variant.as_ref() == off_variant(flag)
+                    && flag.prerequisites.iter().any(is_unmet) =>
+                {
+                    &mut off
+                }
                 [true, true] => &mut whole,
                 [true, false] => &mut part,
             };

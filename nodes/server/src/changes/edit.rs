@@ -174,6 +174,18 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
         ));
     }
     check_editable(&flag, share.conditions.is_empty() && basis_points == ALL && share.split.is_empty())?;
+    let is_bucket = |own: &Condition| own.operator() == featureops_proto::v1::condition::Operator::InBuckets;
+    let shares_everyone = |rule: &&featureops_proto::v1::Rule| {
+        serves(rule, &variant) && matches!(rule.conditions.as_slice(), [only] if is_bucket(only))
+    };
+    let adds_share = share.conditions.is_empty() && basis_points < ALL && !(was_off || share.only);
+    if let Some(rule) = flag.rules.iter().find(shares_everyone).filter(|_| adds_share) {
+        return refuse(format!(
+            "the rule {} of {key} already serves {variant} to a share of everyone, and a second share would add to it; \
+             change that rule's buckets with 'featureops flag set'",
+            rule.id
+        ));
+    }
     let default = flag.default_variant.as_ref().filter(|_| !was_off);
     let other = [default, off_variant(&flag)].into_iter().flatten().find(|name| **name != variant);
     let Some(other) = other.or((basis_points == ALL && !share.only).then_some(&variant)).cloned() else {

@@ -238,8 +238,26 @@ impl Merge {
             _ => {}
         }
         if !(live.name.is_empty() || is_equal) {
-            let message = "changes, and with it every flag that uses it".to_owned();
-            self.warnings.push(ImportWarning { path: format!("segments.{id}"), message });
+            let (path, using) = (format!("segments.{id}"), state.flags_asking(environment, id));
+            let outside =
+                Vec::from_iter(using.iter().filter(|key| !self.bases.contains_key(*key)).map(String::as_str));
+            // Only other flags use it, so the file's segment may merely have the same name.
+            let is_foreign = !(outside.is_empty() || self.bases.is_empty()) && outside.len() == using.len();
+            if is_foreign && self.conflicts != Conflicts::Overwrite {
+                let users = format!("{:.300}", outside.join(", "));
+                self.conflicting.extend(
+                    (self.conflicts != Conflicts::Keep).then(|| format!("{path} (used here by {users})")),
+                );
+                self.warn(path, &format!("stays as it is for {users}, and the file's flags use that"));
+                return None;
+            }
+            let others = if outside.is_empty() {
+                String::new()
+            } else {
+                format!(", also {:.300}", outside.join(", "))
+            };
+            let message = format!("changes, and with it every flag that uses it{others}");
+            self.warnings.push(ImportWarning { path, message });
         }
         let etag = live.etag.clone();
         let segment = Segment { name, clauses: said.clauses, ..featureops_core::definition::segment(live) };

@@ -50,7 +50,14 @@ impl LedgerService for Ledgers {
             .read(|state| Some((state.series(name.environment, name.id, hours)?, state.log_time_ms())))
             .ok_or_else(|| refusal::not_found("name", &request.name))?;
         let metric = chosen(&view, &request.metric, hours)?;
+        let replaced = |state: &State| {
+            state.replaced_since_ms(
+                name.environment,
+                state.metric(name.environment, &metric.metric)?.event_name(),
+            )
+        };
         Ok(Response::new(ExperimentSeries {
+            lacks_replaced_events: self.0.replica.read(replaced).is_some(),
             metric: metric.metric.clone(),
             resolution: if hours { Resolution::Hours } else { Resolution::Minutes }.into(),
             periods: view.periods.iter().map(|period| period_of(period, metric)).collect(),

@@ -115,7 +115,7 @@ impl Export<'_> {
     }
 
     fn add_exposures(&mut self, applied: &Applied<'_>) {
-        for event in &applied.batch.exposures {
+        for event in applied.batch.exposures.iter().filter(|event| !applied.is_erased(event.index)) {
             let experiment = experiment(&mut self.experiments, self.replica, event.experiment);
             let served = event.context.as_ref().map_or(event.arm, |context| context.served);
             let propensity = f64::from(event.propensity_basis_points) / 1e4;
@@ -137,7 +137,7 @@ impl Export<'_> {
     }
 
     fn add_outcomes(&mut self, applied: &Applied<'_>) {
-        for event in &applied.batch.outcomes {
+        for event in applied.batch.outcomes.iter().filter(|event| !applied.is_erased(event.index)) {
             let metric = self.metrics.entry(event.metric).or_insert_with(|| {
                 self.replica.read(|state| state.metric_key(event.metric).unwrap_or_default().to_owned())
             });
@@ -178,6 +178,10 @@ struct Applied<'a> {
 impl Applied<'_> {
     fn event_time_ms(&self, minute: u32) -> i64 {
         60_000 * if minute == 0 { self.entry.time_ms / 60_000 } else { i64::from(minute) }
+    }
+
+    fn is_erased(&self, index: u32) -> bool {
+        self.verdict(index) == Verdict::Erased.as_str_name()
     }
 
     /// The reply lists only exceptions. A bad receipt is listed in addition to the event's own verdict.

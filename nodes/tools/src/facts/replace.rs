@@ -205,8 +205,8 @@ pub(super) async fn send<T: Message + Default>(
     sent.erased = count(&summary, |own| own == Verdict::Erased);
     sent.loaded -= sent.erased;
     if load.is_some() {
-        let request =
-            v1::CommitReplacementRequest { parent: session.parent(), replacement, load, rows: sent.loaded };
+        let (parent, rows, check_earlier_rows) = (session.parent(), sent.loaded, !options.allow_removal);
+        let request = v1::CommitReplacementRequest { parent, replacement, load, rows, check_earlier_rows };
         session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?;
     }
     Ok(sent)

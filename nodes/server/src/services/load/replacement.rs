@@ -160,7 +160,13 @@ pub(super) async fn begin(
 
 /// Fails unless the history has the rows that were sent, and none of them at another time. An erasure since the beginning
 /// may have taken some.
-fn check_rows(host: &Host, target: &Target, load: ReplacingLoad, sent: u64) -> Result<(), Status> {
+fn check_rows(
+    host: &Host,
+    target: &Target,
+    load: ReplacingLoad,
+    sent: u64,
+    checks_earlier: bool,
+) -> Result<(), Status> {
     let state = host.replica.copy();
     let found = host.history.rows_sent(&state, &target.rows(), load.id, load.time_ms)?;
     let gaps = featureops_automation::history::gaps(&state, load.time_ms + 1, i64::MAX);
@@ -173,6 +179,18 @@ fn check_rows(host: &Host, target: &Target, load: ReplacingLoad, sent: u64) -> R
     }
     if target.table != Table::Events {
         return Ok(());
+    }
+    if checks_earlier {
+        let [all, lacking] =
+            host.history.lacking_rows(&state, &target.rows(), (load.id, sent), &target.period)?;
+        if lacking > USUAL_REMOVAL.0 && lacking * USUAL_REMOVAL.1 > all {
+            return Err(unavailable(format!(
+                "the table lacks the ids or the users of {}% of the rows that the period has now, which this load would remove. \
+                 Nothing was replaced. Give each table an event name of its own; if those rows are really gone or have changed, \
+                 add --allow-removal",
+                100 * lacking / all
+            )));
+        }
     }
     let Some((moved, first_ms, last_ms)) =
         host.history.moved_rows(&state, &target.rows(), (load, sent), &target.period)?
@@ -239,7 +257,7 @@ pub(super) async fn commit(
     let (turn, counted) = (Arc::clone(&host.history.searches).acquire_owned().await, target.clone());
     offload(host, move |host| {
         let _turn = turn;
-        check_rows(host, &counted, load, request.rows)
+        check_rows(host, &counted, load, request.rows, request.check_earlier_rows)
     })
     .await?;
     let mut attempts = 0;
