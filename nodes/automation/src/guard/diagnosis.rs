@@ -258,9 +258,8 @@ fn judged(
     let earlier = observed.merged(|variant| if is_judged(variant) { ALL_TRAFFIC } else { variant });
     // After an undo, some users may keep the variant. The others must not dilute its failures.
     let earlier = earlier.into_measured(rule);
-    if !finding.variant.is_empty()
-        && earlier.pooled(ALL_TRAFFIC, 10_000, ended + 3..=i64::MAX).events >= STILL_SERVED
-    {
+    let since = earlier.values.get(ALL_TRAFFIC).into_iter().flat_map(|cells| cells.range(ended + 3..));
+    if !finding.variant.is_empty() && since.map(|(_, cell)| cell.events).sum::<f64>() >= STILL_SERVED {
         return Some(earlier);
     }
     let (mut all, mut later) = (earlier, later.into_measured(rule));
