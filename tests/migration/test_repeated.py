@@ -267,5 +267,5 @@ class Repeated(MovingTest):
         constraint = {"contextName": "country", "operator": "IN", "values": ["NO"]}
         wider = feature("both", 70)["strategies"][0] | {"constraints": [constraint]}
         self.load(feature("both") | {"strategies": [*feature("both", 20)["strategies"], wider]})
-        ended = self.command(f"flag on both --share 10%")
+        ended = self.command("flag on both --share 10%")
         self.assertIn("would add to it", ended.stderr)
