@@ -119,7 +119,9 @@ class Export(NodeTest):
         path, now = Path(self.node.folder, "users.csv"), int(time.time())
         path.write_text(f"user_id,time,variant\nx,{now - 9000},control\ny,{now - 9000},new\n")
         before = self.rows("true")
-        self.node.run(f"exposure load {path} --experiment old --metric orders --replace --from {now - 9999} --until now")
+        self.node.run(
+            f"exposure load {path} --experiment old --metric orders --replace --from {now - 9999} --until now"
+        )
         self.settle()
         self.assertEqual(self.rows("true"), before)
 

@@ -109,7 +109,9 @@ class Corrections(TableTest):
         self.replace(early, f"--complete-until {self.now - 5 * HOUR}", "return")
         self.assertEqual([row["mean"] for row in self.node.query("--metric rate")["rows"]], [1, 1])
         for dialect, run in ENGINES.items():
-            self.assertEqual(list(run(self.node.run(f"experiment query test --metric rate --sql {dialect}"))["mean"]), [1, 1])
+            self.assertEqual(
+                list(run(self.node.run(f"experiment query test --metric rate --sql {dialect}"))["mean"]), [1, 1]
+            )
 
     def test_live_events_stay_and_are_not_counted_twice_unasked(self):
         users = self.enroll([5] * 2)

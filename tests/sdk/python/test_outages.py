@@ -118,7 +118,10 @@ class Outages(NodeTest):
         self.cli("flag on wide --variant b --share 50% --by player")
         _, client = self.connect(self.url)
         for player in range(2**60, 2**60 + 20):
-            served = {client.get_string_value("wide", "", EvaluationContext("u", {"player": own})) for own in (player, str(player))}
+            served = {
+                client.get_string_value("wide", "", EvaluationContext("u", {"player": own}))
+                for own in (player, str(player))
+            }
             self.assertEqual(len(served), 1)
 
     def test_the_cache_keeps_only_the_latest_values(self) -> None:
