@@ -18,28 +18,14 @@ from contextlib import suppress
 import manual
 from node_process import free_address
 
-ENVIRONMENT = {
-    name: value
-    for name, value in os.environ.items()
-    if not name.startswith("FEATUREOPS_")
-}
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
 READS = (
     "list|get|show|status|explain|usage|history|lint|report|check|analyze|query|series|uplift|stats|meta|similar"
     "|digest|members|assess|defaults|doctor|plan"
 )
 # The commands that take a resource of another kind than their first word.
-SUBJECTS = {
-    "stale": "flag",
-    "impact": "flag",
-    "guardrail": "flag",
-    "rollout": "flag",
-    "memory": "experiment",
-}
-SENTENCES = [
-    "what needs my attention?",
-    "which experiments are running?",
-    "what changed today?",
-]
+SUBJECTS = {"stale": "flag", "impact": "flag", "guardrail": "flag", "rollout": "flag", "memory": "experiment"}
+SENTENCES = ["what needs my attention?", "which experiments are running?", "what changed today?"]
 FAULTS = {
     "basis points": r"(?i)basis.?points?|\bbps?\b",
     "an enum's name": r"(?i)unspecified",
@@ -58,56 +44,30 @@ def faults(text: str, words: set[str]) -> Iterator[str]:
             yield f"a word cut in half: {word!r}"
     known = manual.reference()
     for command in re.findall(r"(?:['`]|: +|run )featureops ([a-z][^\n'`]*)", text):
-        if command.split()[0] != "help" and any(
-            manual.unknown_words(command.split()[:2], known)
-        ):
+        if command.split()[0] != "help" and any(manual.unknown_words(command.split()[:2], known)):
             yield f"an unknown command: {command!r}"
 
 
 def command_texts(binary: str, address: str) -> Iterator[tuple[str, str]]:
     def run(*words: str) -> subprocess.CompletedProcess[str]:
         command = [binary, "--server", address, *words]
-        return subprocess.run(
-            command,
-            input="",
-            capture_output=True,
-            text=True,
-            env=ENVIRONMENT,
-            check=False,
-        )
+        return subprocess.run(command, input="", capture_output=True, text=True, env=ENVIRONMENT, check=False)
 
     def keys(kind: str) -> list[str]:
         listed = json.loads(run(kind, "list", "-o", "json").stdout or "{}")
         rows = (
-            next((own for own in listed.values() if isinstance(own, list)), [])
-            if isinstance(listed, dict)
-            else listed
+            next((own for own in listed.values() if isinstance(own, list)), []) if isinstance(listed, dict) else listed
         )
-        return [
-            str(row.get("name", row.get("id", ""))).rpartition("/")[2]
-            for row in rows[:8]
-        ]
+        return [str(row.get("name", row.get("id", ""))).rpartition("/")[2] for row in rows[:8]]
 
     def read(command: list[str]) -> list[tuple[str, str]]:
         ended = [run(*command)]
         if ended[0].returncode == 2:
-            ended += [
-                run(*command, key) for key in keys(SUBJECTS.get(command[0], command[0]))
-            ]
-        return [
-            (" ".join(own.args[3:]), own.stdout + own.stderr)
-            for own in ended
-            if own.returncode != 2
-        ]
+            ended += [run(*command, key) for key in keys(SUBJECTS.get(command[0], command[0]))]
+        return [(" ".join(own.args[3:]), own.stdout + own.stderr) for own in ended if own.returncode != 2]
 
-    commands = [
-        name.split()[1:]
-        for name in manual.reference()
-        if re.search(rf" ({READS})$", name)
-    ]
-    commands += [["ask", text] for text in SENTENCES] + [
-        ["design", "goal", "more purchases"]
-    ]
+    commands = [name.split()[1:] for name in manual.reference() if re.search(rf" ({READS})$", name)]
+    commands += [["ask", text] for text in SENTENCES] + [["design", "goal", "more purchases"]]
     with ThreadPoolExecutor(2) as pool:
         for texts in pool.map(read, commands):
             yield from texts
@@ -124,19 +84,12 @@ def page_texts(address: str) -> Iterator[tuple[str, str]]:
             if response.headers.get_content_type() != "text/html":
                 continue
             page = response.read().decode()
-            for link in map(
-                html.unescape, re.findall(r'<a [^>]*href="(/[^"#]*)', page)
-            ):
+            for link in map(html.unescape, re.findall(r'<a [^>]*href="(/[^"#]*)', page)):
                 shape = re.sub(r"\d+|=[^&]*", "", link)
                 if link not in paths and shapes.count(shape) < PAGES_OF_ONE_SHAPE:
                     paths.append(link)
                     shapes.append(shape)
-            shown = re.sub(
-                r"<(script|style|textarea|pre)\b.*?</\1>|<[^>]*>",
-                " ",
-                page,
-                flags=re.DOTALL,
-            )
+            shown = re.sub(r"<(script|style|textarea|pre)\b.*?</\1>|<[^>]*>", " ", page, flags=re.DOTALL)
             yield path, " ".join(html.unescape(shown).split())
 
 
@@ -144,50 +97,22 @@ def main(binary: str) -> None:
     planted = "25 basis points, Unspecified, 0.1234567, a conver…, run 'featureops campaign show'"
     assert len(list(faults(planted, {"conversion"}))) == 5
     address = free_address()
-    command = [
-        binary,
-        "demo",
-        "--headless",
-        "--assert",
-        "--keep",
-        "--port",
-        address.rpartition(":")[2],
-    ]
-    with subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as demo:
+    command = [binary, "demo", "--headless", "--assert", "--keep", "--port", address.rpartition(":")[2]]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
         try:
             tour = ""
-            while (
-                "Ctrl-C" not in tour
-                and demo.stdout
-                and (line := demo.stdout.readline())
-            ):
+            while "Ctrl-C" not in tour and demo.stdout and (line := demo.stdout.readline()):
                 tour += line
             print(tour)
             assert "Ctrl-C" in tour, "the demo failed"
-            commands, pages = (
-                dict(command_texts(binary, address)),
-                dict(page_texts(address)),
-            )
+            commands, pages = dict(command_texts(binary, address)), dict(page_texts(address))
         finally:
             demo.terminate()
     print(f"read {len(commands)} outputs of commands and {len(pages)} pages")
     assert len(commands) > 100 and len(pages) > 50
     texts = {"demo": tour} | commands | pages
-    words = {
-        word.lower()
-        for text in texts.values()
-        for word in re.findall(r"\b[A-Za-z]+\b(?!…|\.\.\.)", text)
-    }
-    sys.exit(
-        "\n".join(
-            f"{source}: {fault}"
-            for source, text in texts.items()
-            for fault in faults(text, words)
-        )
-        or None
-    )
+    words = {word.lower() for text in texts.values() for word in re.findall(r"\b[A-Za-z]+\b(?!…|\.\.\.)", text)}
+    sys.exit("\n".join(f"{source}: {fault}" for source, text in texts.items() for fault in faults(text, words)) or None)
 
 
 if __name__ == "__main__":
