@@ -253,6 +253,11 @@ impl Tracking {
             };
             let service = Facts(Arc::clone(&self.0));
             let answer = Box::pin(service.take_events(batch, &envelope, grant)).await?;
+            if first_outcome > 0 && !is_counted {
+                // The provider may ask next about a user who signs in on a device of this batch.
+                let position = self.0.replica.read(featureops_state::State::position);
+                self.0.publisher.reach(position, std::time::Duration::from_millis(250)).await;
+            }
             if answer.duplicate {
                 return Ok(ReportActivityResponse { duplicate: true, ..response });
             }
