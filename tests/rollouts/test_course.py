@@ -25,7 +25,14 @@ class Course(WorldTest):
 
     def test_an_outage_steps_back_once_and_shared_harm_makes_a_suspect(self):
         down = []
-        outage = self.world("outage", each(60, lambda w, user, _: w.request(user, bool(down) and w.chance(0.3))), 12)
+
+        def until_the_step_back(world, user, _):
+            # If the test's thread ended the outage, a busy machine would decide how long it lasts.
+            if world.shares["f"] < 1:
+                down.clear()
+            world.request(user, bool(down) and world.chance(0.3))
+
+        outage = self.world("outage", each(60, until_the_step_back), 12)
         shared = self.world(
             "shared", each(60, lambda w, user, _: w.request(user, w.chance(0.3 * (w.shares["f"] == 1)))), 12
         )
@@ -35,9 +42,9 @@ class Course(WorldTest):
         self.until("100%", lambda: outage.shares["f"] == 1)
         down.append(True)
         self.until("the step back", lambda: outage.rollout()["basisPoints"] == 5_000)
-        down.clear()
         self.assertIn("stepped back", outage.run("rollout list"))
-        self.assertEqual(outage.command("rollout status f --wait --wait-at-most 150s").returncode, 0)
+        waited = outage.command("rollout status f --wait --wait-at-most 150s")
+        self.assertEqual(waited.returncode, 0, waited.stdout + waited.stderr + outage.run("decision list"))
         self.assertIn("errors of requests", outage.rollout()["note"])
         self.assertEqual([own["state"] for own in outage.listed("Incident")], ["RESOLVED"])
         once = ["rollout.stepped_back", "incident.opened", "rollout.retried", "incident.resolved"]
