@@ -123,6 +123,9 @@ class World:
             labels = dict(zip(("exception.type", "exception.message"), more["exception"], strict=True))
             events.append({"name": "exception", "attributes": pairs(labels)})
             self.failed_traces.add(trace)
+            # What OpenFeature's hooks for Python and JavaScript record when another flag is unknown.
+            for own in ({"exception.type": "Error", "feature_flag.key": "gone"}, {"exception.type": "FLAG_NOT_FOUND"}):
+                events.append({"name": "exception", "attributes": pairs(own)})
         labels = {"http.route": route.split()[1]} if "/" in route else {}
         labels |= {"http.response.status_code": more["status"]} if "status" in more and labels else {}
         own = span(route, ms, failed, spanId=root, events=events, attributes=pairs(labels), kind=2 if labels else 1)

@@ -141,7 +141,8 @@ pub fn describe(incident: &mut Incident) {
             incident.segments.iter().map(segment).collect::<Vec<_>>().join(", ")
         ));
     }
-    let log = incident.logs.first().filter(|_| incident.exceptions.is_empty());
+    // An exception that the application handled may be unrelated, so the log line is named too.
+    let log = incident.logs.first();
     parts.extend(log.map(|log| format!("The log line that grew most is \"{}\"", log.template)));
     if let Some(done) = last_applied(incident).map(done) {
         parts.push(match incident.users_protected {

@@ -197,6 +197,20 @@ pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, reque
     }
 }
 
+/// OpenFeature's tracing hooks record a failed evaluation as an exception, although the application only got its default.
+fn is_failed_evaluation(exception: &Attributes<'_>) -> bool {
+    const CODES: [&str; 6] = [
+        "FLAG_NOT_FOUND",
+        "TYPE_MISMATCH",
+        "TARGETING_KEY_MISSING",
+        "INVALID_CONTEXT",
+        "PROVIDER_NOT_READY",
+        "PROVIDER_FATAL",
+    ];
+    exception.get("feature_flag.key").is_some()
+        || exception.get("exception.type").is_some_and(|name| CODES.contains(&name))
+}
+
 pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
     for group in &request.resource_spans {
         let resource = of_resource(group.resource.as_ref());
@@ -205,8 +219,11 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
             let events: Vec<_> =
                 events.take(MAX_FLAG_EVENTS).map(|event| attributes(&event.attributes, None)).collect();
             let own = attributes(&span.attributes, Some(&resource));
-            let exception = span.events.iter().rfind(|event| event.name == "exception");
-            let exception = exception.map(|event| attributes(&event.attributes, None));
+            let exceptions = span.events.iter().rev().filter(|event| event.name == "exception");
+            let exception = exceptions
+                .take(MAX_FLAG_EVENTS)
+                .map(|event| attributes(&event.attributes, None))
+                .find(|own| !is_failed_evaluation(own));
             let data = match span.end_time_unix_nano.checked_sub(span.start_time_unix_nano) {
                 Some(duration_ns) if span.start_time_unix_nano != 0 => Data::Span {
                     id: hash(&(&span.trace_id, &span.span_id)),
