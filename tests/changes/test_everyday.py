@@ -23,6 +23,27 @@ class Everyday(NodeTest):
             (own["kind"], own["name"].split("/")[1]) for own in self.node.json("status", who)["inbox"].get("items", [])
         ]
 
+    def test_a_split_by_a_64_bit_id_gives_a_number_the_variant_of_its_text(self):
+        node, ids = self.node, range(76_561_198_000_000_001, 76_561_198_000_000_021)
+        node.ok("flag create skins")
+        node.ok("flag on skins --share 50% --by steam")
+        routes = {
+            "/ofrep/v1/evaluate/flags/skins": {},
+            "/flagd.evaluation.v1.Service/ResolveBoolean": {"flagKey": "skins"},
+            "/featureops.v1.EvaluationService/Evaluate": {"environment": HERE, "flag": "skins"},
+        }
+
+        def variants(route, form):
+            bodies = ({**routes[route], "context": {"targetingKey": "u", "steam": form(own)}} for own in ids)
+            answers = [node.post(route, body)[1] for body in bodies]
+            return [own["variant"] for own in answers]
+
+        expected = variants("/ofrep/v1/evaluate/flags/skins", str)
+        self.assertEqual(set(expected), {"on", "off"})
+        for route in routes:
+            self.assertEqual(variants(route, int), expected, route)
+        self.assertEqual([node.ok(f"flag explain skins --unit u -a steam={own}").split()[0] for own in ids], expected)
+
     def test_a_first_flag(self):
         node = self.node
         node.ok("environment set dev")

@@ -27,6 +27,7 @@ use super::listing::{MAX_LISTED, parse_limit, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
+use featureops_text::json::quote_long_ids;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
@@ -364,7 +365,7 @@ impl ContextArgs {
     /// The context of `--context`, `--attribute` and `--unit`, the later overruling the earlier.
     pub fn context(&self) -> Result<prost_types::Struct, Failure> {
         let mut fields = match &self.context {
-            Some(text) => match serde_json::from_str(text) {
+            Some(text) => match serde_json::from_slice(&quote_long_ids(text.as_bytes())) {
                 Ok(serde_json::Value::Object(fields)) => fields,
                 Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
                 Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
@@ -374,7 +375,7 @@ impl ContextArgs {
         for text in &self.attributes {
             let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
             let value =
-                serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
+                serde_json::from_slice(&quote_long_ids(value.as_bytes())).unwrap_or_else(|_| value.into());
             crate::render::put_attribute(&mut fields, name, value);
         }
         if let Some(unit) = &self.unit {

@@ -1,5 +1,6 @@
 //! JSON of values: whole numbers without a point, as clients compare them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use featureops_evaluation::as_integer;
@@ -75,6 +76,33 @@ pub fn has_more_objects_than(json: &[u8], limit: usize) -> bool {
     json.len() > limit && objects.nth(limit).is_some()
 }
 
+/// A context's JSON text with quotes around each whole number that a double would round. Such a number is an id.
+#[doc(hidden)]
+#[must_use]
+pub fn quote_long_ids(json: &[u8]) -> Cow<'_, [u8]> {
+    let (mut quoted, mut copied, mut at, mut in_string) = (Vec::new(), 0, 0, false);
+    while let Some(rest @ [byte, ..]) = json.get(at..) {
+        let mut length = 1 + usize::from(*byte == b'\\');
+        in_string ^= *byte == b'"';
+        if !in_string && matches!(byte, b'-' | b'0'..=b'9') {
+            let token = rest.split(|own| !own.is_ascii_digit() && !b"+-.eE".contains(own)).next();
+            let token = token.unwrap_or_default();
+            length = token.len();
+            let number = || str::from_utf8(token).ok()?.parse::<i128>().ok();
+            if length > 15 && number().is_some_and(|own| own.unsigned_abs() >= 1 << 53) {
+                quoted.extend([json.get(copied..at).unwrap_or_default(), b"\"", token, b"\""].concat());
+                copied = at + length;
+            }
+        }
+        at += length;
+    }
+    if quoted.is_empty() {
+        return Cow::Borrowed(json);
+    }
+    quoted.extend(json.get(copied..).unwrap_or_default());
+    Cow::Owned(quoted)
+}
+
 /// The object of a JSON text.
 #[must_use]
 pub fn object(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
@@ -90,6 +118,23 @@ pub fn parse_fields(text: &str) -> Option<BTreeMap<String, Value>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_whole_numbers_that_a_double_would_round_get_quotes() {
+        let quoted = |text: &str| String::from_utf8(quote_long_ids(text.as_bytes()).into_owned()).unwrap();
+        assert_eq!(
+            quoted(r#"{"a":[9007199254740992,-76561198000000001],"b\"":{"c":18446744073709551617}}"#),
+            r#"{"a":["9007199254740992","-76561198000000001"],"b\"":{"c":"18446744073709551617"}}"#
+        );
+        for same in [
+            "9007199254740991",
+            "[0.90071992547409925,90071992547409925.5,90071992547409925e3]",
+            r#"["\"90071992547409925","\\","90071992547409925"]"#,
+            r#""\"#,
+        ] {
+            assert_eq!(quoted(same), same);
+        }
+    }
 
     #[test]
     fn braces_in_strings_are_not_objects() {

@@ -84,6 +84,15 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     });
   }
 
+  test("splits by a 64-bit id as by its text", async (t) => {
+    await node.cli("flag set by-id --type string --variant a=a --variant b=b --default a --rule always->split\ta=50%,b=50%\tby\tsteam");
+    const { client } = await connected(t, { inProcess: true });
+    const ids = Array.from({ length: 20 }, (_, n) => 76561198000000001n + BigInt(n));
+    const read = (steam: unknown) => client.getStringValue("by-id", "", { targetingKey: "ada", steam } as EvaluationContext);
+    const expected = await Promise.all(ids.map(String).map(read));
+    assert.deepEqual([await Promise.all(ids.map(read)), new Set(expected).size], [expected, 2]);
+  });
+
   test("asks a node about a split by an attribute below a list", async (t) => {
     await node.cli("flag set by-org --type string --variant a=a --variant b=b --default a --rule always->split\ta=50%,b=50%\tby\torg.id");
     const { client } = await connected(t, { inProcess: true });

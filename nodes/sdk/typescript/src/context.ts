@@ -26,7 +26,8 @@ function keyText(key: unknown): string | undefined {
 }
 
 function plain(_name: string, value: unknown): unknown {
-  if (typeof value === "bigint") return Number(value);
+  // A number would round a 64-bit id.
+  if (typeof value === "bigint") return Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
   if (value instanceof Set) return [...value];
   return typeof value === "string" ? text(value) : value;
 }
@@ -43,6 +44,9 @@ export function flatten(context: Attributes, log: Log): Fields {
   for (const [name, value] of Object.entries(withTextKeys(context))) {
     try {
       const copy: unknown = JSON.parse(JSON.stringify(value, plain) ?? "null");
+      if (Number.isInteger(copy) && !Number.isSafeInteger(copy)) {
+        log.once(`attribute '${name}' is a rounded number, so no flag can split by it: pass a string or a bigint`);
+      }
       if (copy !== null) fields.push([text(name), copy]);
     } catch {
       log.once(`attribute '${name}' is left out: it is not valid JSON`);

@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 
 use crate::fronts::evaluation_v1::EvaluationV1;
 use crate::fronts::evaluation_v2::EvaluationV2;
-use crate::fronts::json::{Json as Written, Object, object};
+use crate::fronts::json::{Json as Written, Object, object, quote_long_ids};
 use crate::fronts::ofrep;
 use crate::host::Host;
 use crate::transport::reply;
@@ -193,7 +193,7 @@ impl Asked {
         let body = ofrep::read(body).await.map_err(|refusal| refusal.status())?;
         let invalid =
             |what: &str| Status::invalid_argument(format!("{what}, e.g. {{\"flagKey\": \"banner\"}}"));
-        let Ok(Json::Object(mut fields)) = serde_json::from_slice(&body) else {
+        let Ok(Json::Object(mut fields)) = serde_json::from_slice(&quote_long_ids(&body)) else {
             return Err(invalid("the body is not a JSON object"));
         };
         // Protobuf JSON accepts both spellings.

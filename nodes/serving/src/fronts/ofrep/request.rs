@@ -3,15 +3,15 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use featureops_evaluation::{MAX_SAFE_INTEGER, TARGETING_KEY_ATTRIBUTE};
-use prost_types::{Struct, Value};
+use prost_types::Struct;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::fronts::json;
 
 pub fn context(body: &[u8]) -> serde_json::Result<Option<Struct>> {
-    let mut parser = serde_json::Deserializer::from_slice(body);
+    let body = json::quote_long_ids(body);
+    let mut parser = serde_json::Deserializer::from_slice(&body);
     let context = parser.deserialize_map(Request)?;
     parser.end().map(|()| context)
 }
@@ -59,13 +59,7 @@ impl<'a> Visitor<'a> for Attributes {
 
     fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some((name, given)) = map.next_entry::<String, serde_json::Value>()? {
-            // A double would round a 64-bit id.
-            let size = || given.as_u64().or_else(|| given.as_i64().map(i64::unsigned_abs));
-            let is_long_id =
-                name == TARGETING_KEY_ATTRIBUTE && size().is_some_and(|size| size > MAX_SAFE_INTEGER as u64);
-            self.0
-                .fields
-                .insert(name, if is_long_id { Value::from(given.to_string()) } else { json::value(given) });
+            self.0.fields.insert(name, json::value(given));
         }
         Ok(self)
     }

@@ -58,7 +58,11 @@ impl Call {
         }
         // Ignoring a misspelled `validateOnly` or `etag` would be dangerous. flagd's clients may be newer than this server.
         let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
-        let mut parser = serde_json::Deserializer::from_slice(json);
+        let json = match self.method.parent_service().name() {
+            "EvaluationService" | "TrackingService" => featureops_text::json::quote_long_ids(json),
+            _ => json.into(),
+        };
+        let mut parser = serde_json::Deserializer::from_slice(&json);
         let parsed = DynamicMessage::deserialize_with_options(self.method.input(), &mut parser, &options);
         let message = parsed.and_then(|message| parser.end().map(|()| message)).map_err(|error| {
             let cause: String = error.to_string().chars().take(300).collect();
