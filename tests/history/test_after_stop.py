@@ -1,4 +1,4 @@
-"""Reads that wait in a queue while their experiment stops: each counts, or the result says that it is missing."""
+"""Reads that wait in a queue while their experiment stops or is tripped: each counts, or the result says that it is missing."""
 
 import itertools
 import time
@@ -11,12 +11,14 @@ USERS = 40
 
 class AfterStop(NodeTest):
     def test_generated(self):
-        choices = itertools.product(("", "--ship b"), ("nothing", "a rule", "a holdout", "an edit", "a new experiment"))
-        for number, (ship, meanwhile) in enumerate(choices):
-            with self.subTest(ship=ship, meanwhile=meanwhile):
-                self.check(f"test-{number}", ship, meanwhile)
+        ends = ("experiment stop {}", "experiment stop {} --ship b")
+        choices = [*itertools.product(ends, ("nothing", "a rule", "a holdout", "an edit", "a new experiment"))]
+        choices += itertools.product(["trip {} --reason test"], ("nothing", "a rule", "an edit", "a stop", "a resume"))
+        for number, (end, meanwhile) in enumerate(choices):
+            with self.subTest(end=end, meanwhile=meanwhile):
+                self.check(f"test-{number}", end, meanwhile)
 
-    def check(self, key, ship, meanwhile):
+    def check(self, key, end, meanwhile):
         node = self.node
         definition = f"flag set {key} --type string --variant a=a --variant b=b --default a --safe a"
         experiment = f"--flag {key} --arm a --arm b --policy fixed --established b --primary-metric orders"
@@ -28,8 +30,10 @@ class AfterStop(NodeTest):
         # The cluster's clock moves in steps.
         time.sleep(0.7)
         read_at, users = time.time(), [f"{key}-{n}" for n in range(USERS)]
-        time.sleep(0.9)
-        node.run(f"experiment stop {key} {ship}")
+        time.sleep(1.9 if meanwhile == "a resume" else 0.9)
+        node.run(end.format(key))
+        if meanwhile in ("a stop", "a resume"):
+            node.run(f"experiment stop {key}" if meanwhile == "a stop" else f"resume {key} --reason test")
         if meanwhile in ("an edit", "a new experiment"):
             time.sleep(0.7)
             node.run(definition + " --rule 'plan = \"pro\" -> b'")
@@ -54,7 +58,12 @@ class AfterStop(NodeTest):
         )
         result = node.read(f"experiment analyze {key}")["result"]
         missing = [own["text"] for own in result.get("warnings", []) if own["id"] == "after_stop"]
-        if meanwhile in ("nothing", "a rule"):
+        if meanwhile == "a resume":
+            late = node.read(f"experiment status {key}")["verdicts"]["LATE"]
+            self.assertEqual((node.live(key), int(late)), ([(0, 0)] * 2, USERS))
+        elif meanwhile == "a rule" and end.startswith("trip"):
+            self.assertIn(f"{USERS + 1} reads", missing[0])
+        elif meanwhile in ("nothing", "a rule", "a stop"):
             self.assertEqual(
                 (totals(node.query(key=key)), int(result["enrolledUsers"]), missing), ([(20, 5)] * 2, USERS, [])
             )

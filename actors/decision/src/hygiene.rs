@@ -124,7 +124,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
     let after_stop = evidence.verdicts.get("AFTER_STOP").copied().unwrap_or(0);
     if after_stop as f64 > AFTER_STOP_SHARE_MAX * evidence.inputs.exposed_units as f64 + AFTER_STOP_MIN {
         let text = format!(
-            "{after_stop} reads of the flag from before the stop arrived after it, and their users are missing from the result. \
+            "{after_stop} reads of the flag from before the stop or trip arrived after it, and their users are missing from the result. \
              If they came from one region or service, the result does not speak for its users"
         );
         say("after_stop", false, text);

@@ -1,6 +1,7 @@
 //! What the cluster knows of loads: up to when their events are complete, which load owns a period, and who was erased.
 
 use featureops_proto::log::ErasedUser;
+use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{LoadedEvent, ReplacedPeriod, ReplacedRows};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -95,7 +96,7 @@ pub fn with_period(periods: &[ReplacedPeriod], new: ReplacedPeriod) -> Vec<Repla
     before.chain([new]).chain(after).filter(|own| own.start_ms < own.end_ms).collect()
 }
 
-/// An experiment that has stopped, for the exposures that were still under way.
+/// An experiment that has stopped or was tripped, for the exposures that were still under way.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -106,7 +107,9 @@ pub struct StoppedExperiment {
     pub span_ms: std::ops::RangeInclusive<i64>,
     /// Its flag's rules may no longer be those of that time.
     pub is_flag_changed: bool,
-    /// A layer or a holdout kept users out whom no rule took.
+    /// Its flag serves the safe variant now, whatever its rules say.
+    pub is_flag_tripped: bool,
+    /// A layer, a holdout or a tripped flag's rules kept users out, and an evaluation no longer shows whom.
     pub has_outsiders: bool,
 }
 
@@ -116,6 +119,8 @@ impl State {
     #[must_use]
     pub fn lately_stopped(&self, environment: &str) -> Vec<StoppedExperiment> {
         let mut numbers: Vec<u32> = self.ended.iter().map(|(_, _, number)| *number).collect();
+        let tripped = self.unarchived_experiments().filter(|own| own.state() == Phase::Tripped);
+        numbers.extend(tripped.map(|own| own.number));
         numbers.sort_unstable();
         numbers.dedup();
         let describe = |number: u32| {
@@ -124,13 +129,18 @@ impl State {
                 (record.definition.as_ref()?, crate::optimizer::follow_up_end_ms(record)?);
             let holds_everywhere =
                 || self.holdouts(environment, "", usize::MAX).iter().any(|own| own.everywhere);
+            let flag = self.flag_record(environment, &definition.flag)?;
+            let has_rules =
+                || self.flag(environment, &definition.flag).is_none_or(|own| !own.rules.is_empty());
             Some(StoppedExperiment {
                 number,
                 flag: definition.flag.clone(),
                 span_ms: crate::optimizer::phase_start_ms(record)..=end_ms,
-                is_flag_changed: self.flag_record(environment, &definition.flag)?.update_ms > record.end_ms,
+                is_flag_changed: flag.update_ms > record.end_ms.max(end_ms),
+                is_flag_tripped: flag.trip.is_some(),
                 has_outsiders: !(definition.layer.is_empty() && definition.holdouts.is_empty())
-                    || holds_everywhere(),
+                    || holds_everywhere()
+                    || (flag.trip.is_some() && has_rules()),
             })
         };
         numbers.into_iter().filter(|_| self.feature_level() >= REPLACING_LEVEL).filter_map(describe).collect()

@@ -215,7 +215,7 @@ impl State {
         if record.environment != batch.environment {
             return Verdict::UnknownExperiment;
         }
-        if record.state() == Phase::Stopped && !is_external(record) {
+        if matches!(record.state(), Phase::Stopped | Phase::Tripped) && !is_external(record) {
             return self.exposure_after_stop(&std::sync::Arc::clone(record), event);
         }
         if is_external(record) {
@@ -237,9 +237,11 @@ impl State {
         let is_later_phase =
             self.ledgers.get(&event.experiment).is_some_and(|ledger| !ledger.phases.is_empty());
         let phase_minute = (phase_start_ms(record) / 60_000) as u32;
+        let is_before_phase = self.is_before_phase(record, event);
         match self.timed(event.minute, MAX_LATE_SECONDS * 1_000) {
             // It was served under the previous phase's weights, and that phase is frozen.
             Ok(minute) if is_later_phase && minute < phase_minute && event.generation == 0 => Verdict::Late,
+            Ok(_) if is_before_phase => Verdict::Late,
             Ok(minute) => {
                 let unit = self.unit_of_exposure(units, event);
                 if is_closed && self.ledgers.get(&event.experiment).is_some_and(|own| own.row(unit).is_none())

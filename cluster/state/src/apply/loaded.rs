@@ -10,7 +10,7 @@ use super::enrollment::is_after_close;
 use super::linking::Units;
 use crate::State;
 use crate::loads::{REPLACING_LEVEL, erased_id};
-use crate::optimizer::{follow_up_end_ms, phase_start_ms};
+use crate::optimizer::{follow_up_end_ms, has_phases, phase_start_ms};
 use crate::store::{CLUSTER, record_name};
 
 /// Takes the events with these rising indexes out of a batch.
@@ -105,7 +105,16 @@ impl State {
         }
     }
 
-    /// An exposure that arrives after its experiment's stop, as from a relay that was cut off. The result takes one from
+    /// Whether an exposure without a receipt was served in an earlier phase, to the second.
+    pub(super) fn is_before_phase(&self, record: &ExperimentRecord, event: &ExposureFact) -> bool {
+        self.feature_level() >= REPLACING_LEVEL
+            && record.generations.len() > 1
+            && (event.generation == 0 && event.minute != 0 && event.second != 0)
+            && has_phases(record)
+            && own_ms(event) < phase_start_ms(record) / 1_000 * 1_000
+    }
+
+    /// An exposure that arrives after its experiment's stop or trip, as from a relay that was cut off. The result takes one from
     /// before the stop for as long as it takes late events.
     pub(super) fn exposure_after_stop(&mut self, record: &ExperimentRecord, event: &ExposureFact) -> Verdict {
         let is_in_phase = event.minute != 0

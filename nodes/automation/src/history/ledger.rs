@@ -134,7 +134,10 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
     let has = |verdict: &str| view.verdicts.get(verdict).is_some_and(|count| *count > 0);
     let known = [
         (view.kept < 1.0, "the ledger was thinned to a part of the users"),
-        (has("STORED"), "exposures from before the stop arrived after it, and only the history has them"),
+        (
+            has("STORED"),
+            "exposures from before the stop or trip arrived after it, and only the history has them",
+        ),
         (!result.gaps.is_empty(), "the history has a gap"),
         (has("WAITING_FULL"), "too many events waited for their exposure, so the ledger dropped some"),
         (has("NO_ROOM") || has("SUM_OVERFLOW"), "the ledger had no room for some events"),

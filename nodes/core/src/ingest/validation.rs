@@ -405,7 +405,9 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::EnrollmentClosed => "the experiment's enrollment had closed, and the unit is not enrolled",
         Verdict::Stored => "the history has it, and results count it from there",
         Verdict::Erased => "its user was erased after the row's time",
-        Verdict::AfterStop => "it arrived after the experiment's stop, and the result cannot count it",
+        Verdict::AfterStop => {
+            "it arrived after the experiment's stop or trip, and the result cannot count it"
+        }
         Verdict::BeforeWindow => "event_time is before the retention metric's window opens",
         Verdict::WaitingFull => "no exposure of the unit, and too many newer events were waiting for theirs",
     }

@@ -38,7 +38,7 @@ pub struct Tracking(pub Arc<Host>);
 ///
 /// A value that a node evaluated comes with its receipt, which holds the arm and propensity of that moment. An in-process
 /// evaluation is repeated here on what the client saw, which excludes headers and Redis. `ended` is the flag's experiment at
-/// the time of the read, if that has stopped since.
+/// the time of the read, if that has stopped or was tripped since.
 async fn exposure(
     host: &Host,
     view: &View<'_>,
@@ -60,7 +60,8 @@ async fn exposure(
             let now = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
             // An experiment takes the users whom no rule has taken.
             let has_no_rule = matches!(now.reason, Reason::Default | Reason::Static);
-            now.assignment.is_some() || ended.is_some_and(|own| has_no_rule || own.is_flag_changed)
+            now.assignment.is_some()
+                || ended.is_some_and(|own| has_no_rule || own.is_flag_changed || own.is_flag_tripped)
         }
     };
     let experiment = published.registry.experiment_by_number(number).filter(|_| is_assigned)?;

@@ -82,7 +82,9 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
         v1::Verdict::EnrollmentClosed => "the experiment's enrollment had closed",
         v1::Verdict::Stored => "the history has it, and results count it from there",
         v1::Verdict::Erased => "its user was erased after the row's time",
-        v1::Verdict::AfterStop => "it arrived after the experiment's stop, and the result cannot count it",
+        v1::Verdict::AfterStop => {
+            "it arrived after the experiment's stop or trip, and the result cannot count it"
+        }
         v1::Verdict::BeforeWindow => "event time is before the retention metric's window",
         v1::Verdict::WaitingFull => "too many newer events wait for exposures",
     }
