@@ -50,7 +50,7 @@ class Advice(MovingTest):
         self.assertEqual(self.json("""impact assess banner --rule 'plan = "none" -> on'""")["riskLevel"], "none")
 
     def test_a_removal_is_refused_for_another_environment_a_schedule_or_a_kill_switch(self):
-        for key in ("split", "timed", "switch", "done"):
+        for key in ("split", "timed", "switch", "harmful", "done"):
             self.ok(f"flag create {key} --here")
             self.ok(f"flag on {key}")
             (self.folder / f"{key}.py").write_text(
@@ -59,7 +59,9 @@ class Advice(MovingTest):
         self.node.ok("--environment asia flag create split --here")
         self.ok(f"flag off timed --at {soon(3_600)}")
         self.ok("flag set switch --update --purpose operational")
-        for key, reason in (("split", "another value in asia"), ("timed", "scheduled"), ("switch", "operational")):
+        self.ok("trip harmful --reason test")
+        reasons = {"split": "another value in asia", "timed": "scheduled", "switch": "operational"}
+        for key, reason in {**reasons, "harmful": "tripped"}.items():
             ended = self.command(f"stale remove {self.folder} --flag {key}")
             self.assertEqual((ended.returncode, reason in ended.stderr, ended.stdout), (4, True, ""))
             self.assertIn("-    old()", self.ok(f"stale remove {self.folder} --flag {key} --value true --force"))
