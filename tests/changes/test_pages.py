@@ -1,5 +1,7 @@
 """What the console shows of requests, reviews, statuses and environments."""
 
+from local_cluster import wait_for
+
 from session import Forms, NodeTest, soon
 
 USERS = [{"targetingKey": f"user-{n}"} for n in range(3)]
@@ -143,6 +145,11 @@ class Pages(NodeTest):
 
     def test_a_share_that_hides_a_scheduled_end_says_so(self):
         self.node.ok("flag create sale")
-        self.node.ok("flag on sale --until +2h --reason test")
+        self.node.ok("flag create plain")
+        self.node.ok("flag on plain --until +5s --reason test")
+        change = self.node.json("flag on sale --until +8s --reason test")["name"]
         ended = self.node.command("flag on sale --share 40%")
         self.assertIn("it will change nobody", ended.stdout + ended.stderr)
+        wait_for("the report", lambda: "A scheduled change of sale reached nobody" in self.node.ok("status"))
+        self.assertNotIn("of plain", self.node.ok("status"))
+        self.assertIn("reached nobody", self.node.ok(f"change show {change}"))

@@ -156,6 +156,11 @@ impl State {
                 .warnings
                 .insert(0, format!("Its end failed, so change {} yourself: {}.", end.flag, end.reason));
         }
+        let all = stored.value.schedules.iter();
+        let hidden = all.filter_map(|name| self.schedule(part(name, 1), part(name, 3))).find(changed_nobody);
+        if let Some((own, review)) = hidden.zip(change.review.as_mut()) {
+            review.warnings.insert(0, format!("Its change of {} reached nobody: {}.", own.flag, own.reason));
+        }
         if change.state() != Phase::Scheduled {
             return change;
         }
@@ -176,6 +181,24 @@ impl State {
         }
         change
     }
+}
+
+/// Whether a scheduled change sets nothing but a default, and a rule of the flag gives everyone something else.
+#[doc(hidden)]
+#[must_use]
+pub fn hides_default(change: &featureops_proto::v1::ScheduledChange, flag: &Flag) -> bool {
+    let default = change.flag.as_ref().and_then(|own| own.default_variant.clone());
+    let default = default.map(featureops_proto::v1::rule::Serve::Variant);
+    let for_everyone = flag.rules.iter().find(|rule| rule.conditions.is_empty());
+    change.update_mask.iter().any(|mask| mask.paths == ["default_variant"])
+        && for_everyone.is_some_and(|rule| rule.serve != default)
+}
+
+/// Whether a schedule was applied without an effect on any user. Its `reason` says why.
+#[doc(hidden)]
+#[must_use]
+pub fn changed_nobody(schedule: &Schedule) -> bool {
+    schedule.state() == schedule::State::Done && !schedule.reason.is_empty()
 }
 
 /// Whether the command holds a rule or setting that the releases of feature level 4 cannot evaluate.

@@ -163,7 +163,7 @@ fn state(schedule: &v1::Schedule) -> String {
 fn tone(schedule: &v1::Schedule) -> Tone {
     match schedule.state() {
         State::Failed => Tone::Bad,
-        State::Done => Tone::Good,
+        State::Done if schedule.reason.is_empty() => Tone::Good,
         _ => Tone::Plain,
     }
 }

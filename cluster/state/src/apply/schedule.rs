@@ -36,6 +36,7 @@ use crate::schedules::{
 };
 use crate::state::{Before, Key, key};
 
+const HIDDEN: &str = "it set the default, but a rule for everyone hides that; change or remove the rule";
 /// Fields that one schedule names.
 const MAX_PATHS: usize = 64;
 /// Characters of a reason that are kept.
@@ -257,6 +258,7 @@ impl State {
             return refuse(ErrorCode::Frozen, "name", &c.name, message);
         }
         let author = Context { principal: record.author.clone().unwrap_or_default(), ..ctx.clone() };
+        let is_hidden = Self::is_hidden_by_rule(&record, c);
         let written = match c.failure.as_str() {
             "" => self.write_as(&author, &record, c, effects),
             failure => self.check_seen(&record, c).and_then(|()| invalid("schedule", &c.name, failure)),
@@ -272,7 +274,8 @@ impl State {
                 let title = record.definition.as_ref().map(|own| own.description.clone()).unwrap_or_default();
                 let about = About { title, ..About::default() };
                 self.record_about(&author, (action, flag), about, detail, String::new(), effects);
-                self.end_schedule(ctx, &record, Phase::Done, String::new(), outcome.done.version);
+                let reason = if is_hidden { HIDDEN } else { "" };
+                self.end_schedule(ctx, &record, Phase::Done, reason.to_owned(), outcome.done.version);
                 Ok(self.schedule_done(&id, c.name.clone(), outcome.touched))
             }
             // The flag or its environment changed after the leader read it, so the leader retries.
@@ -288,6 +291,16 @@ impl State {
                 self.end_schedule(ctx, &record, Phase::Failed, reason, 0);
                 Ok(self.schedule_done(&id, c.name.clone(), Vec::new()))
             }
+        }
+    }
+
+    /// Whether a schedule of feature level 7 sets a default that a rule keeps from serving anybody.
+    fn is_hidden_by_rule(record: &ScheduleRecord, c: &ExecuteSchedule) -> bool {
+        match (record.definition.as_ref().and_then(|own| own.action.as_ref()), &c.flag) {
+            (Some(Action::Change(change)), Some(flag)) => {
+                record.was_on && !flag.disabled && crate::changes::hides_default(change, flag)
+            }
+            _ => false,
         }
     }
 

@@ -433,7 +433,9 @@ fn conflicts(
             _ if new.disabled && state.is_launch(&pending.name) => {
                 "It fails unless the flag is on again by then"
             }
-            Some(schedule::Action::Change(own)) if is_later && hides_default(&own, new) => {
+            Some(schedule::Action::Change(own))
+                if is_later && featureops_state::changes::hides_default(&own, new) =>
+            {
                 "It sets only the default, which this rule for everyone hides, so it will change nobody. Cancel it, and schedule it again"
             }
             Some(schedule::Action::Change(_)) if is_later => {
@@ -455,12 +457,6 @@ fn conflicts(
         ));
     }
     warnings
-}
-
-/// Whether a scheduled change sets a default that a rule of the flag keeps from serving anybody.
-fn hides_default(change: &featureops_proto::v1::ScheduledChange, flag: &Flag) -> bool {
-    let sets = |field: &str| change.update_mask.iter().flat_map(|mask| &mask.paths).any(|own| own == field);
-    sets("default_variant") && !sets("rules") && flag.rules.iter().any(|rule| rule.conditions.is_empty())
 }
 
 /// Such as ` (higher purchase is better)`, so that an approver sees which way traffic will move.
