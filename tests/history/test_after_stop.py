@@ -1,4 +1,4 @@
-"""Reads that wait in a queue while their experiment stops or is tripped: each counts, or the result says that it is missing."""
+"""Reads that are queued during a stop or a trip: each counts, or the result says that it is missing."""
 
 import itertools
 import time

@@ -105,6 +105,22 @@ class Course(WorldTest):
             world.run(line)
         self.until("both events", lambda: kinds(receiver)[-2:] == ["rollout.paused", "rollout.resumed"])
 
+    def test_an_undo_is_no_recovery_while_another_rule_serves_the_variant_and_it_fails(self):
+        def traffic(world):
+            world.is_reached, world.otherwise = lambda own: own != "beta", "on"
+            for user, is_on in [*world.users(700), *[("beta", True)] * 3]:
+                world.request(user, is_on and world.version == "2")
+
+        world = self.world("kept", traffic)
+        world.run("flag on f --for 'tier = \"beta\"'")
+        self.start(world, "--stages 20:1h,100 --on-harm undo")
+        self.until("20%", lambda: world.shares["f"] > 0)
+        world.version = "2"
+        self.assertEqual(world.command("rollout status f --wait --wait-at-most 60s").returncode, 4)
+        seen = []
+        self.until("the judgement", lambda: seen.append(self.summary(world)) or "has not recovered" in seen[-1])
+        self.assertNotIn("has recovered", str(seen))
+
     def test_a_deadline_a_slow_tail_and_a_drift_are_announced(self):
         thin = self.world("thin", each(2, lambda w, user, _: w.request(user)))
         tail = self.world(

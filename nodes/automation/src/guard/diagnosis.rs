@@ -258,8 +258,13 @@ fn judged(
     let earlier = observed.merged(|variant| if is_judged(variant) { ALL_TRAFFIC } else { variant });
     // After an undo, some users may keep the variant. The others must not dilute its failures.
     let earlier = earlier.into_measured(rule);
-    let since = earlier.values.get(ALL_TRAFFIC).into_iter().flat_map(|cells| cells.range(ended + 3..));
-    if !finding.variant.is_empty() && since.map(|(_, cell)| cell.events).sum::<f64>() >= STILL_SERVED {
+    let events_since = |first: i64| {
+        let cells = earlier.values.get(ALL_TRAFFIC).into_iter().flat_map(|cells| cells.range(first..));
+        cells.map(|(_, cell)| cell.events).sum::<f64>()
+    };
+    let is_served =
+        events_since(ended + 3) >= STILL_SERVED || events_since(window.complete().max(ended + 1)) > 0.0;
+    if !finding.variant.is_empty() && is_served {
         return Some(earlier);
     }
     let (mut all, mut later) = (earlier, later.into_measured(rule));
