@@ -44,7 +44,7 @@ use crate::workload::{
 };
 
 /// Simulated time after which a run that does not finish is aborted.
-const CLOSING_MS_MAX: u64 = 60_000;
+const CLOSING_MS_MAX: u64 = 120_000;
 /// Time between the last client's end and the audit.
 const SETTLE_MS: u64 = 1_500;
 /// How often to recompute which nodes can reach a majority, in milliseconds.

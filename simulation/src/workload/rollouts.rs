@@ -22,8 +22,9 @@ const BATCH_PAUSE_MS: u64 = 400;
 /// Users of a batch who are new and report a latency, and users who return in every batch.
 const NEW_USERS: usize = 30;
 const RETURNING_USERS: usize = 8;
-/// Time after the other clients have stopped, within which the last rollout must end.
-const EXTRA_MICROS: u64 = 25_000_000;
+/// Time after the other clients have stopped, within which the last rollout must end. Its stages get 25 seconds. Before that,
+/// it may wait for 60 periods, until a gap that the faults left in its events is no longer recent.
+const EXTRA_MICROS: u64 = 85_000_000;
 /// Fewer than the versions that a flag keeps.
 const ACTIONS_MAX: usize = 20;
 
