@@ -27,6 +27,8 @@ const MAX_RELATED: usize = 12;
 const MAX_TRACES: usize = 3;
 /// So many events of a variant, well after its rollout was undone, are more than stragglers.
 const STILL_SERVED: f64 = 3.0;
+/// The periods after an undo that show whether the variant is still served.
+const UNDO_PERIODS: i64 = 6;
 /// The periods after a rollback for which recovery is checked closely, and at all.
 const RECOVERY_PERIODS: (i64, i64) = (60, 360);
 /// How long before the onset a change counts as related.
@@ -258,13 +260,8 @@ fn judged(
     let earlier = observed.merged(|variant| if is_judged(variant) { ALL_TRAFFIC } else { variant });
     // After an undo, some users may keep the variant. The others must not dilute its failures.
     let earlier = earlier.into_measured(rule);
-    let events_since = |first: i64| {
-        let cells = earlier.values.get(ALL_TRAFFIC).into_iter().flat_map(|cells| cells.range(first..));
-        cells.map(|(_, cell)| cell.events).sum::<f64>()
-    };
-    let is_served =
-        events_since(ended + 3) >= STILL_SERVED || events_since(window.complete().max(ended + 1)) > 0.0;
-    if !finding.variant.is_empty() && is_served {
+    let since = earlier.values.get(ALL_TRAFFIC).into_iter().flat_map(|cells| cells.range(ended + 3..));
+    if !finding.variant.is_empty() && since.map(|(_, cell)| cell.events).sum::<f64>() >= STILL_SERVED {
         return Some(earlier);
     }
     let (mut all, mut later) = (earlier, later.into_measured(rule));
@@ -375,7 +372,8 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
         .filter(|last| last.action() > GuardAction::StepDown)
         .map(|last| millis(last.time) / period_ms);
     // After an undo, other rules may still serve the variant, so a quick recovery is checked for longer.
-    let confirmed = if applied.last().is_some_and(|last| last.undo) { HORIZON } else { -1 };
+    let is_undo = applied.last().is_some_and(|last| last.undo);
+    let confirmed = if is_undo { HORIZON } else { -1 };
     if let Some(ended) = ended.filter(|ended| {
         now - ended <= if incident.recovery() == Recovery::Recovered { confirmed } else { RECOVERY_PERIODS.1 }
     }) && let Some(finding) = wording::leading(&incident.findings)
@@ -390,6 +388,8 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
             during,
             after,
         );
+        let is_early = is_undo && recovery == Recovery::Recovered && window.complete() < ended + UNDO_PERIODS;
+        let recovery = if is_early { Recovery::Unverified } else { recovery };
         // Each new value is a write to the log, so later only a large change counts.
         let has_moved =
             value.zip(incident.value_after).is_none_or(|(new, old)| (new - old).abs() > 0.25 * old.abs());
