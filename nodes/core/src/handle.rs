@@ -184,10 +184,12 @@ impl Core {
             return self.rehearse(entry, read).await;
         }
         let (position, done) = self.propose(&entry).await?;
-        if !self.publisher.reach(position, PUBLISH_TIMEOUT).await {
-            return Err(Failure::Unseen(request::position(position)).into());
-        }
-        self.replica.read(|state| read(state, &done)).ok_or_else(|| vanished(&done))
+        let is_published = self.publisher.reach(position, PUBLISH_TIMEOUT).await;
+        // After a disk failure, the replica serves a frozen state, which can be older than what was published.
+        let seen = self
+            .replica
+            .read(|state| (is_published && state.position() >= position).then(|| read(state, &done)));
+        seen.ok_or_else(|| Failure::Unseen(request::position(position)))?.ok_or_else(|| vanished(&done))
     }
 
     /// What a write of a flag does, for the audit log.
