@@ -239,8 +239,11 @@ impl Steward {
             self.work = Work::Readmit { machine, removed, lost };
             return;
         }
-        if matches!(role(cluster, machine), Some(Role::Voter | Role::Leader)) {
-            self.done("readmitted");
+        match role(cluster, machine) {
+            Some(Role::Voter | Role::Leader) => self.done("readmitted"),
+            // A delayed removal can still hit the node after it has rejoined.
+            None => _ = self.send_back(machine).await,
+            Some(_) => {}
         }
     }
 
@@ -264,15 +267,15 @@ impl Steward {
         } else if votes(new) {
             // The change is half done, so just remove the old member.
             self.remove(old).await;
-        } else if looks > LOOKS_MAX {
-            self.send_back(new).await;
+        } else if looks > LOOKS_MAX && self.send_back(new).await {
+            self.done("not replaced");
         }
     }
 
-    /// The admitting leader lost leadership before the admission was committed. The node has a log by then,
-    /// so it must rejoin with an empty folder.
-    async fn send_back(&mut self, new: u64) {
-        let Some(machine) = self.machine(new) else { return };
+    /// Empties the folder of a node that says it cannot join with its data, and returns whether it did. That
+    /// happens after a removal, or if the admitting leader lost leadership before the admission was committed.
+    async fn send_back(&mut self, new: u64) -> bool {
+        let Some(machine) = self.machine(new) else { return false };
         let mut caller =
             Caller::new("steward", "human:steward", &machine.name, self.simulation.trace.clone());
         let act =
@@ -281,10 +284,11 @@ impl Steward {
         let is_sent_back = |cluster: v1::Cluster| {
             cluster.joins.contains("has existing data") || !cluster.excluded.is_empty()
         };
-        if told.is_some_and(is_sent_back) {
+        let is_emptied = told.is_some_and(is_sent_back);
+        if is_emptied {
             machine.life.retire();
-            self.done("not replaced");
         }
+        is_emptied
     }
 
     async fn visit(&mut self, cluster: &v1::Cluster, machine: u64, looks: u64) {
