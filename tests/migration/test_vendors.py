@@ -13,7 +13,7 @@ SPECIFICATION = Path("target/migration/node_modules/@unleash/client-specificatio
 
 
 class Vendors(MovingTest):
-    def agrees(self, generate):
+    def agrees(self, generate, versions=()):
         rng = random.Random(USERS)
         export, answers = generate(rng)
         if isinstance(answers, vendors.FliptAnswers):
@@ -24,6 +24,8 @@ class Vendors(MovingTest):
         served = set()
         for number in range(USERS):
             fields = vendors.user(rng, number)
+            if versions and number % 3 == 0:
+                fields["version"] = rng.choice(versions)
             ours, theirs = self.values(fields), answers(fields)
             self.assertEqual(
                 {key: (ours.get(key), own) for key, own in theirs.items() if ours.get(key, 0) != own}, {}, fields
@@ -45,7 +47,7 @@ class Vendors(MovingTest):
         self.agrees(vendors.flipt)
 
     def test_flagsmith(self):
-        self.agrees(vendors.flagsmith)
+        self.agrees(vendors.flagsmith, versions=["2.9", "1", "v1.2.3", "1.2.3.4", "1.2.3+build.7"])
 
     def test_cases_of_unleashs_specification_agree_or_are_refused_by_name(self):
         agreed, refused, wrong = 0, 0, []

@@ -190,8 +190,9 @@ fn condition(root: &Value, segment: &str, given: &Value, out: &mut Builder) -> R
         }
         ("IS_SET" | "IS_NOT_SET", _) => negate_if(operator == "IS_NOT_SET", present(&subject)),
         (_, Some(version)) if !relation.is_empty() => {
-            out.note("a version with fewer than three parts, such as 5.10, is compared here, and never matches in Flagsmith");
-            forms::version(&subject, relation, version)
+            // Flagsmith matches no user whose version lacks a part, such as 5.10, or has a prefix.
+            let is_whole = is(&subject, Operator::Matches, &[r"^\d+\.\d+\.\d+([-+].*)?$".into()]);
+            all([is_whole, forms::version(&subject, relation, version)])
         }
         ("EQUAL" | "NOT_EQUAL", _) => {
             // The value is read in the type of each user's trait.
