@@ -200,6 +200,21 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     await eventually(() => client.getStringValue("after-close", "fallback"), "new");
   });
 
+  test("enrolls nobody for reads of a tripped flag that arrive after it was resumed", async (t) => {
+    const [flag, relay] = [await node.experiment("paused"), await node.relay()];
+    await node.cli(`trip ${flag} --reason test`);
+    const { provider, events, serve } = await connected(t, { url: relay.url, inProcess: true });
+    relay.set("down");
+    await eventually(() => events.includes("Stale"), true);
+    assert.deepEqual(variants(await serve(flag, users(flag))), ["a"]);
+    await node.cli(`resume ${flag} --reason test`);
+    relay.set("up");
+    await eventually(() => provider.flush(), true);
+    await node.expectReads(flag, users(flag).length);
+    assert.match(relay.sent, /"noExposure":true/);
+    await node.expectCounts(flag, {}, 0);
+  });
+
   test("recovers in process from a failed first load", async (t) => {
     const [flag, relay] = [await node.experiment("late"), await node.relay("down")];
     const { client, serve, ready } = connect(t, { url: relay.url, inProcess: true, timeoutMs: 1_000 });

@@ -54,6 +54,13 @@ fn shares_metric(incident: &Incident, findings: &[GuardReading]) -> bool {
     incident.findings.iter().any(|own| findings.iter().any(|other| metric(own) == metric(other)))
 }
 
+/// A later decision may rest on a longer stretch, whose healthy start would move the onset and dilute the harm.
+fn dilutes(incident: &Incident, findings: &[GuardReading], onset_ms: i64, period_ms: i64) -> bool {
+    !incident.actions.is_empty()
+        && shares_metric(incident, findings)
+        && onset_ms < millis(incident.onset_time) - SAME_ONSET * period_ms
+}
+
 fn action_of(decision: &Decision) -> IncidentAction {
     let is_applied = decision.status() == DecisionStatus::Applied;
     IncidentAction {
@@ -117,11 +124,8 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
     let mut stored = open.unwrap_or_else(|| new_incident(state, flag.environment, flag.id));
     let incident = &mut stored.value;
     let is_shared = !incident.actions.is_empty() && incident.flag != flag.id;
-    // A later decision may rest on a longer stretch, whose healthy start would move the onset and dilute the harm.
-    let is_diluted = !incident.actions.is_empty()
-        && incident.variant == decision.variant
-        && shares_metric(incident, &findings)
-        && millis(onset_time) < millis(incident.onset_time) - SAME_ONSET * state.telemetry_period_ms();
+    let is_diluted = incident.variant == decision.variant
+        && dilutes(incident, &findings, millis(onset_time), state.telemetry_period_ms());
     if incident.findings.is_empty() || !(findings.is_empty() || is_shared || is_diluted) {
         (incident.findings, incident.onset_time) = (findings, onset_time);
         incident.variant.clone_from(&decision.variant);
@@ -280,5 +284,27 @@ pub(super) async fn run(core: Arc<Core>) {
         if is_due && let Err(status) = sweep(&core, &mut progress).await {
             tracing::debug!(error = status.message(), "incidents will be updated again");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::GuardRule;
+
+    use super::*;
+
+    #[test]
+    fn a_later_decision_about_the_same_metric_does_not_move_the_onset_back() {
+        let of = |metric: &str| {
+            let rule = GuardRule { metric: metric.to_owned(), ..GuardRule::default() };
+            vec![GuardReading { rule: Some(rule), ..GuardReading::default() }]
+        };
+        let detected =
+            Incident { findings: of("errors"), onset_time: Some(timestamp(60_000)), ..Incident::default() };
+        let decided = Incident { actions: vec![IncidentAction::default()], ..detected.clone() };
+        assert!(dilutes(&decided, &of("errors"), 20_000, 1_000));
+        assert!(!dilutes(&decided, &of("errors"), 57_000, 1_000), "a close onset refines it");
+        assert!(!dilutes(&decided, &of("latency"), 20_000, 1_000), "another metric has its own onset");
+        assert!(!dilutes(&detected, &of("errors"), 20_000, 1_000), "the first decision sets it");
     }
 }
