@@ -150,6 +150,14 @@ class Pages(NodeTest):
         change = self.node.json("flag on sale --until +8s --reason test")["name"]
         ended = self.node.command("flag on sale --share 40%")
         self.assertIn("it will change nobody", ended.stdout + ended.stderr)
-        wait_for("the report", lambda: "A scheduled change of sale reached nobody" in self.node.ok("status"))
+        wait_for("the report", lambda: "change of sale did not take full effect" in self.node.ok("status"))
         self.assertNotIn("of plain", self.node.ok("status"))
-        self.assertIn("reached nobody", self.node.ok(f"change show {change}"))
+        self.assertIn("a rule for everyone hides that", self.node.ok(f"change show {change}"))
+
+    def test_an_experiment_that_outlasts_a_scheduled_end_says_so(self):
+        self.node.ok("metric set visit --kind count")
+        self.node.ok("flag create banner")
+        change = self.node.json("flag on banner --until +8s --reason test")["name"]
+        self.node.ok("experiment run banner --metric visit --name banner")
+        wait_for("the report", lambda: "change of banner did not take full effect" in self.node.ok("status"))
+        self.assertIn("stop the experiment", self.node.ok(f"change show {change}"))

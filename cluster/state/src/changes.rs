@@ -157,9 +157,11 @@ impl State {
                 .insert(0, format!("Its end failed, so change {} yourself: {}.", end.flag, end.reason));
         }
         let all = stored.value.schedules.iter();
-        let hidden = all.filter_map(|name| self.schedule(part(name, 1), part(name, 3))).find(changed_nobody);
+        let hidden = all.filter_map(|name| self.schedule(part(name, 1), part(name, 3))).find(missed_users);
         if let Some((own, review)) = hidden.zip(change.review.as_mut()) {
-            review.warnings.insert(0, format!("Its change of {} reached nobody: {}.", own.flag, own.reason));
+            review
+                .warnings
+                .insert(0, format!("Its change of {} did not take full effect: {}.", own.flag, own.reason));
         }
         if change.state() != Phase::Scheduled {
             return change;
@@ -194,10 +196,10 @@ pub fn hides_default(change: &featureops_proto::v1::ScheduledChange, flag: &Flag
         && for_everyone.is_some_and(|rule| rule.serve != default)
 }
 
-/// Whether a schedule was applied without an effect on any user. Its `reason` says why.
+/// Whether a schedule was applied, but a rule or an experiment keeps users from its default. Its `reason` says why.
 #[doc(hidden)]
 #[must_use]
-pub fn changed_nobody(schedule: &Schedule) -> bool {
+pub fn missed_users(schedule: &Schedule) -> bool {
     schedule.state() == schedule::State::Done && !schedule.reason.is_empty()
 }
 

@@ -36,7 +36,9 @@ use crate::schedules::{
 };
 use crate::state::{Before, Key, key};
 
-const HIDDEN: &str = "it set the default, but a rule for everyone hides that; change or remove the rule";
+const HIDDEN_BY_RULE: &str =
+    "it set the default, but a rule for everyone hides that; change or remove the rule";
+const HIDDEN_BY_EXPERIMENT: &str = "it set the default, but the users of the flag's experiment still get its variants; stop the experiment to end that";
 /// Fields that one schedule names.
 const MAX_PATHS: usize = 64;
 /// Characters of a reason that are kept.
@@ -258,7 +260,7 @@ impl State {
             return refuse(ErrorCode::Frozen, "name", &c.name, message);
         }
         let author = Context { principal: record.author.clone().unwrap_or_default(), ..ctx.clone() };
-        let is_hidden = Self::is_hidden_by_rule(&record, c);
+        let hindrance = self.hindrance(&record, c).unwrap_or_default();
         let written = match c.failure.as_str() {
             "" => self.write_as(&author, &record, c, effects),
             failure => self.check_seen(&record, c).and_then(|()| invalid("schedule", &c.name, failure)),
@@ -274,8 +276,7 @@ impl State {
                 let title = record.definition.as_ref().map(|own| own.description.clone()).unwrap_or_default();
                 let about = About { title, ..About::default() };
                 self.record_about(&author, (action, flag), about, detail, String::new(), effects);
-                let reason = if is_hidden { HIDDEN } else { "" };
-                self.end_schedule(ctx, &record, Phase::Done, reason.to_owned(), outcome.done.version);
+                self.end_schedule(ctx, &record, Phase::Done, hindrance.to_owned(), outcome.done.version);
                 Ok(self.schedule_done(&id, c.name.clone(), outcome.touched))
             }
             // The flag or its environment changed after the leader read it, so the leader retries.
@@ -294,14 +295,16 @@ impl State {
         }
     }
 
-    /// Whether a schedule of feature level 7 sets a default that a rule keeps from serving anybody.
-    fn is_hidden_by_rule(record: &ScheduleRecord, c: &ExecuteSchedule) -> bool {
-        match (record.definition.as_ref().and_then(|own| own.action.as_ref()), &c.flag) {
-            (Some(Action::Change(change)), Some(flag)) => {
-                record.was_on && !flag.disabled && crate::changes::hides_default(change, flag)
-            }
-            _ => false,
+    /// What keeps users from the default that a schedule of feature level 7 sets.
+    fn hindrance(&self, record: &ScheduleRecord, c: &ExecuteSchedule) -> Option<&'static str> {
+        let schedule = record.definition.as_ref().filter(|_| record.was_on)?;
+        let Some(Action::Change(change)) = &schedule.action else { return None };
+        if crate::changes::hides_default(change, c.flag.as_ref().filter(|flag| !flag.disabled)?) {
+            return Some(HIDDEN_BY_RULE);
         }
+        let live = self.flags.get(&key(&record.environment, &schedule.flag))?;
+        let sets_default = change.update_mask.iter().any(|mask| mask.paths == ["default_variant"]);
+        (sets_default && live.experiment != 0 && live.trip.is_none()).then_some(HIDDEN_BY_EXPERIMENT)
     }
 
     /// Rejects an execution based on an outdated flag or environment.

@@ -177,8 +177,8 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
         "schedule.execute" => {
             let schedule = state.schedule(environment, id)?;
             let (event_type, result) = match schedule.state() {
-                _ if featureops_state::changes::changed_nobody(&schedule) => {
-                    ("rollout.failed", "reached nobody")
+                _ if featureops_state::changes::missed_users(&schedule) => {
+                    ("rollout.failed", "did not take full effect")
                 }
                 schedule::State::Done => ("rollout.stage", "was applied"),
                 _ => ("rollout.failed", "failed"),

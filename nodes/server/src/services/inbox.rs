@@ -15,7 +15,7 @@ use featureops_proto::v1::list_flag_statuses_response::Row;
 use featureops_proto::v1::{self, Principal, decision, incident};
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::State;
-use featureops_state::changes::changed_nobody;
+use featureops_state::changes::missed_users;
 use featureops_state::store::parse_record_name;
 use featureops_text::format::key_of;
 use prost_types::Timestamp;
@@ -160,12 +160,12 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
         for schedule in state.schedules(environment, "", usize::MAX, "", true).into_iter().filter(|own| {
             let has_failed =
                 own.state() == v1::schedule::State::Failed && !key_of(&own.name).starts_with("change-");
-            (has_failed || changed_nobody(own))
+            (has_failed || missed_users(own))
                 && own.finish_time.iter().any(is_recent)
                 && own.flag.starts_with(prefix)
         }) {
             let name = Name::format(environment, Collection::Flags, &schedule.flag);
-            let ending = if changed_nobody(&schedule) { "reached nobody" } else { "failed" };
+            let ending = if missed_users(&schedule) { "did not take full effect" } else { "failed" };
             let summary = format!("A scheduled change of {} {ending}", schedule.flag);
             add(Kind::FailedChange, name, summary, schedule.reason, schedule.finish_time);
         }
