@@ -263,6 +263,24 @@ class Repeated(MovingTest):
         self.assertEqual(self.values({"country": "NO"}), {"first": True})
         self.assertIn("also first", load("second", "PT", "--overwrite").stdout)
 
+    def test_another_vendors_flag_of_the_same_key_is_not_replaced_unasked(self):
+        def load_other(options=""):
+            features = {"menu": {"defaultValue": False}, "search": {"defaultValue": True}}
+            return self.command(f"flag import {self.file({'features': features})} {options}")
+
+        self.load(feature("menu", 100), feature("basket", 100))
+        self.assertIn("flags.menu (imported from Unleash)", load_other().stderr)
+        self.assertEqual(self.values({"targetingKey": "ada"}), {"menu": True, "basket": True})
+        kept = load_other("--keep").stdout
+        self.assertIn("stays as it was imported from Unleash", kept)
+        self.assertNotIn("basket", kept)
+        self.assertEqual(self.values({"targetingKey": "ada"}), {"menu": True, "basket": True, "search": True})
+        # Each vendor still updates and archives its own flags, and only those.
+        self.load(feature("menu", 0), feature("basket", 100), feature("search", archived=True))
+        self.assertEqual(self.values({"targetingKey": "ada"}), {"menu": False, "basket": True, "search": True})
+        self.assertEqual(load_other("--overwrite").returncode, 0)
+        self.assertIn("flags.menu (imported from GrowthBook)", self.load(feature("menu", 100)).stderr)
+
     def test_a_share_is_not_added_to_an_imported_one(self):
         constraint = {"contextName": "country", "operator": "IN", "values": ["NO"]}
         wider = feature("both", 70)["strategies"][0] | {"constraints": [constraint]}

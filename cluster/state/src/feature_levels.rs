@@ -149,6 +149,7 @@ fn needed(kind: &C) -> u32 {
         }
         C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::ChangeCampaign(_) => STORE_LEVEL,
+        C::NoteBackup(note) if note.streamed.is_some() => crate::teams::LEVEL,
         C::NoteBackup(_) => 2,
         C::IngestStream(_) => STORE_LEVEL,
         C::NoteLiveness(_) => MARKS_LEVEL,

@@ -272,6 +272,7 @@ pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<
         import.without_safe.extend(Some(key).filter(|_| flag.safe_variant.is_none() && converted.is_some()));
     }
     import.notes.extend(file.notes);
+    import.source.clone_into(&mut import.request.source);
     import.request.parent = format!("environments/{}", target.environment);
     import.request.document = file.document.to_string();
     Ok(import)

@@ -127,6 +127,8 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         assert!(known.acknowledged.units[0] > 0 && known.faults.is_empty(), "{:?}", known.faults);
         let audited = old.ask(&["audit", "list", "--limit", "1000"]).unwrap();
         assert!(audited.contains("cluster.note_backup"), "{audited}");
+        let asked = audited.lines().find(|line| line.contains("cluster.stream_backup")).unwrap();
+        assert!(asked.contains("with the unit key, without the history"), "{asked}");
         assert!(old.ask(&["backup", "verify", file.to_str().unwrap()]).unwrap().contains("is intact"));
         let listed = json(&old.ask(&["backup", "list", folder.to_str().unwrap(), "-o", "json"]).unwrap());
         assert_eq!(listed["backups"][0]["tail"]["digest"], manifest["tail"]["digest"]);

@@ -48,6 +48,15 @@ impl State {
             let message = "an agent takes no backup; act as human:<id>";
             return not_permitted("principal", ctx.caller(), message);
         }
+        if let Some(asked) = &c.streamed {
+            let with = |is_included: bool| if is_included { "with" } else { "without" };
+            let detail = format!(
+                "{} the unit key, {} the history",
+                with(asked.with_unit_key),
+                with(asked.with_history)
+            );
+            return Ok(Outcome { detail, ..Outcome::from(Done { took_effect: true, ..Done::default() }) });
+        }
         let Some(backup) = &c.backup else {
             return invalid("backup", "", "missing");
         };

@@ -614,6 +614,7 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::NoteRefusal(_) => ("request.refuse", String::new()),
         C::NoteMembers(_) => ("cluster.members", String::new()),
         C::RaiseLevel(c) => ("cluster.raise_level", c.feature_level.to_string()),
+        C::NoteBackup(note) if note.streamed.is_some() => ("cluster.stream_backup", String::new()),
         C::NoteBackup(_) => ("cluster.note_backup", String::new()),
         C::NoteLiveness(_) => ("cluster.liveness", String::new()),
         C::SubmitChange(c) => {

@@ -25,7 +25,7 @@ fn raise(feature_level: u32, levels: &[(u64, u32)]) -> entry::Command {
 
 fn backup(position: u64) -> entry::Command {
     let backup = BackupRecord { position, bytes: 10, sha256: vec![7; 32], ..BackupRecord::default() };
-    entry::Command::NoteBackup(log::NoteBackup { backup: Some(backup) })
+    entry::Command::NoteBackup(log::NoteBackup { backup: Some(backup), streamed: None })
 }
 
 fn agent() -> Principal {

@@ -38,7 +38,8 @@ impl BackupService for Backups {
     async fn stream_backup(&self, request: Request<StreamBackupRequest>) -> Reply<Self::StreamBackupStream> {
         let caller = person(&self.0, &request)?.id;
         let host = Arc::clone(&self.0);
-        let StreamBackupRequest { with_unit_key, local, with_history } = request.into_inner();
+        let asked = *request.get_ref();
+        let StreamBackupRequest { with_unit_key, local, with_history } = asked;
         host.goes_on()?;
         let Ok(permit) = Arc::clone(&host.backups).try_acquire_owned() else {
             return Err(
@@ -54,6 +55,13 @@ impl BackupService for Backups {
                 )),
                 other => other,
             })?;
+        }
+        let audited = audit(Arc::clone(&host), request.map(|_| RecordBackupRequest::default()), asked);
+        if local {
+            // A local backup must not wait for a leader.
+            tokio::spawn(audited);
+        } else {
+            audited.await;
         }
         let health = host.replica.health();
         let state = host.replica.member().frozen();
@@ -84,9 +92,21 @@ impl BackupService for Backups {
     async fn record_backup(&self, request: Request<RecordBackupRequest>) -> Reply<BackupRecord> {
         let (from, request) = sent(request);
         let backup = noted(required(request.backup, "backup")?);
-        let command = entry::Command::NoteBackup(log::NoteBackup { backup: Some(backup) });
+        let command = entry::Command::NoteBackup(log::NoteBackup { backup: Some(backup), streamed: None });
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0.write(write, |state, _| state.last_backup().cloned()).await.map(Response::new)
+    }
+}
+
+/// Records who asks for the cluster's secrets. A cluster that cannot take writes must still give its backup.
+async fn audit(host: Arc<Host>, request: Request<RecordBackupRequest>, asked: StreamBackupRequest) {
+    if host.replica.read(State::feature_level) < featureops_state::teams::LEVEL {
+        return;
+    }
+    let (from, _) = sent(request);
+    let command = entry::Command::NoteBackup(log::NoteBackup { backup: None, streamed: Some(asked) });
+    if let Err(status) = host.write(Write::new(&from, "", false, command), |_, _| Some(())).await {
+        tracing::warn!(cause = status.message(), "the audit log may lack the request for a backup");
     }
 }
 

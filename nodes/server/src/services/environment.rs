@@ -39,6 +39,9 @@ use crate::services::sent::{Sent, sent};
 use crate::services::{Reply, promotion, required};
 use featureops_api::rpc::environment_service_server::EnvironmentService;
 
+/// The longest name of a product. Each imported flag stores it.
+const SOURCE_BYTES_MAX: usize = 32;
+
 /// The key of a flagd document's shared rules, which is not a valid rule name.
 const EVALUATORS: &str = "$evaluators";
 
@@ -214,6 +217,10 @@ impl Environments {
         id: &str,
         request: &ImportFlagsRequest,
     ) -> Result<ImportFlagsResponse, Status> {
+        if request.source.len() > SOURCE_BYTES_MAX {
+            let message = format!("must have at most {SOURCE_BYTES_MAX} bytes");
+            return Err(refusal::invalid("source", &request.source, message));
+        }
         let (present, definitions) =
             self.0.replica.read(|state| (state.environment(id), state.definitions(id)));
         let (given, into, replica) = (request.clone(), id.to_owned(), self.0.replica.clone());
@@ -427,7 +434,8 @@ fn taken_in(
         }
         flag.origin = given.origin;
     }
-    let mut merge = Merge::new(request.conflicts());
+    let source = if level >= featureops_state::relays::LEVEL { request.source.as_str() } else { "" };
+    let mut merge = Merge::new(request.conflicts(), source.to_owned());
     if is_file && level >= featureops_state::changes::STRICT_LEVEL {
         let (state, mut said) = (replica.copy(), said.into_iter());
         read.flags.retain_mut(|flag| merge.flag(&state, environment, flag, said.next().unwrap_or_default()));

@@ -5,6 +5,8 @@
 //! | either way | no | the file's |
 //! | no | yes | it stays |
 //! | yes | yes | a conflict if it is the targeting; otherwise it stays |
+//!
+//! A flag that came from another product is not the file's flag, so any difference in what it serves is a conflict.
 
 use std::collections::BTreeMap;
 
@@ -43,16 +45,14 @@ fn base_of(state: &State, environment: &str, key: &str) -> Option<ImportBase> {
     let history = state.flag_history(environment, key)?;
     let imported = history.newest_first().find(|version| version.change == "import")?.definition?;
     let here = digests(&imported);
-    imported.imported.then(|| ImportBase {
-        file: here.clone(),
-        here,
-        archived: stored.is_some_and(|base| base.archived),
-    })
+    imported.imported.then(|| ImportBase { file: here.clone(), here, ..stored.unwrap_or_default() })
 }
 
 /// One import's merge.
 pub(super) struct Merge {
     conflicts: Conflicts,
+    /// The product that exported the file, if known.
+    source: String,
     /// By key. `here` lacks the parts that agree with the file, until [`Self::bases`].
     bases: BTreeMap<String, ImportBase>,
     pub warnings: Vec<ImportWarning>,
@@ -61,8 +61,14 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    pub fn new(conflicts: Conflicts) -> Self {
-        Self { conflicts, bases: BTreeMap::new(), warnings: Vec::new(), conflicting: Vec::new() }
+    pub fn new(conflicts: Conflicts, source: String) -> Self {
+        Self { conflicts, source, bases: BTreeMap::new(), warnings: Vec::new(), conflicting: Vec::new() }
+    }
+
+    /// The product that a flag came from, if that is known and is not the file's.
+    fn other_source(&self, state: &State, environment: &str, key: &str) -> Option<String> {
+        let source = state.import_base(environment, key)?.source;
+        (!source.is_empty() && !self.source.is_empty() && source != self.source).then_some(source)
     }
 
     fn warn(&mut self, path: String, what: &str) {
@@ -80,8 +86,26 @@ impl Merge {
         let key = key_of(&flag.name).to_owned();
         let (path, live) = (format!("flags.{key}"), state.flag(environment, &key));
         let base = base_of(state, environment, &key).filter(|_| self.conflicts != Conflicts::Overwrite);
-        let mut next = ImportBase { file, ..ImportBase::default() };
+        let other = self.other_source(state, environment, &key);
+        let earlier = || state.import_base(environment, &key).unwrap_or_default().source;
+        let source = if self.source.is_empty() { earlier() } else { self.source.clone() };
+        let mut next = ImportBase { file, source, ..ImportBase::default() };
         if let Some(live) = &live {
+            if let Some(other) = other.filter(|_| !live.archived && self.conflicts != Conflicts::Overwrite) {
+                let (ours, theirs) = (digests(live), digests(flag));
+                if [TARGETING, STATE].iter().any(|part| ours.get(*part) != theirs.get(*part)) {
+                    self.conflicting.extend(
+                        (self.conflicts != Conflicts::Keep)
+                            .then(|| format!("{path} (imported from {other})")),
+                    );
+                    self.warn(path, &format!("stays as it was imported from {other}"));
+                }
+                for (field, _) in FIELDS {
+                    copy(flag, live, field);
+                }
+                (flag.imported, flag.origin) = (live.imported, None);
+                return true;
+            }
             if live.archived && base.as_ref().is_some_and(|base| !base.archived) {
                 self.warn(path, "stays archived, as it was here");
                 return false;
@@ -163,6 +187,7 @@ impl Merge {
             !self.bases.contains_key(*key)
                 && archived.iter().all(|own| own != key)
                 && state.import_base(environment, key).is_some()
+                && self.other_source(state, environment, key).is_none()
         };
         let missing: Vec<&str> = flags.iter().map(|flag| key_of(&flag.name)).filter(is_missing).collect();
         if !missing.is_empty() {
@@ -190,15 +215,12 @@ impl Merge {
         if state.flag(environment, key).is_none_or(|live| live.archived) {
             return false;
         }
-        let is_ours = base_of(state, environment, key).is_none_or(|base| base.archived)
-            && self.conflicts != Conflicts::Overwrite;
-        if is_ours {
-            self.warn(
-                format!("flags.{key}"),
-                "is archived in the file, but was created or restored here, and stays",
-            );
-        }
-        !is_ours
+        let is_ours = base_of(state, environment, key).is_none_or(|base| base.archived);
+        let reason = self.other_source(state, environment, key).map(|other| format!("imported from {other}"));
+        let reason = reason.or_else(|| is_ours.then(|| "created or restored here".to_owned()));
+        let Some(reason) = reason.filter(|_| self.conflicts != Conflicts::Overwrite) else { return true };
+        self.warn(format!("flags.{key}"), &format!("is archived in the file, but was {reason}, and stays"));
+        false
     }
 
     /// The write of a segment, unless it stays as it is.

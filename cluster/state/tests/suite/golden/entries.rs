@@ -586,7 +586,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 members: vec![log::MemberLevel { node: 1, release: text("0.1.0"), feature_level: 2 }],
             }),
         ),
-        ("note_backup", C::NoteBackup(log::NoteBackup { backup: Some(backup()) })),
+        ("note_backup", C::NoteBackup(log::NoteBackup { backup: Some(backup()), streamed: None })),
         (
             "note_liveness",
             C::NoteLiveness(log::NoteLiveness {
