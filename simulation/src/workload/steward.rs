@@ -242,8 +242,10 @@ impl Steward {
         match role(cluster, machine) {
             Some(Role::Voter | Role::Leader) => self.done("readmitted"),
             // A delayed removal can still hit the node after it has rejoined.
-            None => _ = self.send_back(machine).await,
-            Some(_) => {}
+            None if self.send_back(machine).await => {
+                self.machine(machine).inspect(|machine| machine.life.set_powered(true));
+            }
+            _ => {}
         }
     }
 
@@ -272,7 +274,7 @@ impl Steward {
         }
     }
 
-    /// Empties the folder of a node that says it cannot join with its data, and returns whether it did. That
+    /// Stops and empties a node that says it cannot join with its data, and returns whether it did. That
     /// happens after a removal, or if the admitting leader lost leadership before the admission was committed.
     async fn send_back(&mut self, new: u64) -> bool {
         let Some(machine) = self.machine(new) else { return false };
