@@ -312,6 +312,8 @@ async fn nodes_that_all_wait_become_a_cluster_when_one_is_told_to() {
     for cluster in &clusters {
         cluster.ready(20_000).await.unwrap();
     }
+    // A node can hear from the leader just before the leader publishes the membership that admits it.
+    eventually("the leader lists all three", || clusters[1].health().members.len() == 3).await;
     promote(&clusters[2], 1).await;
     promote(&clusters[2], 3).await;
     clusters[0].propose(entry("together")).await.unwrap();
