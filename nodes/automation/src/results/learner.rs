@@ -93,8 +93,10 @@ async fn run(automation: Arc<Automation>) {
         }
         // At a low priority, even a small scan could keep requests waiting on a busy machine.
         let is_small = automation.replica.read(|state| is_cheap(state, &phases));
+        // The node's clock can be fast-forwarded, as in the demo, and skipped time is no cost of the scan.
+        let started = tokio::time::Instant::now();
         Box::pin(refresh(&automation, phases, need, is_small)).await;
-        let cost_ms = automation.clock.monotonic_ms().saturating_sub(start_ms).saturating_mul(threads);
+        let cost_ms = (started.elapsed().as_millis() as u64).saturating_mul(threads);
         let rested_ms = rest_until_ms.max(start_ms).saturating_add(cost_ms.saturating_mul(BUDGET_DIVISOR));
         rest_until_ms = rested_ms.min(start_ms + REST_MS);
         // Urgent scans do not wait for the budget, but leave time for queries.
