@@ -269,7 +269,9 @@ class Repeated(MovingTest):
             return self.command(f"flag import {self.file({'features': features})} {options}")
 
         self.load(feature("menu", 100), feature("basket", 100))
-        self.assertIn("flags.menu (imported from Unleash)", load_other().stderr)
+        refusal = load_other().stderr
+        self.assertIn("flags.menu (imported from Unleash)", refusal)
+        self.assertNotIn("changed both", refusal)
         self.assertEqual(self.values({"targetingKey": "ada"}), {"menu": True, "basket": True})
         kept = load_other("--keep").stdout
         self.assertIn("stays as it was imported from Unleash", kept)

@@ -243,7 +243,7 @@ impl Environments {
                 merge.conflicting.iter().take(20).cloned().collect::<Vec<_>>().join(", "),
             );
             let message = format!(
-                "nothing was imported, because {count} changed both here and in the file since the last import: {names}; \
+                "nothing was imported, because the file conflicts with {count} of the flags and segments here: {names}; \
                  repeat it with --keep to keep those as they are here, or with --overwrite to take the file's"
             );
             return Err(refusal::coded(ErrorCode::WrongState, message));

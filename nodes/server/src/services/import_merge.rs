@@ -21,6 +21,8 @@ use featureops_text::format::key_of;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
+const BOTH_CHANGED: &str = "changed both here and in the file since the last import";
+
 /// Leaves out the digests that [`expanded`] can restore, so that a large import still fits in one entry of the log.
 pub(super) fn compact(bases: &mut BTreeMap<String, ImportBase>) {
     let empty = digests(&Flag::default());
@@ -56,7 +58,7 @@ pub(super) struct Merge {
     /// By key. `here` lacks the parts that agree with the file, until [`Self::bases`].
     bases: BTreeMap<String, ImportBase>,
     pub warnings: Vec<ImportWarning>,
-    /// The paths of what both sides changed.
+    /// The path of each conflict, with its cause.
     pub conflicting: Vec<String>,
 }
 
@@ -130,11 +132,12 @@ impl Merge {
                 match known.and_then(changed).filter(|(_, changed)| differs && *changed != Changed::File) {
                     Some((here, changed)) => {
                         let is_conflict = part == TARGETING && changed == Changed::Both;
+                        let named = format!("{path} ({BOTH_CHANGED})");
                         if is_conflict
                             && self.conflicts == Conflicts::Unspecified
-                            && !self.conflicting.contains(&path)
+                            && !self.conflicting.contains(&named)
                         {
-                            self.conflicting.push(path.clone());
+                            self.conflicting.push(named);
                         }
                         next.here.insert(part.to_owned(), here);
                         kept.extend(
@@ -245,7 +248,7 @@ impl Merge {
             Some((digest, false)) if digest == own.digest => return None,
             Some((digest, true)) if self.conflicts != Conflicts::Overwrite && !is_equal => {
                 if digest != own.digest && self.conflicts == Conflicts::Unspecified {
-                    self.conflicting.push(format!("segments.{id}"));
+                    self.conflicting.push(format!("segments.{id} ({BOTH_CHANGED})"));
                 }
                 self.warn(format!("segments.{id}"), "stays as it was changed here");
                 // The next import of the same file then meets no conflict.
