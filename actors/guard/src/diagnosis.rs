@@ -184,8 +184,14 @@ pub fn recovery(
     after: RangeInclusive<i64>,
 ) -> (Recovery, Option<f64>) {
     let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
-    let [before, during, after] = [i64::MIN..=during.start() - 1, during, after]
-        .map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+    let (onset, pooled) = (*during.start(), |periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+    let [during, after] = [during, after].map(pooled);
+    // The onset may be dated late, so the earlier level leaves out the last periods that already show the harm.
+    let halfway = expected.midpoint(measured.statistic(&during));
+    let is_harmed =
+        |period: &i64| sign(rule) * (measured.statistic(&pooled(*period..=*period)) - halfway) > 0.0;
+    let start = (onset - LATE_ONSET..onset).rev().take_while(is_harmed).last().unwrap_or(onset);
+    let before = pooled(i64::MIN..=start - 1);
     // Control's value in a short incident can be too good by chance. The earlier level counts too, if it is not far off.
     let usual = measured.statistic(&before);
     let is_lucky = before.events >= 30.0

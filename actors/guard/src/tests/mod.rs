@@ -210,6 +210,20 @@ fn moderate_harm_steps_down_then_rolls_back_and_recovery_is_verified() {
 }
 
 #[test]
+fn a_late_onset_does_not_hide_the_level_that_a_metric_returns_to() {
+    let after_fault = |rate: f64| {
+        let fails = |visit: &Visit| match visit.minute {
+            20..25 if visit.treated => visit.fails(0.6),
+            25.. => visit.fails(rate),
+            _ => visit.fails(0.03),
+        };
+        // Control was better than usual by chance, and the onset is dated three minutes late.
+        diagnosis::recovery(&run(4, 40, "rate", fails).1, 0.02, 23..=24, 25..=39).0
+    };
+    assert_eq!([0.027, 0.04].map(after_fault), [Recovery::Recovered, Recovery::NotRecovered]);
+}
+
+#[test]
 fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
     let blamed = |shared: bool| {
         let fails = |visit: &Visit| {
