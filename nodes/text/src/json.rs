@@ -76,7 +76,20 @@ pub fn has_more_objects_than(json: &[u8], limit: usize) -> bool {
     json.len() > limit && objects.nth(limit).is_some()
 }
 
-/// A context's JSON text with quotes around each whole number that a double would round. Such a number is an id.
+/// Whether a JSON number, which follows the text `before`, is an id that needs more digits than a double keeps.
+fn is_long_id(token: &[u8], before: &[u8]) -> bool {
+    const EXACT: u128 = 1 << 53;
+    let Some(number) = str::from_utf8(token).ok().and_then(|text| text.parse::<i128>().ok()) else {
+        return false;
+    };
+    let name = before.trim_ascii_end().strip_suffix(b":").unwrap_or_default().trim_ascii_end();
+    let size = number.unsigned_abs();
+    // flagd's `fractional` hashes 2^53 as a number, and JavaScript writes a double such as 1e20 with all its digits.
+    let is_double = size == EXACT || (size >= 1 << 64 && (number as f64).to_string().as_bytes() == token);
+    size >= EXACT && (!is_double || name.ends_with(b"\"targetingKey\""))
+}
+
+/// A context's JSON text with quotes around each long id, which a double would round.
 #[doc(hidden)]
 #[must_use]
 pub fn quote_long_ids(json: &[u8]) -> Cow<'_, [u8]> {
@@ -88,8 +101,7 @@ pub fn quote_long_ids(json: &[u8]) -> Cow<'_, [u8]> {
             let token = rest.split(|own| !own.is_ascii_digit() && !b"+-.eE".contains(own)).next();
             let token = token.unwrap_or_default();
             length = token.len();
-            let number = || str::from_utf8(token).ok()?.parse::<i128>().ok();
-            if length > 15 && number().is_some_and(|own| own.unsigned_abs() >= 1 << 53) {
+            if length > 15 && is_long_id(token, json.get(..at).unwrap_or_default()) {
                 quoted.extend([json.get(copied..at).unwrap_or_default(), b"\"", token, b"\""].concat());
                 copied = at + length;
             }
@@ -123,11 +135,16 @@ mod tests {
     fn only_whole_numbers_that_a_double_would_round_get_quotes() {
         let quoted = |text: &str| String::from_utf8(quote_long_ids(text.as_bytes()).into_owned()).unwrap();
         assert_eq!(
-            quoted(r#"{"a":[9007199254740992,-76561198000000001],"b\"":{"c":18446744073709551617}}"#),
-            r#"{"a":["9007199254740992","-76561198000000001"],"b\"":{"c":"18446744073709551617"}}"#
+            quoted(r#"{"a":[9007199254740993,-76561198000000001],"b\"":{"c":18446744073709551617}}"#),
+            r#"{"a":["9007199254740993","-76561198000000001"],"b\"":{"c":"18446744073709551617"}}"#
+        );
+        assert_eq!(
+            quoted(r#"{"targetingKey" : 9007199254740992}"#),
+            r#"{"targetingKey" : "9007199254740992"}"#
         );
         for same in [
             "9007199254740991",
+            r#"{"a":-9007199254740992,"b":[300000000000000000000,-123456789012345680000]}"#,
             "[0.90071992547409925,90071992547409925.5,90071992547409925e3]",
             r#"["\"90071992547409925","\\","90071992547409925"]"#,
             r#""\"#,
