@@ -16,6 +16,8 @@ def main(model: str) -> None:
     options = f"--host 127.0.0.1 --port {port} -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
     # conda-forge's build has no AVX, which makes flash attention and a cache of half-precision numbers slow.
     options += " -c 4096 -fa off -ctk f32 -ctv f32 -t 1"
+    # Without penalties, the small model repeats itself inside a string or a list until it runs out of tokens.
+    options += " --repeat-penalty 1.3 --repeat-last-n 256 --dry-multiplier 1"
     llama = ["llama-server", "-m", model, *options.split()]
     settings = [f"llm.endpoint={url}", "llm.timeout_seconds=280", "limits.request_timeout_seconds=300"]
 
