@@ -81,6 +81,8 @@ class Guides(unittest.TestCase):
         relay = cluster.relay()
         wait_for("the node to catch up", lambda: distant.call("/ofrep/v1/check", {}, token)[0] == 200)
         cluster.run(f"--server {distant.url} token list")
+        cluster.run(f"--server {distant.url} backup create {cluster.folder}/earlier.fobackup --local")
+        wait_for("the backup's audit record", lambda: "cluster.stream_backup" in cluster.run("audit list"))
         home.kill()
         for server in (relay, distant):
             server.kill()
@@ -99,6 +101,9 @@ class Guides(unittest.TestCase):
 
         backup = cluster.folder / "last.fobackup"
         cluster.run(f"--server {distant.url} backup create {backup} --local --with-history --with-unit-key")
+        logged = [line for line in distant.log.read_text().splitlines() if "streaming a backup" in line]
+        self.assertRegex(logged[-1], "root.*with_unit_key.*true")
+        wait_for("the node's warning", lambda: "audit log may lack the request" in distant.log.read_text())
         distant.kill()
         cluster.run(f"restore {backup} --data {cluster.folder}/restored")
         address, peer = free_addresses(2)
