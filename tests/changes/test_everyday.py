@@ -44,6 +44,19 @@ class Everyday(NodeTest):
             self.assertEqual(variants(route, int), expected, route)
         self.assertEqual([node.ok(f"flag explain skins --unit u -a steam={own}").split()[0] for own in ids], expected)
 
+    def test_a_64_bit_id_is_ordered_as_a_number_and_equals_only_its_own_digits(self):
+        node = self.node
+        signup = 1_767_225_600_000_000_001
+        rules = {"newer": "signupId > 1000000", "older": "signupId <= 1000000", "one": f'signupId = "{signup}"'}
+        for flag, rule in rules.items():
+            node.ok(f"flag create {flag}")
+            node.ok(f"flag on {flag} --for '{rule}'")
+        served = node.variants([{"targetingKey": "u", "signupId": id} for id in (signup, signup + 1, -signup)])
+        self.assertEqual(served["newer"], ["on", "on", "off"])
+        self.assertEqual(served["older"], ["off", "off", "on"])
+        self.assertEqual(served["one"], ["on", "off", "off"])
+        self.assertEqual(node.ok(f"flag explain newer --unit u -a signupId={signup}").split()[0], "on")
+
     def test_a_first_flag(self):
         node = self.node
         node.ok("environment set dev")

@@ -8,7 +8,8 @@
 //! * `NOT_EQUALS`, `NOT_IN` and `NOT_EXISTS` are the exact negations of `EQUALS`, `IN` and `EXISTS`, so they
 //!   hold for a missing attribute. "Everyone whose country is not DE" includes users without a country; add
 //!   `EXISTS` to exclude them.
-//! * Order (`LESS` …) applies to numbers, and to the versions and dates of [`crate::bound`].
+//! * Order (`LESS` …) applies to numbers, and to the versions and dates of [`crate::bound`]. A whole number beyond
+//!   2^53 arrives as text, and is still ordered as a number.
 //! * `CONTAINS` finds a substring in a string, or a scalar in a list.
 //! * A NaN in a context equals nothing and has no order.
 
@@ -18,6 +19,7 @@ use prost_types::{Value, value::Kind};
 
 use crate::context::Seen;
 use crate::murmur::Murmur3;
+use crate::number::long_id;
 
 #[derive(Debug)]
 pub(crate) struct Condition {
@@ -165,6 +167,10 @@ impl Test {
             (Self::LessOrEqual(bound), Seen::Number(number)) => number <= bound,
             (Self::Greater(bound), Seen::Number(number)) => number > bound,
             (Self::GreaterOrEqual(bound), Seen::Number(number)) => number >= bound,
+            (
+                Self::Less(_) | Self::LessOrEqual(_) | Self::Greater(_) | Self::GreaterOrEqual(_),
+                Seen::Text(text),
+            ) => long_id(text).is_some_and(|number| self.holds(&Seen::Number(number))),
             (Self::StartsWith(part), Seen::Text(text)) => text.starts_with(part.as_ref()),
             (Self::EndsWith(part), Seen::Text(text)) => text.ends_with(part.as_ref()),
             (Self::Contains(Scalar::Text(part)), Seen::Text(text)) => text.contains(part.as_ref()),
@@ -250,6 +256,13 @@ mod tests {
             (Test::GreaterOrEqual(18.0), Seen::Number(f64::NAN), false),
             (Test::Less(18.0), Seen::Text("17"), false),
             (Test::Less(18.0), Seen::Missing, false),
+            (Test::Greater(18.0), Seen::Text("9007199254740993"), true),
+            (Test::LessOrEqual(18.0), Seen::Text("9007199254740993"), false),
+            (Test::Less(18.0), Seen::Text("-9007199254740993"), true),
+            (Test::Greater(18.0), Seen::Text("9007199254740991"), false),
+            (Test::Greater(18.0), Seen::Text("09007199254740993"), false),
+            (Test::Greater(18.0), Seen::Text("90071992547409e93"), false),
+            (Test::Equals(text("9007199254740992")), Seen::Text("9007199254740993"), false),
             (set(vec![text("DE"), text("FR")]), Seen::Text("FR"), true),
             (set(vec![text("DE"), text("FR")]), Seen::Text("F"), false),
             (set(vec![text("7"), Boolean(true)]), Seen::Number(7.0), false),

@@ -33,6 +33,17 @@ pub fn as_float(value: &Value) -> Option<f64> {
     featureops_proto::internal::value::number_of(value)
 }
 
+/// The size of a long id: a whole number beyond ±(2^53 − 1), which a context holds as text so that it keeps its digits.
+///
+/// The result is rounded. That cannot change its order, because a rule's bound is within that range.
+pub(crate) fn long_id(text: &str) -> Option<f64> {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    if digits.starts_with('0') || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok().filter(|number| !is_lossless(*number))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 //!
 //! Choosing neither allocates nor fails: a malformed model or a missing attribute contributes nothing.
 
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, ContextFeature, ContextModel, ContextRegression, ContextRule, ContextTest};
 use prost_types::{Value, value::Kind};
 
@@ -34,7 +35,9 @@ pub fn number(value: &Value) -> Option<f64> {
 pub fn passes(test: &ContextTest, value: Option<&Value>) -> bool {
     match &test.equals {
         Some(wanted) => value == Some(wanted),
-        None => value.and_then(number).is_some_and(|number| number < test.below),
+        None => value
+            .and_then(|value| number(value).or_else(|| string_of(value).and_then(crate::number::long_id)))
+            .is_some_and(|number| number < test.below),
     }
 }
 

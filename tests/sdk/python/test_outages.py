@@ -124,6 +124,14 @@ class Outages(NodeTest):
             }
             self.assertEqual(len(served), 1)
 
+    def test_a_64_bit_id_is_ordered_as_a_number(self) -> None:
+        self.cli("flag set newer --type string --variant a=a --variant b=b --default a --rule signup>500->b")
+        for is_local in (True, False):
+            _, client = self.connect(self.url, extra=is_local)
+            ids: list[int | str] = [2**60 + 1, -(2**60), 501, 500, "501", "1152921504606846977x"]
+            served = [client.get_string_value("newer", "", EvaluationContext("u", {"signup": id})) for id in ids]
+            self.assertEqual(served, ["b", "a", "b", "a", "a", "a"])
+
     def test_the_cache_keeps_only_the_latest_values(self) -> None:
         flag, relay = self.experiment("bounded"), self.relay()
         _, client = self.connect(relay.url, cache_bytes=2_000, extra=False)

@@ -93,6 +93,16 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     assert.deepEqual([await Promise.all(ids.map(read)), new Set(expected).size], [expected, 2]);
   });
 
+  test("orders a 64-bit id as a number", async (t) => {
+    await node.cli("flag set newer --type string --variant a=a --variant b=b --default a --rule signup\t>\t500->b");
+    for (const inProcess of [true, false]) {
+      const { client } = await connected(t, { inProcess });
+      const read = (signup: unknown) => client.getStringValue("newer", "", { targetingKey: "ada", signup } as EvaluationContext);
+      const ids = [2n ** 60n + 1n, -(2n ** 60n), 501n, 500, "501", "1152921504606846977x"];
+      assert.deepEqual(await Promise.all(ids.map(read)), ["b", "a", "b", "a", "a", "a"]);
+    }
+  });
+
   test("asks a node about a split by an attribute below a list", async (t) => {
     await node.cli("flag set by-org --type string --variant a=a --variant b=b --default a --rule always->split\ta=50%,b=50%\tby\torg.id");
     const { client } = await connected(t, { inProcess: true });

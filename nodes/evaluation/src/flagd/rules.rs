@@ -21,6 +21,7 @@
 //! What the dialect cannot say, and so is evaluated otherwise by a client on its own:
 //!
 //! * a context's infinities and not-a-numbers, which are no JSON;
+//! * the order of a whole number beyond 2^53 that the caller passes as text;
 //! * an attribute below `$flagd`: clients put their own there;
 //! * an attribute's key with a backslash, or `constructor`, `__proto__` and their kin, in JavaScript;
 //! * receipts (a client on its own serves the bucket's arm) and staleness;
@@ -498,6 +499,7 @@ fn is_in(x: &Json, values: &[Value]) -> Option<Json> {
     }
 }
 
+/// The featureops providers recognize this form, so that they order long ids as a node does.
 fn ordered(operator: &str, x: &Json, bound: &Value) -> Option<Json> {
     let Some(Kind::NumberValue(bound)) = bound.kind else { return None };
     let compared = json!({ operator: [x, number_to_json(bound)] });

@@ -102,12 +102,9 @@ fn excludes(one: &Condition, other: &Condition) -> bool {
         {
             return true;
         }
-        // Types never convert, so a string is neither a number nor a list.
-        let (of_texts, of_numbers) = (
-            is_of_texts(given.operator()),
-            is_of_numbers(wanted.operator()) && number(wanted.values.first()).is_some(),
-        );
-        if of_texts && of_numbers {
+        // The only text that is ordered as a number is a long id.
+        let needs_number = is_of_numbers(wanted.operator()) && number(wanted.values.first()).is_some();
+        if needs_number && is_of_texts(given.operator()) && !given.values.iter().any(may_be_part_of_number) {
             return true;
         }
         if matches!(given.operator(), Op::StartsWith | Op::EndsWith)
@@ -130,6 +127,10 @@ fn excludes(one: &Condition, other: &Condition) -> bool {
         }
     }
     false
+}
+
+fn may_be_part_of_number(value: &Value) -> bool {
+    string_of(value).is_some_and(|part| part.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-'))
 }
 
 const fn is_of_texts(operator: Op) -> bool {
@@ -174,7 +175,8 @@ fn holds(operator: Op, values: &[Value], seen: &Value) -> bool {
             .and_then(crate::Bound::parse)
             .is_some_and(|bound| bound.holds(operator, &crate::context::Seen::of(Some(seen)))),
         Op::Less | Op::LessOrEqual | Op::Greater | Op::GreaterOrEqual => {
-            match (number(Some(seen)), number(first)) {
+            let size = number(Some(seen)).or_else(|| string_of(seen).and_then(crate::number::long_id));
+            match (size, number(first)) {
                 (Some(seen), Some(bound)) => match operator {
                     Op::Less => seen < bound,
                     Op::LessOrEqual => seen <= bound,

@@ -5,6 +5,7 @@ That part covers native rules. flagd's own evaluator knows one hash version, and
 
 import math
 import operator
+import re
 from collections.abc import Callable
 from functools import partial, reduce
 from itertools import pairwise
@@ -19,6 +20,8 @@ MAX_SUM = 2**31 - 1
 MAX_SAFE_INTEGER = 2**53 - 1
 # A node limits the steps of an evaluation. Below this size, no loop comes near that.
 MAX_ITEMS = 1_000
+WHOLE_NUMBER = re.compile(r"-?[1-9][0-9]*")
+ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 
 
 class Inexact(Exception):
@@ -210,6 +213,37 @@ def _some(source: Rule, test: Rule, scope: Any) -> bool:
     return any(map(test, items)) if isinstance(items, list) and len(items) <= MAX_ITEMS else _inexact()
 
 
+def _is_long_id(value: object) -> bool:
+    """Whether this is a whole number that a context holds as text, because a double would round it."""
+    return isinstance(value, str) and bool(WHOLE_NUMBER.fullmatch(value)) and abs(float(value)) > MAX_SAFE_INTEGER
+
+
+def _numeric_condition(operands: list[Any], setting: Setting) -> Rule | None:
+    """Recognizes the `and` that a node writes for a rule such as `age > 18`. Its guards would reject a long id."""
+    match operands:
+        case [_, _, {"!": [{"starts_with": [attribute, ""]}]}, _, dict(comparison)] if len(comparison) == 1:
+            ((sign, compared),) = comparison.items()
+        case _:
+            return None
+    guards = [
+        {"!==": [attribute, None]},
+        {"in": [attribute, {"merge": [attribute]}]},
+        {"!": [{"starts_with": [attribute, ""]}]},
+        {"in": [{"substr": [{"cat": [attribute]}, 0, 1]}, "-0123456789"]},
+    ]
+    match compared:
+        case [left, bound] if operands[:4] == guards and sign in ORDERS and left == attribute and _is_number(bound):
+            read = _compile(attribute, setting)
+        case _:
+            return None
+
+    def holds(scope: Any) -> bool:
+        value = read(scope)
+        return (_is_number(value) or _is_long_id(value)) and bool(ORDERS[sign](float(value), bound))
+
+    return holds
+
+
 def _compile(logic: Any, setting: Setting) -> Rule:
     if _is_scalar(logic) or (isinstance(logic, list) and all(map(_is_scalar, logic))):
         return lambda _scope: logic
@@ -225,6 +259,8 @@ def _compile(logic: Any, setting: Setting) -> Rule:
     if name == "some" and len(operands) == 2:
         test = _compile(operands[1], Setting(setting.flag, None))
         return partial(_some, _compile(operands[0], setting), test)
+    if name == "and" and (condition := _numeric_condition(operands, setting)):
+        return condition
     rules = [_compile(operand, setting) for operand in operands]
     if name == "if":
         return partial(_branch, rules)

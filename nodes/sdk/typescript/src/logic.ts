@@ -153,6 +153,32 @@ function firstDeciding(rules: Rule[], deciding: boolean, scope: unknown): unknow
   return value;
 }
 
+/** Whether this is a whole number that a context holds as text, because a double would round it. */
+function isLongId(value: unknown): boolean {
+  return typeof value === "string" && /^-?[1-9]\d*$/.test(value) && !Number.isSafeInteger(Number(value));
+}
+
+/** Recognizes the `and` that a node writes for a rule such as `age > 18`. Its guards would reject a long id. */
+function numericCondition(operands: unknown[], setting: Setting): Rule | undefined {
+  const [sign, compared] = Object.entries(operands[4] ?? {})[0] ?? [];
+  if (!["<", "<=", ">", ">="].includes(sign) || !Array.isArray(compared)) return undefined;
+  const [attribute, bound] = compared;
+  const written = [
+    { "!==": [attribute, null] },
+    { in: [attribute, { merge: [attribute] }] },
+    { "!": [{ starts_with: [attribute, ""] }] },
+    { in: [{ substr: [{ cat: [attribute] }, 0, 1] }, "-0123456789"] },
+    { [sign]: [attribute, bound] },
+  ];
+  if (typeof bound !== "number" || JSON.stringify(operands) !== JSON.stringify(written)) return undefined;
+  const read = compile(attribute, setting);
+  const [, , holds] = OPERATORS[sign];
+  return (scope) => {
+    const value = read(scope);
+    return (typeof value === "number" || isLongId(value)) && holds([Number(value), bound]);
+  };
+}
+
 function compile(logic: unknown, setting: Setting): Rule {
   if (isScalar(logic) || (Array.isArray(logic) && logic.every(isScalar))) return () => logic;
   if (Array.isArray(logic)) {
@@ -170,6 +196,8 @@ function compile(logic: unknown, setting: Setting): Rule {
       return Array.isArray(items) && items.length <= MAX_ITEMS ? items.some((item) => isTrue(test(item))) : inexact();
     };
   }
+  const condition = operator === "and" && numericCondition(operands, setting);
+  if (condition) return condition;
   const rules = operands.map((operand) => compile(operand, setting));
   if (rules.length === 0) inexact();
   if (operator === "if") return (scope) => branch(rules, scope);
