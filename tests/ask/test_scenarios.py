@@ -50,7 +50,8 @@ class Scenarios(unittest.TestCase):
         webhook = {"name": f"{PARENT}/webhooks/team", "url": self.enterContext(http_server(receive))}
         self.assertIn("secret", self.node.call("WebhookService/CreateWebhook", webhook=webhook))
         text = "Gradually roll out dark mode to enterprise customers"
-        self.assertIn("no telemetry", self.node.ask(text, code=2)["text"])
+        self.assertIn("advances by time alone", str(self.node.run(f"ask '{text}' --plan-only")["notes"]))
+        self.assertIn("no telemetry", self.node.ask(f"{text}, with guardrails", code=2)["text"])
         self.node.run("metric set errors --kind proportion --direction lower")
         plan = self.node.ask(f"{text}, and roll back if errors rise by 10%")["plan"]
 

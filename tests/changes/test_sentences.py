@@ -239,8 +239,13 @@ class Sentences(NodeTest):
     def test_a_rollout_guesses_no_guardrail_and_says_what_it_waits_for(self):
         self.create("feeds")
         self.node.ok("metric set sync-failures --kind count --direction lower")
-        self.assertIn("by time", self.ask("roll feeds out gradually")["text"])
-        self.say("roll feeds out gradually by time")
+        self.assertIn("by time", self.ask("roll feeds out gradually with guardrails")["text"])
+        for request in (
+            "roll out feeds to our enterprise customers gradually",
+            "gradually roll out feeds starting tomorrow",
+        ):
+            self.assertIn("advances by time alone", " ".join(self.node.ok(f"ask '{request}' --plan-only").split()))
+        self.say("roll feeds out gradually")
         status = self.node.json("rollout status feeds")
         self.assertNotIn("guardrails", status)
         self.assertIn(status["status"]["nextStep"][:20], self.ask("status of feeds")["text"])

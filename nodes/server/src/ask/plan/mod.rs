@@ -335,13 +335,20 @@ impl Planner<'_> {
         let defaults =
             caller.host.replica.read(|state| crate::guard::defaults::effective(state, &caller.environment));
         let has_none = wanted.is_empty() && self.setup.guard.rules.is_empty();
-        // Whoever gives a rollout's length, and asks for no guardrail, has asked for one by time.
-        let is_timed = self.intent.hours.is_some() && !self.intent.default_guardrails && defaults.is_empty();
+        // Without telemetry, only time can advance a rollout. Whoever asked for a guardrail is asked to name one.
+        let is_timed = defaults.is_empty() && !self.intent.default_guardrails;
         self.by_time = has_none && (self.request.by_time || is_timed);
         if self.by_time {
             self.notes.push(format!(
-                "No guardrail watches this rollout, so it grows whether or not {key} does harm."
+                "No guardrail watches this rollout. It advances by time alone, whether or not {key} does harm."
             ));
+            if !self.request.by_time {
+                self.notes.push(format!(
+                    "{} has received no telemetry of requests in the last day. To guard the rollout, name a metric, as in \
+                     \"roll back if errors rise by 10%\".",
+                    caller.environment
+                ));
+            }
         } else if has_none && defaults.is_empty() {
             let by_time = if self.intent.action == Action::Rollout {
                 ", or add \"by time\" to go without one"
