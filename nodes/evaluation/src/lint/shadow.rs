@@ -273,12 +273,14 @@ mod tests {
             "a in [1, 2, 3] and a != 2 and a not in [1, 3]",
             "a starts_with \"x\" and a starts_with \"y\"",
             "a ends_with \"xy\" and a ends_with \"xz\"",
-            "a starts_with \"1\" and a > 1",
+            "a starts_with \"x1\" and a > 1",
         ] {
             assert!(contradiction(&conditions(text)).is_some(), "{text}");
         }
         for text in [
             "a >= 5 and a <= 5",
+            "a starts_with \"1\" and a > 1",
+            "a = \"9007199254740993\" and a > 1",
             "a != 1 and a not exists",
             "a > 1 and a < 5",
             "a in [1, 2] and a > 1",
