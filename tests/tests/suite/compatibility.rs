@@ -3,14 +3,14 @@
 //! Each release's folder under `fixtures/` holds the script that wrote it.
 
 use std::path::PathBuf;
-use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant, SystemTime};
 
 use featureops_proto::v1::{EvaluateRequest, Reason};
 use featureops_state::FEATURE_LEVEL;
 use featureops_tests::line::Line;
-use featureops_tests::runtime;
-use featureops_tests::site::Site;
+use featureops_tests::site::{PATIENCE, Site};
+use featureops_tests::{http, runtime};
 use prost_types::{Struct, Timestamp};
 use serde_json::Value;
 
@@ -41,6 +41,7 @@ const FIRST: Release = Release { commit: "b501f66", check: |_, _| () };
 const SECOND: Release = Release { commit: "1b123f3", check: assert_users_keep_their_variant };
 const THIRD: Release = Release { commit: "ae71a2dc", check: assert_assignments_and_history };
 const FOURTH: Release = Release { commit: "c9d1ddde", check: assert_assignments_and_history };
+const FIFTH: Release = Release { commit: "6cd031c4", check: assert_teams_and_applied_file };
 
 impl Release {
     fn path(&self, name: &str) -> PathBuf {
@@ -61,6 +62,14 @@ impl Release {
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(self.path("stored.tar.gz")).arg(member).current_dir(site.beside(""));
         assert!(tar.status().unwrap().success());
+    }
+
+    /// Makes the site's commands use the fixture's admin token.
+    fn sign_in(&self, site: &Site) {
+        self.extract("tokens", site);
+        std::fs::create_dir_all(site.beside(".config/featureops")).unwrap();
+        let setting = format!("token_file = {:?}", site.beside("tokens/root.token"));
+        std::fs::write(site.beside(".config/featureops/config.toml"), setting).unwrap();
     }
 
     fn restored_site(&self) -> Site {
@@ -243,6 +252,70 @@ fn assert_history_totals(release: &Release, line: Line<'_>) {
     }
 }
 
+fn assert_teams_and_applied_file(release: &Release, site: &Site) {
+    assert_assignments_and_history(release, site);
+    let line = Line(site);
+    let member = site.beside("tokens/member.token");
+    for (flag, exit_code) in [("prices", 0), ("uploads", 9)] {
+        line.ends(exit_code, &["flag", "off", flag, "--dry-run", "--token-file", member.to_str().unwrap()]);
+    }
+    // Only the stored copy of the applied file shows that the flag's second rule was added elsewhere.
+    let edited = line.json(0, &["flag", "get", "cart"]);
+    line.ends(0, &["apply", release.path("flags.yaml").to_str().unwrap()]);
+    assert_eq!(line.json(0, &["flag", "get", "cart"]), edited);
+    assert_eq!(edited["rules"].as_array().unwrap().len(), 2);
+}
+
+/// A relay on the site's folder `relay`, until it is dropped.
+struct Relay {
+    process: Child,
+    port: u16,
+}
+
+impl Relay {
+    fn start(site: &Site) -> Self {
+        let port = Site::another_port();
+        let mut command = site.command();
+        command.current_dir(site.beside("")).stdout(Stdio::null()).stderr(Stdio::null());
+        command.args([
+            "relay",
+            "--data",
+            "relay",
+            "--token-file",
+            "tokens/relay.token",
+            "--anonymous-evaluation",
+        ]);
+        command.args([format!("--upstream=127.0.0.1:{}", site.port), format!("--listen=127.0.0.1:{port}")]);
+        Self { process: command.spawn().unwrap(), port }
+    }
+
+    async fn variant(&self, flag: &str, user: &str) -> Option<String> {
+        let path = format!("/ofrep/v1/evaluate/flags/{flag}");
+        let body = serde_json::json!({"context": {"targetingKey": user}}).to_string();
+        let answer =
+            http::request(self.port, "POST", &path, "content-type: application/json\r\n", body.as_bytes())
+                .await;
+        serde_json::from_str::<Value>(&answer.ok()?.body).ok()?["variant"].as_str().map(str::to_owned)
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        // Both fail only if it has already ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[track_caller]
+fn wait_until(condition: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < PATIENCE, "the condition did not hold in time");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
 #[test]
 fn a_data_folder_of_b501f66_opens() {
     FIRST.assert_opens_and_upgrades(&FIRST.site_with("data"));
@@ -286,4 +359,41 @@ fn a_backup_of_c9d1ddde_restores() {
     let site = FOURTH.restored_site();
     FOURTH.extract("data/history", &site);
     FOURTH.assert_opens_and_upgrades(&site);
+}
+
+#[test]
+fn a_data_folder_of_6cd031c4_opens() {
+    let site = FIFTH.site_with("data");
+    FIFTH.sign_in(&site);
+    FIFTH.assert_opens_and_upgrades(&site);
+}
+
+#[test]
+fn a_backup_of_6cd031c4_restores() {
+    let site = FIFTH.restored_site();
+    FIFTH.extract("data/history", &site);
+    FIFTH.sign_in(&site);
+    FIFTH.assert_opens_and_upgrades(&site);
+}
+
+#[test]
+fn a_relay_folder_of_6cd031c4_serves_its_rules_and_sends_its_queue() {
+    let runtime = runtime();
+    let site = FIFTH.site_with("data");
+    FIFTH.extract("relay", &site);
+    FIFTH.sign_in(&site);
+
+    let relay = Relay::start(&site);
+    wait_until(|| runtime.block_on(relay.variant("banner", "anyone")).is_some());
+    for line in FIFTH.read("assignments.csv").lines() {
+        let [flag, user, _, variant, _] = line.split(',').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        assert_eq!(runtime.block_on(relay.variant(flag, user)).as_deref(), Some(variant), "{line}");
+    }
+
+    let _node = runtime.block_on(site.start()).unwrap();
+    wait_until(|| {
+        let listed = Line(&site).json(0, &["event", "list"]);
+        let mut events = listed["events"].as_array().into_iter().flatten();
+        events.any(|event| event["name"] == "queued" && event["received"] == "12")
+    });
 }
