@@ -12,6 +12,13 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 /// Smaller messages are not scanned, so that ordinary requests pay nothing.
 const UNCHECKED_BYTES_MAX: usize = 64 << 10;
 
+pub fn decode<M: Name + Default>(bytes: &[u8]) -> Result<M, Status> {
+    if bytes.len() > UNCHECKED_BYTES_MAX {
+        crate::wire::check_size(&M::full_name(), bytes)?;
+    }
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+}
+
 #[derive(Default)]
 pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 
@@ -51,10 +58,7 @@ impl<U: Name + Default> Decoder for BoundedDecoder<U> {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // tonic buffers a message in one piece.
         let bytes = buffer.chunk();
-        if bytes.len() > UNCHECKED_BYTES_MAX {
-            crate::wire::check_size(&U::full_name(), bytes)?;
-        }
-        let message = U::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
+        let message = decode(bytes)?;
         buffer.advance(bytes.len());
         Ok(Some(message))
     }

@@ -1,6 +1,7 @@
 //! Generated gRPC clients and servers for the native API and for flagd.
 
 mod codec;
+mod unary;
 pub mod wire;
 
 /// Not a stable interface.
@@ -17,12 +18,10 @@ pub mod internal {
         channel: tonic::transport::Channel,
         request: Request<R>,
     ) -> Result<Response<R::Response>, Status> {
-        let mut client = tonic::client::Grpc::new(channel);
-        client.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
-        let path = format!("/featureops.v1.{}", R::METHOD)
-            .parse()
-            .map_err(|_| Status::internal("the method has no path"))?;
-        client.unary(request, path, crate::codec::BoundedCodec::default()).await
+        let request = request.map(|message| message.encode_to_vec());
+        let (metadata, bytes, extensions) =
+            crate::unary::call(channel, R::METHOD, request).await?.into_parts();
+        Ok(Response::from_parts(metadata, crate::codec::decode(&bytes)?, extensions))
     }
 }
 

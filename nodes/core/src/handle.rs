@@ -167,6 +167,29 @@ impl Core {
         compiled_against: Option<CompiledAgainst>,
         read: impl FnOnce(&State, &Done) -> Option<T>,
     ) -> Result<T, Status> {
+        let validate_only = write.validate_only;
+        let entry = self.entry_for(write, compiled_against)?;
+        if validate_only {
+            let (state, done) = self.rehearse(entry).await?;
+            let answer = done.and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
+            self.discard(state).await?;
+            return answer;
+        }
+        let (position, done) = self.propose(&entry).await?;
+        let is_published = self.publisher.reach(position, PUBLISH_TIMEOUT).await;
+        // After a disk failure, the replica serves a frozen state, which can be older than what was published.
+        let seen = self
+            .replica
+            .read(|state| (is_published && state.position() >= position).then(|| read(state, &done)));
+        seen.ok_or_else(|| Failure::Unseen(request::position(position)))?.ok_or_else(|| vanished(&done))
+    }
+
+    /// The log entry of a write, if the node takes writes now.
+    fn entry_for(
+        &self,
+        write: Write<'_>,
+        compiled_against: Option<CompiledAgainst>,
+    ) -> Result<Entry, Status> {
         let entry = Entry {
             principal: Some(self.principal(write.from)?),
             request_id: request::request_id(write.request_id)?,
@@ -181,15 +204,8 @@ impl Core {
         if write.validate_only {
             // A dry run fails too if writes are unavailable.
             self.replica.accepts_writes()?;
-            return self.rehearse(entry, read).await;
         }
-        let (position, done) = self.propose(&entry).await?;
-        let is_published = self.publisher.reach(position, PUBLISH_TIMEOUT).await;
-        // After a disk failure, the replica serves a frozen state, which can be older than what was published.
-        let seen = self
-            .replica
-            .read(|state| (is_published && state.position() >= position).then(|| read(state, &done)));
-        seen.ok_or_else(|| Failure::Unseen(request::position(position)))?.ok_or_else(|| vanished(&done))
+        Ok(entry)
     }
 
     /// What a write of a flag does, for the audit log.
@@ -275,12 +291,8 @@ impl Core {
         Ok((position, outcome?))
     }
 
-    /// A dry run: applies an entry to a copy of State and discards the copy.
-    async fn rehearse<T>(
-        &self,
-        entry: Entry,
-        read: impl FnOnce(&State, &Done) -> Option<T>,
-    ) -> Result<T, Status> {
+    /// A dry run: applies an entry to a copy of the state. Returns the copy and the entry's outcome.
+    async fn rehearse(&self, entry: Entry) -> Result<(Box<State>, Result<Done, Status>), Status> {
         let bytes = entry.encode_to_vec();
         State::check_entry(&bytes).map_err(|refusal| refusal::refused(&refusal))?;
         if !entry.request_id.is_empty() {
@@ -294,7 +306,7 @@ impl Core {
         let entry = Entry { request_id: String::new(), ..entry }.encode_to_vec();
         let replica = self.replica.clone();
         let rehearsed = self.beside(move || {
-            let mut state = replica.copy();
+            let mut state = Box::new(replica.copy());
             let position = state.position().saturating_add(1);
             let applied = state.apply(position, &entry, &mut Vec::new());
             (state, applied)
@@ -303,10 +315,12 @@ impl Core {
         let reply = applied.map_err(|violation| {
             Status::internal(format!("the command would stop the state machine: {}", violation.detail))
         })?;
-        let answer = outcome(reply).and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
-        // Dropping a copy takes as long as making it.
-        self.beside(move || drop(state)).await?;
-        answer
+        Ok((state, outcome(reply)))
+    }
+
+    /// Dropping a copy of the state takes as long as making it.
+    async fn discard(&self, copy: Box<State>) -> Result<(), Status> {
+        self.beside(move || drop(copy)).await
     }
 
     /// Runs heavy work off the event loop, one piece at a time.
