@@ -34,6 +34,8 @@ pub mod planted;
 pub mod processor;
 pub mod programme;
 pub mod refold;
+#[doc(hidden)]
+pub mod story;
 pub mod trace;
 pub mod wires;
 pub mod workload;

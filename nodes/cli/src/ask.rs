@@ -1,10 +1,9 @@
 //! `ask`: answer a question, or plan a change and apply it after confirmation.
 
-use std::io::IsTerminal as _;
-
 use clap::Args;
 use featureops_api::internal::unary;
 use featureops_proto::v1::{self, ask_response::Kind};
+use featureops_terminal::surroundings::is_terminal;
 
 use super::failure::{Exit, Failure};
 use super::page::{Page, Tone};
@@ -127,7 +126,7 @@ async fn apply(
 ) -> Result<v1::ApplyPlanResponse, Failure> {
     if !is_confirmed {
         let refused = Failure::refused("the plan was not confirmed; nothing was changed");
-        if !std::io::stdin().is_terminal() || session.settings.output != Output::Table {
+        if !is_terminal(&std::io::stdin()) || session.settings.output != Output::Table {
             return Err(refused.note(if has_yes {
                 "this plan came from a language model: confirm it in a terminal, or add --trust-model"
             } else {

@@ -30,6 +30,7 @@ mod decision;
 mod demo;
 mod design;
 mod doctor;
+mod embedded;
 mod environment;
 mod event;
 mod experiment;
@@ -68,12 +69,13 @@ mod unit;
 mod upgrade;
 mod webhook;
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub use featureops_terminal::failure;
-use featureops_terminal::{client, page, render, secrets, session, settings, table_args};
+use featureops_terminal::{client, page, render, secrets, session, settings, surroundings, table_args};
 use featureops_tools::{analyze, bandit, bench, detection, facts, replay, uplift};
 
 use failure::{Exit, Failure};
@@ -278,6 +280,11 @@ fn with_exit_codes(command: clap::Command, depth: usize) -> clap::Command {
 /// Not a stable interface.
 #[doc(hidden)]
 pub mod internal {
+    pub use featureops_terminal::surroundings::Surroundings;
+
+    pub use crate::console::{load as load_console, mount as mount_console};
+    pub use crate::embedded::CommandLine;
+
     /// As [`crate::run`], and `--version` also names this commit and the feature level.
     #[must_use]
     pub fn run_built_from(commit: &str) -> std::process::ExitCode {
@@ -293,42 +300,57 @@ pub fn run() -> ExitCode {
     execute(command())
 }
 
-fn execute(command: clap::Command) -> ExitCode {
-    let matches = match command.try_get_matches() {
-        Ok(matches) => matches,
-        Err(error) => {
-            // Help and version are not errors; clap knows which stream each belongs on.
-            let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
-            let _ = secrets::print_usage(&error);
-            return ExitCode::from(exit as u8);
-        }
+fn execute(mut command: clap::Command) -> ExitCode {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let exit = match parse(&mut command, &words) {
+        Ok(cli) => report(dispatch_on_new_runtime(cli), &words),
+        Err(exit) => exit,
     };
-    let outcome =
-        Cli::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string())).and_then(|cli| {
-            let scans = matches.subcommand_matches("stale").and_then(clap::ArgMatches::subcommand_name)
-                == Some("scan");
-            if cli.global.output == Some(settings::Output::Sarif) && !scans {
-                return Err(Failure::usage("only `stale scan` writes SARIF; use table, json or yaml"));
-            }
-            secrets::check_arguments(&matches)?;
-            let runtime = tokio::runtime::Builder::new_multi_thread()
-                .enable_all()
-                .build()
-                .map_err(|error| Failure::internal(format!("runtime could not start: {error}")))?;
-            let outcome = runtime.block_on(dispatch(cli));
-            // A drain that was cut short must not wait for its blocked threads after all.
-            runtime.shutdown_background();
-            outcome
-        });
+    ExitCode::from(exit as u8)
+}
+
+fn dispatch_on_new_runtime(cli: Cli) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::internal(format!("runtime could not start: {error}")))?;
+    let outcome = runtime.block_on(dispatch(cli));
+    // A drain that was cut short must not wait for its blocked threads after all.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Reads a command line. If there is nothing to run, it prints the help or the mistake and returns the exit code.
+fn parse(command: &mut clap::Command, words: &[OsString]) -> Result<Cli, Exit> {
+    let matches = command.try_get_matches_from_mut(words).map_err(|error| {
+        // Help and version are not errors; clap knows which stream each belongs on.
+        let _ = secrets::print_usage(&error);
+        if error.use_stderr() { Exit::Usage } else { Exit::Done }
+    })?;
+    check_arguments(&matches).map_err(|failure| report(Err(failure), words))
+}
+
+fn check_arguments(matches: &clap::ArgMatches) -> Result<Cli, Failure> {
+    let cli = Cli::from_arg_matches(matches).map_err(|error| Failure::usage(error.to_string()))?;
+    let scans =
+        matches.subcommand_matches("stale").and_then(clap::ArgMatches::subcommand_name) == Some("scan");
+    if cli.global.output == Some(settings::Output::Sarif) && !scans {
+        return Err(Failure::usage("only `stale scan` writes SARIF; use table, json or yaml"));
+    }
+    secrets::check_arguments(matches)?;
+    Ok(cli)
+}
+
+/// Prints a command's failure, if any, and returns its exit code.
+fn report(outcome: Result<(), Failure>, words: &[OsString]) -> Exit {
     match outcome {
-        Ok(()) => ExitCode::from(Exit::Done as u8),
-        Err(failure) if failure.quiet => ExitCode::from(Exit::Done as u8),
+        Ok(()) => Exit::Done,
+        Err(failure) if failure.quiet => Exit::Done,
         Err(failure) => {
-            let words: Vec<String> =
-                std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+            let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
             let failure = typed::reword(failure, &words);
-            let _ = std::io::stderr().write_all(failure.render().as_bytes());
-            ExitCode::from(failure.exit as u8)
+            let _ = surroundings::stderr().write_all(failure.render().as_bytes());
+            failure.exit
         }
     }
 }

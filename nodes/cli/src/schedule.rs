@@ -1,10 +1,10 @@
 //! `schedule create|list|get|cancel`: changes of a flag at a time to come.
 
 use clap::{Args, Subcommand};
-use featureops_cluster::environment::{Clock as _, SystemClock};
 use featureops_proto::Collection::Schedules;
 use featureops_proto::v1::schedule::{Action, State};
 use featureops_proto::v1::{self, ScheduledChange};
+use featureops_terminal::surroundings;
 use featureops_text::stored;
 use prost_types::{FieldMask, Timestamp};
 
@@ -74,7 +74,7 @@ pub struct CreateArgs {
 
 /// A span counts from this machine's clock; the node's log time decides when it is over.
 pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
-    parse_moment_from(text, SystemClock::start().unix_ms())
+    parse_moment_from(text, surroundings::now_ms())
 }
 
 pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Failure> {

@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 
 use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
-use featureops_cluster::environment::{Clock as _, SystemClock};
 use featureops_proto::internal::token as roles;
 use featureops_proto::v1;
 use featureops_proto::v1::token::Role;
+use featureops_terminal::surroundings;
 use prost_types::Timestamp;
 
 use super::failure::{Exit, Failure};
@@ -177,7 +177,7 @@ fn moment(text: &str) -> Result<Timestamp, String> {
     // `1h` is meant as `+1h`; a bare number is a moment.
     let is_span = text.trim().ends_with(|unit: char| unit.is_ascii_lowercase()) && parse_span(text).is_ok();
     let text = if is_span { format!("+{}", text.trim()) } else { text.to_owned() };
-    parse_moment_from(&text, SystemClock::start().unix_ms())
+    parse_moment_from(&text, surroundings::now_ms())
 }
 
 fn name_of(id: &str) -> String {

@@ -19,6 +19,7 @@ use super::failure::{Exit, Failure};
 use super::secrets::Token;
 use super::session::progress;
 use super::settings::Settings;
+use super::surroundings;
 use featureops_server::replication::freshness::STALE;
 
 /// Attempts of one request, the first included.
@@ -87,7 +88,7 @@ impl Client {
             .map_err(|_| Failure::usage(format!("principal '{}' cannot be sent", settings.principal)))?;
         Ok(Self {
             recording: None,
-            channel: endpoint.connect_lazy(),
+            channel: surroundings::channel().unwrap_or_else(|| endpoint.connect_lazy()),
             principal,
             token: settings.token.as_ref().map(Token::bearer).transpose()?,
             timeout: settings.request_timeout,
@@ -404,7 +405,7 @@ fn jittered(backoff: Duration) -> Duration {
 /// Sixteen bytes from the operating system.
 fn entropy() -> Result<[u8; 16], Failure> {
     let mut bytes = [0_u8; 16];
-    getrandom::fill(&mut bytes)
+    surroundings::fill_random(&mut bytes)
         .map_err(|error| Failure::internal(format!("the operating system gave no entropy: {error}")))?;
     Ok(bytes)
 }

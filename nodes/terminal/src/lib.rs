@@ -11,4 +11,6 @@ pub mod render;
 pub mod secrets;
 pub mod session;
 pub mod settings;
+#[doc(hidden)]
+pub mod surroundings;
 pub mod table_args;

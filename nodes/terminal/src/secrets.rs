@@ -10,6 +10,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 use super::failure::Failure;
 use super::settings::read_bounded;
+use super::surroundings::{owns_process, stderr, stdout};
 
 /// Largest file with a token.
 const TOKEN_FILE_BYTES_MAX: u64 = 4_096;
@@ -26,11 +27,11 @@ const SYSTEM_BUNDLES: [&str; 4] = [
 /// Prints clap's error or help, which may quote arguments and environment variables, without secrets.
 pub fn print_usage(error: &clap::Error) -> std::io::Result<()> {
     let text = error.to_string();
-    match (key_id(&text), error.use_stderr()) {
-        (None, _) => error.print(),
-        (Some(_), true) => std::io::stderr().write_all(redact(&text).as_bytes()),
-        (Some(_), false) => std::io::stdout().write_all(redact(&text).as_bytes()),
+    if owns_process() && key_id(&text).is_none() {
+        return error.print();
     }
+    let mut stream = if error.use_stderr() { stderr() } else { stdout() };
+    stream.write_all(redact(&text).as_bytes())
 }
 
 /// Rejects a token that was pasted into an argument that would print or store it.

@@ -1,6 +1,6 @@
 //! What a command works with: the settings, the client, and where results go.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::Write as _;
 
 use clap::Args;
 use featureops_api::internal::unary;
@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::page::{Page, Tone};
 use super::render::{self, Named};
 use super::settings::{Output, Settings};
+use super::surroundings::{is_terminal, stderr, stdout};
 
 /// One run of the program.
 #[derive(Debug, Clone)]
@@ -90,7 +91,7 @@ impl Session {
     pub fn new(settings: Settings) -> Result<Self, Failure> {
         let client = Client::new(&settings)?;
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        let colour = std::io::stdout().is_terminal() && !no_color;
+        let colour = is_terminal(&std::io::stdout()) && !no_color;
         Ok(Self { settings, client, colour })
     }
 
@@ -223,7 +224,7 @@ impl Session {
     }
 
     fn page(&self, table: impl FnOnce(&mut Page)) -> String {
-        let mut page = Page::new(self.colour).cutting(std::io::stdout().is_terminal());
+        let mut page = Page::new(self.colour).cutting(is_terminal(&std::io::stdout()));
         table(&mut page);
         page.into_text()
     }
@@ -238,20 +239,20 @@ impl Session {
 
     /// Whether the screen can be redrawn.
     fn is_live(&self) -> bool {
-        self.settings.output == Output::Table && std::io::stdout().is_terminal()
+        self.settings.output == Output::Table && is_terminal(&std::io::stdout())
     }
 }
 
 /// Writes to standard output, whole.
 pub fn print(text: &str) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
+    let mut out = stdout();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(|error| Failure::output(&error))
 }
 
 /// Progress, and what is not the result.
 pub fn progress(text: &str) {
     // Nobody reading standard error is no reason to stop.
-    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
+    let _ = stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 /// What stands above is what would be.

@@ -12,6 +12,7 @@ use featureops_cluster::peer::is_loopback;
 
 use super::failure::Failure;
 use super::secrets::{Tls, Token};
+use super::surroundings::owns_process;
 use featureops_datafile::reading::text_within;
 use featureops_server::config::{ENVIRONMENT_PREFIX, KEYS as NODE_KEYS, is_service_link, is_variable};
 use featureops_text::nearest::suggestion;
@@ -128,14 +129,16 @@ impl Settings {
     /// # Errors
     /// When the file cannot be read or a value is not acceptable, naming the key.
     pub fn resolve(args: &GlobalArgs) -> Result<Self, Failure> {
-        check_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))?;
+        if owns_process() {
+            check_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))?;
+        }
         Self::over_file(args)
     }
 
     fn over_file(args: &GlobalArgs) -> Result<Self, Failure> {
         let file = match &args.config {
             Some(path) => read_file(path)?,
-            None => match default_path().filter(|path| path.is_file()) {
+            None => match default_path().filter(|path| owns_process() && path.is_file()) {
                 Some(path) => read_file(&path)?,
                 None => toml::Table::new(),
             },

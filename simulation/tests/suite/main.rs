@@ -13,4 +13,5 @@ mod fencing;
 mod learners;
 mod programme;
 mod runs;
+mod stories;
 mod supervision;

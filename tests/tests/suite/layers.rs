@@ -72,11 +72,12 @@ const LAYERS: &[(&str, Names, &[Names])] = &[
     ),
     ("request path", &["nodes/serving"], &[STORAGE, STATISTICS]),
     ("server", &["nodes/server"], &[STORAGE, STATISTICS]),
-    ("black-box tests", &["simulation", "tests"], &[]),
-    ("terminal", &["nodes/terminal"], &[STORAGE, STATISTICS, &["simulation"]]),
-    ("tools", &["nodes/tools"], &[STORAGE, STATISTICS, &["simulation"]]),
-    ("command line", &["nodes/cli"], &[STORAGE, STATISTICS, &["simulation"]]),
-    ("binary", &["nodes"], &[STORAGE, STATISTICS, &["simulation"]]),
+    ("black-box tests", &["tests"], &[]),
+    ("terminal", &["nodes/terminal"], &[STORAGE, STATISTICS]),
+    ("tools", &["nodes/tools"], &[STORAGE, STATISTICS]),
+    ("command line", &["nodes/cli"], &[STORAGE, STATISTICS]),
+    ("binary", &["nodes"], &[STORAGE, STATISTICS]),
+    ("simulation", &["simulation"], &[]),
 ];
 
 /// Each crate's folder and normal dependencies, by name.

@@ -69,6 +69,31 @@ fn evaluation_decisions_and_the_client_stay_independent() {
     }
 }
 
+/// Each package of a build, with the features that it is compiled with.
+fn features(selection: &[&str]) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--prefix", "none", "--format", "{p} [{f}]"])
+        .args(selection)
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn the_tests_reuse_every_crate_that_the_binary_has_compiled() {
+    let of_binary = features(&["--edges", "no-dev"]);
+    let of_tests = features(&["--workspace"]);
+    assert!(of_binary.len() > 100, "the tree was not read");
+    let compiled_twice: Vec<_> = of_binary.difference(&of_tests).collect();
+    assert!(
+        compiled_twice.is_empty(),
+        "add the tests' features of these to nodes/Cargo.toml: {compiled_twice:#?}"
+    );
+}
+
 fn tracked() -> Vec<PathBuf> {
     let output = Command::new("git")
         .args(["ls-files", "-co", "--exclude-standard"])

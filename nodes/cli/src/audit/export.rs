@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use featureops_proto::v1::{self, AuditRecord, Principal, principal};
 use featureops_state::audit_hash;
+use featureops_terminal::surroundings::stdout;
 
 use super::super::failure::Failure;
 use super::super::page::Tone;
@@ -174,7 +175,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     let said =
         |error: std::io::Error| Failure::refused(format!("'{}' cannot be written: {error}", to.display()));
     if to.as_os_str() == "-" {
-        let chain = written(session, std::io::stdout().lock(), format).await?;
+        let chain = written(session, stdout(), format).await?;
         progress(&format!("records {} to {}, head {}", chain.first, chain.last, hex(&chain.head)));
         return Ok(());
     }
@@ -248,9 +249,7 @@ fn csv_line<T: AsRef<[u8]>>(fields: &[T]) -> Result<String, Failure> {
 /// Prints some records, which need not form a chain.
 pub fn print_csv(records: &[AuditRecord]) -> Result<(), Failure> {
     let mut lines = [csv_line(&COLUMNS)].into_iter().chain(records.iter().map(|own| csv_line(&csv_row(own))));
-    lines.try_for_each(|line| {
-        std::io::stdout().write_all(line?.as_bytes()).map_err(|error| Failure::output(&error))
-    })
+    lines.try_for_each(|line| stdout().write_all(line?.as_bytes()).map_err(|error| Failure::output(&error)))
 }
 
 /// Checks an export, by itself and against a head that was kept elsewhere.

@@ -1,10 +1,9 @@
 //! What a write to a flag does beyond the options that were typed.
 
-use std::io::IsTerminal as _;
-
 use crate::failure::Failure;
 use crate::session::{Session, progress};
 use featureops_proto::v1;
+use featureops_terminal::surroundings::is_terminal;
 use featureops_text::format::plural;
 
 use crate::render::key_of;
@@ -57,7 +56,7 @@ pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -
     progress(&format!(
         "warning: {key} has {uses}; once it is archived, callers get the default in their code"
     ));
-    let can_ask = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    let can_ask = is_terminal(&std::io::stdin()) && is_terminal(&std::io::stderr());
     if is_confirmed || !can_ask || crate::ask::agrees("Archive it?") {
         return Ok(());
     }

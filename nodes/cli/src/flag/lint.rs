@@ -1,7 +1,7 @@
 //! `flag lint`: what a definition says and can never happen. It finds and tells; what to do is a person's to say.
 
 use clap::Args;
-use featureops_cluster::environment::{Clock as _, SystemClock};
+use featureops_terminal::surroundings;
 use serde_json::json;
 
 use super::definitions::{self, DefinitionsArgs, WITH_SEGMENTS};
@@ -52,7 +52,7 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
         let message = format!("uses segment {segment}, which is not among the definitions; {WITH_SEGMENTS}");
         Finding { flag, code: "reference", path, message }
     }));
-    all.extend(ramps::over(&found.flags, SystemClock::start().unix_ms()));
+    all.extend(ramps::over(&found.flags, surroundings::now_ms()));
     if let Some(unknown) =
         args.keys.iter().find(|key| !found.flags.iter().any(|flag| key_of(&flag.name) == *key))
     {

@@ -6,9 +6,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_cluster::environment::{Clock as _, SystemClock};
 use featureops_evaluation::{Context, evaluate};
 use featureops_proto::v1;
+use featureops_terminal::surroundings;
 use serde_json::json;
 
 use super::definitions::{Definitions, DefinitionsArgs, KEY};
@@ -90,7 +90,7 @@ fn answers_of_file(
     cases: &[Case],
 ) -> Result<Vec<v1::EvaluateResponse>, Failure> {
     let environment = &session.settings.environment;
-    let now_ms = SystemClock::start().unix_ms();
+    let now_ms = surroundings::now_ms();
     let snapshot = definitions.snapshot(now_ms)?;
     let flags: std::collections::BTreeSet<&str> = cases.iter().map(|case| key_of(&case.flag)).collect();
     flags.into_iter().try_for_each(|key| definitions.check_lists(key))?;

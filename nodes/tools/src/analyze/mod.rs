@@ -11,12 +11,12 @@ pub mod segments;
 pub mod show;
 mod summary;
 
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use featureops_analysis::{Method, Options, discover, metrics, stats};
 use featureops_decision::analysis::bayes::Prior;
+use featureops_terminal::surroundings::is_terminal;
 pub use segments::segments;
 use serde_json::{Value, json};
 
@@ -228,7 +228,7 @@ pub fn print_value(
         Output::Table => {
             // As every command: colours where somebody sees them, and none when the reader asked for none.
             let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-            let mut page = Page::new(std::io::stdout().is_terminal() && !no_colour);
+            let mut page = Page::new(is_terminal(&std::io::stdout()) && !no_colour);
             table(&mut page);
             page.into_text()
         }

@@ -1,0 +1,180 @@
+//! Stories: tests in which people use one real node for days or weeks.
+//!
+//! The node, its console and the command line run in this process, on a paused clock. Time passes only while a story
+//! waits, so a busy machine changes no outcome. `docs/development/stories.md` has an example.
+
+#![allow(clippy::expect_used, reason = "a story is a test, and fails by panicking")]
+
+mod clock;
+mod compute;
+mod connection;
+mod network;
+mod person;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use connection::Connection;
+use featureops_cli::internal::{CommandLine, load_console, mount_console};
+use featureops_cluster::Environment;
+use featureops_cluster::storage::memory::MemoryDisk;
+use featureops_server::config::NodeConfig;
+use featureops_server::node::Node;
+pub use person::{Output, Person};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use tokio::task::{JoinHandle, LocalSet};
+use tonic::transport::Channel;
+
+use crate::machine::{EPOCH_MS, Machine};
+use clock::PausedClock;
+use compute::OneAtATime;
+use network::Network;
+
+pub const SECOND: Duration = Duration::from_secs(1);
+pub const MINUTE: Duration = Duration::from_secs(60);
+pub const HOUR: Duration = Duration::from_secs(3_600);
+pub const DAY: Duration = Duration::from_secs(86_400);
+
+/// Unoptimized commands need more stack than a test's thread has.
+const STACK_BYTES: usize = 32 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Story {
+    node: Cell<Option<Node>>,
+    environment: Environment,
+    /// Holds the node's keys.
+    machine: Machine,
+    channel: Channel,
+    command_line: RefCell<CommandLine>,
+    /// Holds the event history and the story's files.
+    folder: TempDir,
+    background: RefCell<Vec<JoinHandle<()>>>,
+    local_tasks: LocalSet,
+    runtime: Runtime,
+}
+
+impl Story {
+    /// Plays a story on a new node with default settings, from 2026-01-01T00:00:00Z. The seed decides its keys and salts.
+    pub fn play<T: Send>(seed: u64, steps: impl FnOnce(&Self) -> T + Send) -> T {
+        let play = move || {
+            let story = Self::new(seed);
+            let node = story.start_node();
+            story.block_on(node.enable_history()).expect("a new node keeps a history");
+            story.node.set(Some(node));
+            let result = steps(&story);
+            story.background.take().iter().for_each(JoinHandle::abort);
+            story.stop_node();
+            result
+        };
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name(format!("story {seed}")).stack_size(STACK_BYTES);
+            let ended = thread.spawn_scoped(scope, play).expect("a thread should start").join();
+            ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    fn new(seed: u64) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build()
+            .expect("a runtime should start");
+        let _entered = runtime.enter();
+        let machine = Machine::new(seed, 1);
+        let network = Network::new();
+        Self {
+            node: Cell::new(None),
+            channel: network.channel(),
+            environment: Environment {
+                clock: Arc::new(PausedClock::starting_at(EPOCH_MS)),
+                entropy: machine.environment().entropy,
+                storage: Arc::new(MemoryDisk::default()),
+                transport: Arc::new(network),
+                compute: Arc::new(OneAtATime),
+            },
+            machine,
+            command_line: RefCell::default(),
+            folder: tempfile::tempdir().expect("a temporary folder should be available"),
+            background: RefCell::default(),
+            local_tasks: LocalSet::new(),
+            runtime,
+        }
+    }
+
+    fn start_node(&self) -> Node {
+        let config = NodeConfig { data: self.folder.path().to_owned(), ..NodeConfig::default() };
+        let console = load_console(&config).expect("the default settings are valid");
+        let starting = Node::start_with(self.environment.clone(), config, Arc::new(self.machine.clone()));
+        let node = self.block_on(starting).expect("the node should start");
+        mount_console(&node, console);
+        node
+    }
+
+    fn stop_node(&self) {
+        if let Some(node) = self.node.take() {
+            self.block_on(node.shutdown());
+        }
+    }
+
+    /// Stops the node cleanly, and starts it again from its disk after `downtime`.
+    pub fn restart_after(&self, downtime: Duration) {
+        self.stop_node();
+        self.skip(downtime);
+        self.node.set(Some(self.start_node()));
+    }
+
+    /// Someone without a token, who may do everything until the first token exists.
+    pub const fn operator(&self) -> Person<'_> {
+        Person::without_token(self)
+    }
+
+    /// Writes a file, and returns its path for use in a command.
+    pub fn file(&self, name: &str, content: impl AsRef<[u8]>) -> String {
+        let path = self.folder.path().join(name);
+        std::fs::write(&path, content).expect("the story's folder should be writable");
+        shlex::try_quote(&path.to_string_lossy()).expect("a path has no null byte").into_owned()
+    }
+
+    /// The present, in Unix milliseconds.
+    pub fn now_ms(&self) -> i64 {
+        let _entered = self.runtime.enter();
+        self.environment.clock.unix_ms()
+    }
+
+    /// Lets time pass at the node's own pace: every timer fires when it is due. Use it while traffic flows.
+    pub fn wait(&self, span: Duration) {
+        self.block_on(async { tokio::time::sleep(span).await });
+    }
+
+    /// Lets quiet time pass in jumps of an hour. What falls due within a jump happens at its end.
+    pub fn skip(&self, span: Duration) {
+        self.block_on(clock::skip(span));
+    }
+
+    /// Waits until `condition` holds, and fails if that takes longer than `limit`.
+    #[track_caller]
+    pub fn wait_until(&self, limit: Duration, mut condition: impl FnMut() -> bool) {
+        let start_ms = self.now_ms();
+        while !condition() {
+            let waited = Duration::from_millis(self.now_ms().abs_diff(start_ms));
+            assert!(waited < limit, "the condition did not hold within {limit:?}");
+            self.wait(POLL_INTERVAL);
+        }
+    }
+
+    /// Starts a task, such as an application's traffic, that runs whenever time passes. If it panics, the story fails.
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.background.borrow_mut().push(self.local_tasks.spawn_local(task));
+    }
+
+    /// Runs the node and the background tasks until `work` is done.
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        let result = self.local_tasks.block_on(&self.runtime, work);
+        for task in self.background.borrow_mut().extract_if(.., |task| task.is_finished()) {
+            self.runtime.block_on(task).expect("a background task of the story failed");
+        }
+        result
+    }
+}

@@ -1,0 +1,93 @@
+//! Someone in a story, who runs commands and calls the API with their own rights.
+
+use featureops_cli::internal::Surroundings;
+use featureops_proto::internal::Rpc;
+use serde_json::Value;
+use tonic::Status;
+
+use super::{Connection, Story};
+
+/// How a command ended.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Output {
+    pub exit_code: u8,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+#[derive(Clone)]
+pub struct Person<'a> {
+    story: &'a Story,
+    token: Option<String>,
+    environment: Option<String>,
+}
+
+impl<'a> Person<'a> {
+    pub(super) const fn without_token(story: &'a Story) -> Self {
+        Self { story, token: None, environment: None }
+    }
+
+    /// Creates a token, with options such as `--role edit`, and returns its holder. The first one turns access control on.
+    #[track_caller]
+    pub fn invite(&self, name: &str, options: &str) -> Self {
+        let created = self.json(&format!("token create {name} {options}"));
+        let secret = created.get("secret").and_then(Value::as_str).expect("a new token has a secret");
+        Self { token: Some(secret.to_owned()), ..self.clone() }
+    }
+
+    /// The same person, whose commands go to another environment.
+    pub fn working_in(&self, environment: &str) -> Self {
+        Self { environment: Some(environment.to_owned()), ..self.clone() }
+    }
+
+    /// Runs `featureops LINE`, with a shell's rules for quotes.
+    #[track_caller]
+    pub fn attempt(&self, line: &str) -> Output {
+        let mut arguments = Vec::new();
+        arguments.extend(self.token.iter().map(|token| format!("--token={token}")));
+        arguments.extend(self.environment.iter().map(|name| format!("--environment={name}")));
+        arguments.extend(shlex::split(line).expect("the command's quotes should match"));
+
+        let story = self.story;
+        let surroundings = Surroundings::new(
+            story.channel.clone(),
+            story.environment.clock.clone(),
+            story.environment.entropy.clone(),
+        );
+        let exit = story.block_on(story.command_line.borrow_mut().run(arguments, &surroundings));
+        Output {
+            exit_code: exit as u8,
+            stdout: surroundings.stdout.text(),
+            stderr: surroundings.stderr.text(),
+        }
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    #[track_caller]
+    pub fn run(&self, line: &str) -> String {
+        let output = self.attempt(line);
+        assert_eq!(output.exit_code, 0, "featureops {line}\n{}{}", output.stdout, output.stderr);
+        output.stdout
+    }
+
+    /// As [`Self::run`], with `-o json`.
+    #[track_caller]
+    pub fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("-o json {line}"))).expect("the command should print JSON")
+    }
+
+    /// Calls the gRPC method that takes this message.
+    pub fn call<R: Rpc + Default>(&self, message: R) -> Result<R::Response, Status> {
+        self.story.block_on(self.connection().call(message))
+    }
+
+    pub fn connection(&self) -> Connection {
+        let bearer = |token| format!("Bearer {token}").parse().expect("a token is ASCII");
+        Connection {
+            channel: self.story.channel.clone(),
+            clock: self.story.environment.clock.clone(),
+            authorization: self.token.as_ref().map(bearer),
+        }
+    }
+}

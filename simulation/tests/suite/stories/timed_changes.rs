@@ -1,0 +1,195 @@
+//! Changes that start, advance or end by themselves.
+
+use featureops_simulation::story::{DAY, HOUR, MINUTE, Person, Story};
+
+use super::{assert_says, users_in_country_with, users_with};
+
+const USERS: usize = 40;
+
+#[track_caller]
+fn assert_state(reader: &Person<'_>, change: &str, state: &str) {
+    assert_eq!(reader.json(&format!("change show {change}"))["state"], state);
+}
+
+#[test]
+fn an_approved_end_outlasts_a_freeze_and_its_authors_rights() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role edit --role operate");
+        let approver = admin.invite("approver", "--role approve");
+        admin.run("flag create trial");
+        admin.run("flag create paused");
+        admin.run("flag on paused");
+        admin.run("change policy --require-approval");
+        for line in ["flag off paused --until +1d", "flag on trial --until +2d"] {
+            let change = author.json(&format!("{line} --reason test"));
+            approver.run(&format!("change approve {}", change["name"]));
+        }
+        author.run("freeze add --for 30d --reason holidays");
+        admin.run("token update author --role view");
+        assert_eq!(users_with(&admin, "trial", USERS), USERS);
+
+        story.skip(2 * DAY + MINUTE);
+        assert_eq!(users_with(&admin, "trial", USERS), 0);
+        assert_eq!(users_with(&admin, "paused", USERS), 0);
+    });
+}
+
+#[test]
+fn a_failed_end_shows_in_everyones_inbox() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role edit");
+        let viewer = admin.invite("viewer", "--role view");
+        admin.run("flag create cart");
+        admin.run("flag on cart");
+        let change = author.json("flag off cart --until +5h");
+        admin.run("token update author --role view");
+
+        story.skip(6 * HOUR);
+        assert_says(&viewer.run("status"), "cart was not taken back");
+        assert_says(&admin.run(&format!("change show {}", change["name"])), "Its end failed");
+    });
+}
+
+#[test]
+fn time_advances_a_rollout_a_pause_stops_it_and_cancelling_takes_it_back() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create cart");
+        operator.run("rollout start cart --by-time --stages 10:1h,50:3h,100");
+        story.skip(2 * HOUR);
+        assert_eq!(operator.json("rollout status cart")["basisPoints"], 5_000);
+
+        operator.run("rollout pause cart --reason holiday");
+        story.skip(DAY);
+        assert_says(&operator.run("rollout status cart"), "holiday");
+        assert_eq!(operator.json("rollout status cart")["basisPoints"], 5_000);
+
+        operator.run("rollout cancel cart");
+        assert_eq!(users_with(&operator, "cart", 400), 0);
+        assert_eq!(operator.json("flag get cart").get("rules"), None);
+    });
+}
+
+#[test]
+fn an_edit_ends_and_leaves_later_edits() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let served = || ["DE", "US"].map(|country| users_in_country_with(&operator, country, "sale", 100));
+        operator.run("flag create sale");
+        operator.run(r#"flag on sale --for 'country = "DE"' --until +5h"#);
+        operator.run(r#"flag on sale --for 'country = "US"'"#);
+        assert_eq!(served(), [100, 100]);
+        story.skip(6 * HOUR);
+        assert_eq!(served(), [0, 100]);
+    });
+}
+
+#[test]
+fn a_timed_change_applies_whole_or_not_at_all() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        for flag in ["a", "b", "c", "d"] {
+            operator.run(&format!("flag create {flag}"));
+        }
+        operator.run("change submit --id first --reason test --at +5h -- flag on a + flag on b");
+        operator.run("change submit --id second --reason test --at +5h -- flag on c + flag on d");
+        operator.run("flag archive b");
+        let listed = operator.json("schedule list --flag d");
+        let [part] = listed["schedules"].as_array().unwrap().as_slice() else { panic!("{listed}") };
+        operator.run(&format!("schedule cancel {}", part["name"]));
+
+        story.skip(6 * HOUR);
+        assert_state(&operator, "first", "FAILED");
+        assert_state(&operator, "second", "CANCELLED");
+        assert_eq!(["a", "c"].map(|flag| users_with(&operator, flag, USERS)), [0, 0]);
+        assert_eq!(operator.json("schedule list").get("schedules"), None);
+    });
+}
+
+#[test]
+fn a_share_that_hides_a_scheduled_end_says_so() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create sale");
+        operator.run("flag create plain");
+        operator.run("flag on plain --until +5h --reason test");
+        let change = operator.json("flag on sale --until +8h --reason test");
+        let edit = operator.attempt("flag on sale --share 40%");
+        assert_says(&(edit.stdout + &edit.stderr), "it will change nobody");
+
+        story.skip(9 * HOUR);
+        let status = operator.run("status");
+        assert_says(&status, "change of sale did not take full effect");
+        assert!(!status.contains("of plain"), "{status}");
+        assert_says(
+            &operator.run(&format!("change show {}", change["name"])),
+            "a rule for everyone hides that",
+        );
+    });
+}
+
+#[test]
+fn an_experiment_that_outlasts_a_scheduled_end_says_so() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set visit --kind count");
+        operator.run("flag create banner");
+        let change = operator.json("flag on banner --until +8h --reason test");
+        operator.run("experiment run banner --metric visit --name banner");
+
+        story.skip(9 * HOUR);
+        assert_says(&operator.run("status"), "change of banner did not take full effect");
+        assert_says(&operator.run(&format!("change show {}", change["name"])), "stop the experiment");
+    });
+}
+
+#[test]
+fn only_an_approved_launch_outlives_its_author() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role member --role edit");
+        let reviewer = admin.invite("reviewer", "--role member --role edit --role approve");
+        let sole_member = admin.invite("sole-member", "--role member --role edit --role approve");
+        let lead = admin.invite("lead", "--role edit --role approve");
+        admin.run("team set pay --member author --reviewer reviewer --require-reviewer");
+        admin.run("team set search --reviewer sole-member");
+        author.run("flag create checkout");
+        sole_member.run("flag create ranking");
+        author.run("change submit --id launch --request-approval --reason test --at +6h -- flag on checkout");
+        sole_member.run("change submit --id alone --reason test --at +6h -- flag on ranking");
+        reviewer.run("change approve launch");
+        admin.run("token revoke author");
+        admin.run("token revoke sole-member");
+
+        story.skip(7 * HOUR);
+        assert_state(&admin, "launch", "APPLIED");
+        assert_state(&admin, "alone", "FAILED");
+        let status = lead.json("status");
+        let kinds: Vec<_> =
+            status["inbox"]["items"].as_array().unwrap().iter().map(|item| &item["kind"]).collect();
+        assert_eq!(kinds, ["FAILED_CHANGE"]);
+    });
+}
+
+#[test]
+fn a_launch_that_would_reach_nobody_is_cancelled_or_fails() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        for flag in ["told", "direct"] {
+            operator.run(&format!("flag create {flag}"));
+            operator.run(&format!(
+                "change submit --id {flag} --reason test --at +6h -- flag on {flag} --share 60%"
+            ));
+        }
+        assert_says(&operator.run("flag off told"), "cancel the scheduled change");
+        operator.run("flag set direct --update --off");
+
+        story.skip(7 * HOUR);
+        assert_state(&operator, "told", "CANCELLED");
+        assert_state(&operator, "direct", "FAILED");
+        let status = operator.json("status");
+        assert_says(status["inbox"]["items"][0]["detail"].as_str().unwrap(), "nobody would have got it");
+    });
+}
