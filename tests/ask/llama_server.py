@@ -7,7 +7,8 @@ import os
 import subprocess
 import sys
 
-from node import PARENT, free_port, is_up, running, serve, wait_for
+from node import PARENT, is_up, running, serve, wait_for
+from node_process import free_port
 
 
 def main(model: str) -> None:

@@ -3,7 +3,6 @@
 import json
 import os
 import shlex
-import socket
 import subprocess
 import tempfile
 import threading
@@ -21,11 +20,6 @@ from node_process import free_address, start_node, wait_until_ready
 BINARY = os.path.abspath(os.environ.get("FEATUREOPS_BIN", "target/debug/featureops"))
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
 PARENT = "environments/production"
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 def wait_for(what: str, done: Callable[[], object], seconds: float = 60) -> None:

@@ -12,7 +12,8 @@ from unittest.mock import ANY
 import httpx2
 from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
-from node import BINARY, Node, free_port, running, serve, wait_for
+from node import BINARY, Node, running, serve, wait_for
+from node_process import free_port
 
 # JSON of this kind has more than 3.5 characters to a token, so this is below 4,000 tokens.
 MAX_LIST_CHARACTERS = 14_000

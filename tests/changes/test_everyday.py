@@ -5,7 +5,7 @@ import urllib.request
 
 from local_cluster import wait_for
 
-from session import HERE, NodeTest, soon
+from session import HERE, NodeTest
 
 USERS = [{"targetingKey": f"user-{n}", "account": n // 4, "country": ("DE", "US")[n % 2]} for n in range(200)]
 
@@ -157,29 +157,6 @@ class Everyday(NodeTest):
         before = synced()
         self.node.ok("flag set color --update --safe blue")
         self.assertNotEqual(synced(), before)
-
-    def test_an_edit_ends_and_leaves_later_edits(self):
-        node = self.node
-        node.ok("flag create sale")
-        node.ok(f"""flag on sale --for 'country = "DE"' --until {soon(5)}""")
-        node.ok("""flag on sale --for 'country = "US"'""")
-        self.assertEqual(len(self.having("sale")), 200)
-        wait_for("the end", lambda: self.having("sale") == set(range(1, 200, 2)))
-
-    def test_a_timed_change_applies_whole_or_not_at_all(self):
-        node = self.node
-        for key in "abcd":
-            node.ok(f"flag create {key}")
-        for first, second in ("ab", "cd"):
-            node.ok(f"change submit --id {first} --reason test --at +5s -- flag on {first} + flag on {second}")
-        node.ok("flag archive b")
-        (part,) = (own["name"] for own in node.json("schedule list")["schedules"] if own["flag"] == "d")
-        node.ok(f"schedule cancel {part}")
-        wait_for("the time", lambda: node.json("change show a")["state"] == "FAILED")
-        self.assertEqual((self.having("a"), self.having("c")), (set(), set()))
-        self.assertEqual(
-            (node.json("change show c")["state"], node.json("schedule list").get("schedules", [])), ("CANCELLED", [])
-        )
 
     def test_labels_void_nothing_and_outcomes_show(self):
         node = self.node

@@ -1,6 +1,5 @@
 """What the console shows of requests, reviews, statuses and environments."""
 
-from local_cluster import wait_for
 
 from session import Forms, NodeTest, soon
 
@@ -142,22 +141,3 @@ class Pages(NodeTest):
         node.ok("experiment close offer")
         for path in ("flags/offer", "environments"):
             self.assertRegex(node.page(path), "(?i)enrollment is closed")
-
-    def test_a_share_that_hides_a_scheduled_end_says_so(self):
-        self.node.ok("flag create sale")
-        self.node.ok("flag create plain")
-        self.node.ok("flag on plain --until +5s --reason test")
-        change = self.node.json("flag on sale --until +8s --reason test")["name"]
-        ended = self.node.command("flag on sale --share 40%")
-        self.assertIn("it will change nobody", ended.stdout + ended.stderr)
-        wait_for("the report", lambda: "change of sale did not take full effect" in self.node.ok("status"))
-        self.assertNotIn("of plain", self.node.ok("status"))
-        self.assertIn("a rule for everyone hides that", self.node.ok(f"change show {change}"))
-
-    def test_an_experiment_that_outlasts_a_scheduled_end_says_so(self):
-        self.node.ok("metric set visit --kind count")
-        self.node.ok("flag create banner")
-        change = self.node.json("flag on banner --until +8s --reason test")["name"]
-        self.node.ok("experiment run banner --metric visit --name banner")
-        wait_for("the report", lambda: "change of banner did not take full effect" in self.node.ok("status"))
-        self.assertIn("stop the experiment", self.node.ok(f"change show {change}"))

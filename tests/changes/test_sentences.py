@@ -2,7 +2,6 @@
 
 import random
 import shlex
-import time
 from pathlib import Path
 
 from local_cluster import wait_for
@@ -200,7 +199,7 @@ class Sentences(NodeTest):
         rest = self.among("plan", "enterprise")
         self.assertEqual(self.holders("ledger"), before | rest)
         # The cluster's clock advances in ticks, and the two changes must not share one.
-        time.sleep(2)
+        self.node.wait_for_tick()
         self.say("enable ledger for users in France tomorrow")
         self.assertIn("has not happened yet", self.ask("undo the last change to ledger")["text"])
         self.create("everywhere", "always -> on")

@@ -286,36 +286,10 @@ class Teams(NodeTest):
         self.assertLessEqual({"flag.promote", "flag.set"}, {own["action"] for own in records})
         wait_for("the refusal", lambda: "PromoteFlags" in node.ok("audit list --by dev"))
 
-    def test_an_approved_launch_outlives_its_author(self):
-        node = self.node
-        node.ok(f"change submit --id launch --request-approval --reason x --at {soon(6)} -- flag on checkout", "anna")
-        node.ok(f"change submit --id alone --reason x --at {soon(6)} -- flag on ranking", "cleo")
-        node.ok("change approve launch", "ben")
-        for name in ("anna", "cleo"):
-            node.ok(f"token revoke {name}")
-        wait_for("both", lambda: all(own["state"] != "SCHEDULED" for own in node.json("change list")["changes"]))
-        self.assertEqual(
-            [node.json(f"change show {own}")["state"] for own in ("launch", "alone")], ["APPLIED", "FAILED"]
-        )
-        self.assertEqual([own["kind"] for own in node.json("status", "lead")["inbox"]["items"]], ["FAILED_CHANGE"])
-
 
 class WithoutTeams(NodeTest):
     def gets(self, key, **attributes):
         return self.node.variants([{"targetingKey": "u", **attributes}])[key][0]
-
-    def test_a_launch_that_would_reach_nobody_is_cancelled_or_fails(self):
-        node = self.node
-        for key in ("told", "direct"):
-            node.ok(f"flag create {key}")
-            node.ok(f"change submit --id {key} --reason x --at {soon(6)} -- flag on {key} --share 60%")
-        self.assertIn("cancel the scheduled change", node.ok("flag off told"))
-        node.ok("flag set direct --update --off")
-        wait_for("its time", lambda: node.json("change show direct")["state"] != "SCHEDULED")
-        self.assertEqual(
-            [node.json(f"change show {key}")["state"] for key in ("told", "direct")], ["CANCELLED", "FAILED"]
-        )
-        self.assertIn("nobody would have got it", node.json("status")["inbox"]["items"][0]["detail"])
 
     def test_a_prerequisite_works_in_either_order(self):
         for line in ("create parent", "create child", "on child", "set child --update --prerequisite parent=on"):

@@ -10,7 +10,8 @@ import re
 import statistics
 from pathlib import Path
 
-from servers import Node, Sandbox, execute, free_port, http, wait_for
+from node_process import free_port
+from servers import Node, Sandbox, execute, http, wait_for
 
 FLAGS = 300
 USERS = 100_000

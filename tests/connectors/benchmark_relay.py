@@ -23,7 +23,8 @@ from benchmark_ofrep import (
     processor_seconds,
     start,
 )
-from servers import BINARY, Node, Sandbox, free_port, http, wait_for
+from node_process import free_port
+from servers import BINARY, Node, Sandbox, http, wait_for
 
 RELAY_FLAGS = 1_000
 STREAMS = 1_000

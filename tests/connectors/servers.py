@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 import tempfile
@@ -15,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from node_process import start_node, wait_until_ready
+from node_process import free_port, start_node, wait_until_ready
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.path.abspath(
@@ -29,11 +28,6 @@ ENVIRONMENT = {
 }
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 EXPERIMENT = "environments/production/experiments/checkout"
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 def wait_for(read: Callable[[], object], expected: object = True) -> None:

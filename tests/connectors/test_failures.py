@@ -7,13 +7,13 @@ import unittest
 import boto3
 import export
 from gateway import Gateway
+from node_process import free_port
 from servers import (
     Kafka,
     Node,
     Redis,
     Sandbox,
     cluster,
-    free_port,
     http,
     kill_leader,
     one_order_each,

@@ -1,6 +1,6 @@
 """The same generated Segment messages give the same counts through every intake, and those of a naive reference.
 
-INTAKE_SEEDS and INTAKE_PEOPLE set the depth.
+INTAKE_SEEDS=FIRST..END and INTAKE_PEOPLE set the depth.
 """
 
 import json
@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 
 from servers import Kafka, Node, Sandbox, http, wait_for
 
-SEEDS = int(os.environ.get("INTAKE_SEEDS", "1"))
+SEEDS = range(*map(int, os.environ.get("INTAKE_SEEDS", "0..1").split("..")))
 PEOPLE = int(os.environ.get("INTAKE_PEOPLE", "40"))
 ORDER = "Order Completed"
 ROUTES = ["track", "identify", "alias", "page", "screen", "group", "batch", "t", "i"]
@@ -241,7 +241,7 @@ class OneEvent(unittest.TestCase):
     maxDiff = None
 
     def test_every_intake_counts_as_the_reference_does(self):
-        for seed in range(SEEDS):
+        for seed in SEEDS:
             rng = random.Random(seed)
             messages = generate(rng)
             for send in (as_batches, to_own_routes, as_webhook, through_kafka):

@@ -2,7 +2,8 @@
 
 import unittest
 
-from servers import Node, Sandbox, execute, free_port, wait_for
+from node_process import free_port
+from servers import Node, Sandbox, execute, wait_for
 
 USERS = [f"user-{number}" for number in range(60)]
 RULE = """--type boolean --variant on=true --variant off=false --default off --rule 'plan = "pro" -> on'"""

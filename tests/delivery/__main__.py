@@ -14,12 +14,14 @@ from collections import defaultdict
 from contextlib import ExitStack
 from datetime import datetime
 
+from node_process import free_port
+
 import promises
 import reference
 from clients import Clients
 from promises import Deadline, Timeline, serves
 from reference import Round
-from servers import Servers, reserve_port
+from servers import Servers
 
 QUICK_SEED, QUICK_FAULTS = 1, ["node-frozen", "node-cut-off", "disk-full", "cluster-down-relays-restarted"]
 
@@ -143,7 +145,7 @@ def main() -> None:
     rng = random.Random(seed)
     plans = list(reference.rounds(rng, faults))
     with ExitStack() as stack:
-        site_port = reserve_port(stack)
+        site_port = free_port()
         clients = Clients(stack, options.compiled, site_port, pause=0.1 if slack == 1 else 0.2)
         servers = Servers(options.binary, stack, f"http://127.0.0.1:{site_port}", not options.no_relays)
         run = Run(servers, clients, slack)

@@ -4,7 +4,6 @@ import json
 import os
 import resource
 import signal
-import socket
 import subprocess
 import tempfile
 import urllib.request
@@ -13,19 +12,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from local_cluster import LocalCluster, spawn, wait_for
-from node_process import start_node
+from node_process import free_port, start_node
 
 import reference
 from peer_proxy import PeerProxy
 from reference import NODES, RELAYS
-
-
-def reserve_port(stack: ExitStack) -> int:
-    """The socket never listens. It keeps the system from giving the port away while its server is down."""
-    held = stack.enter_context(socket.socket())
-    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    held.bind(("127.0.0.1", 0))
-    return int(held.getsockname()[1])
 
 
 class Servers(LocalCluster):
@@ -33,7 +24,7 @@ class Servers(LocalCluster):
         self.binary, self.stack = os.path.abspath(binary), stack
         self.folder = stack.enter_context(tempfile.TemporaryDirectory())
         self.relays = RELAYS if with_relays else []
-        self.ports = {name: reserve_port(stack) for name in NODES + self.relays}
+        self.ports = {name: free_port() for name in NODES + self.relays}
         self.options = f"--cors-origin {site} --set log_filter=off"
         self.lines: dict[str, str] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -41,7 +32,7 @@ class Servers(LocalCluster):
         self.operated, self.sign_in = NODES[0], ""
         join = ""
         for node in NODES:
-            peer = reserve_port(stack)
+            peer = free_port()
             proxy = stack.enter_context(PeerProxy(node, peer, lambda: self.cut_off))
             stack.callback(proxy.shutdown)
             peers = f"--peer-listen 127.0.0.1:{peer} --advertise 127.0.0.1:{proxy.port} {join}"

@@ -10,6 +10,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from typing import Any
 
 from node_process import free_addresses, start_node
@@ -77,6 +78,11 @@ class LocalCluster:
                 return response.status, json.load(response)
         except urllib.error.HTTPError as error:
             return error.code, json.load(error)
+
+    def wait_for_tick(self) -> None:
+        """Waits until cluster time, which advances in ticks, is later than all that has happened so far."""
+        now = datetime.now(UTC)
+        wait_for("a tick", lambda: datetime.fromisoformat(self.read("clock status")["clusterTime"]) > now)
 
     def kill_leader(self) -> None:
         self.nodes.pop(int(self.read("cluster status")["leader"]))[1].kill()

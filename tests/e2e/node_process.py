@@ -1,5 +1,6 @@
 """Starts a featureops node on loopback. Tests of every area put this folder on PYTHONPATH to use it."""
 
+import atexit
 import os
 import socket
 import subprocess
@@ -9,13 +10,23 @@ from contextlib import ExitStack
 from pathlib import Path
 
 START_SECONDS = 90
+RESERVED_PORTS = ExitStack()
+atexit.register(RESERVED_PORTS.close)
+
+
+def free_port() -> int:
+    """Reserves a port until this process ends, so that no other test gets it while its server is down.
+
+    The reserving socket never listens, and a server that sets SO_REUSEADDR can still bind the port.
+    """
+    reserved = RESERVED_PORTS.enter_context(socket.socket())
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind(("127.0.0.1", 0))
+    return int(reserved.getsockname()[1])
 
 
 def free_addresses(count: int) -> list[str]:
-    """All ports are held at once, so that they differ."""
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{own.getsockname()[1]}" for own in sockets]
+    return [f"127.0.0.1:{free_port()}" for _ in range(count)]
 
 
 def free_address() -> str:

@@ -152,8 +152,7 @@ class Identity(NodeTest):
         node.start_experiment("--primary-metric orders", "earlier")
         node.send([exposure(f"early-{n}", "ab"[n % 2], experiment="earlier") for n in range(40)])
         node.run("experiment stop earlier --ship b")
-        # The cluster's clock moves in steps.
-        time.sleep(1.5)
+        node.wait_for_tick()
         node.run("holdout set quarter --share 30% --everywhere true")
         query = "holdout query quarter --metric orders"
         with self.assertRaisesRegex(RuntimeError, "no experiment has run"):

@@ -119,7 +119,7 @@ class Agreement(OneNode):
 
     def test_every_surface_has_the_result_of_a_plain_computation(self) -> None:
         for seed in SEEDS:
-            with self.subTest(f"RESULT_SEEDS={seed}..{seed + 1} .ci/checks/history test_results.Agreement"):
+            with self.subTest(f"RESULT_SEEDS={seed}..{seed + 1} .ci/run history/test_results.Agreement"):
                 self.check(generated.generate(seed, int(time.time())))
 
     def check_decisions(self, made: Experiment) -> None:

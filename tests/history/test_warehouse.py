@@ -441,12 +441,12 @@ class Questions(TableTest):
 
         node.start_experiment("--primary-metric brief")
         node.run("experiment stop test --ship b")
-        time.sleep(1.5)
+        node.wait_for_tick()
         for user in users:
             node.evaluate(user)
         wait_for("the users", lambda: counted()[:1] == [60])
         node.send(events=[event(ORDER, user) for user in users])
-        time.sleep(1.5)
+        node.wait_for_tick()
         node.start_experiment("--primary-metric brief", "second")
         node.run("experiment stop second --ship b")
         # Beyond the metric's window, and within the time by which a sender's clock may be ahead.
@@ -466,7 +466,7 @@ class Questions(TableTest):
             return sum(own.get("users", 0) for own in rows)
 
         node.run("metric set visits --event visit --kind count")
-        time.sleep(1.5)
+        node.wait_for_tick()
         order = {"id": 1, "user_id": "early", "time": stamp(self.now - HOUR), "total": 5}
         self.replace([order], f"--complete-until {self.now - 60}")
         for number in range(30):

@@ -3,6 +3,9 @@
 import os
 import random
 import time
+from contextlib import suppress
+
+from local_cluster import wait_for
 
 from world import WorldTest, ramp
 
@@ -87,6 +90,14 @@ class Agreement(WorldTest):
             world.traffic = traffic(shape, 0.1)
         time.sleep(8)
         self.worlds.clear()
-        time.sleep(4)
+
+        def agrees(world):
+            with suppress(AssertionError, KeyError, ValueError):
+                self.check_readings(world)
+                return True
+
         for world in worlds.values():
+            # The last periods take a moment to arrive. If they never do, the check below says what differs.
+            with suppress(TimeoutError):
+                wait_for("the last periods", lambda world=world: agrees(world))
             self.check_readings(world)

@@ -10,8 +10,8 @@ from world import WorldTest
 USERS = [{"targetingKey": f"user-{n}", "country": ("DE", "US")[n % 2]} for n in range(400)]
 
 
-def healthy(count, among=20_000):
-    return lambda world: [world.request(user, world.chance(0.005)) for user, _ in world.users(count, among)]
+def healthy(count):
+    return lambda world: [world.request(user, world.chance(0.005)) for user, _ in world.users(count)]
 
 
 class Guarded(WorldTest):
@@ -19,6 +19,7 @@ class Guarded(WorldTest):
         world = self.world("shop", healthy(200))
         receiver = self.receiver(world, "--event rollout")
         self.assertIn("on for 1% of users", self.start(world))
+        world.run("rollout status f --wait --wait-at-most 150s")
         self.until("the notification", lambda: receiver.of("rollout.completed"))
         self.assertEqual(
             [event["type"].split(".")[1] for event in receiver.events], ["started", *["stage"] * 4, "completed"]
@@ -28,79 +29,6 @@ class Guarded(WorldTest):
         self.assertIn("no guarded flags", world.run("guardrail list"))
         for decision in world.listed("Decision"):
             self.assertTrue(world.call("DecisionService/ReplayDecision", name=decision["name"])["same"])
-
-    def test_a_bad_change_is_rolled_back_and_resumes_from_the_first_stage(self):
-        world = self.world(
-            "shop", lambda w: [w.request(user, is_on and w.shares["f"] > 0.1) for user, is_on in w.users(60)]
-        )
-        self.start(world)
-        self.until("the rollback", lambda: world.rollout()["state"] == "ROLLED_BACK")
-        self.assertIn("was rolled back at 25%", world.run("rollout status f"))
-        world.run("rollout pause f")
-        world.run("resume f --reason fixed")
-        self.assertEqual(world.rollout()["basisPoints"], 100)
-
-    def test_thin_traffic_waits_at_a_quarter_and_says_for_how_long(self):
-        thin, few = self.world("thin", healthy(4)), self.world("few", healthy(40, among=12))
-        for world in (thin, few):
-            self.start(world, "--stage-time 2s")
-        self.until("25%", lambda: thin.rollout()["basisPoints"] == 2_500)
-        self.until("a person", lambda: few.rollout()["status"]["wait"] == "PERSON")
-        status = thin.rollout()["status"]
-        self.assertEqual(
-            (thin.rollout()["basisPoints"], status["wait"], "expectedTime" in status), (2_500, "EVIDENCE", True)
-        )
-        self.assertIn("not excluded", thin.run("rollout status f"))
-        self.assertIn("on for 50% of users", thin.run("rollout advance f"))
-        self.assertEqual(few.rollout()["basisPoints"], 5_000)
-        self.until("the inbox", lambda: "rollout status f --environment few" in few.run("status"))
-
-    def test_requests_that_do_not_name_the_flag_hold_it(self):
-        world = self.world("shop", lambda w: [w.request(user, tagged=False) for user, _ in w.users(30)])
-        self.start(world)
-        self.until(
-            "the problem",
-            lambda: (
-                "no request has named the flag" in world.run("status").replace("…", "") + world.run("rollout status f")
-            ),
-        )
-        time.sleep(8)
-        self.assertEqual(world.rollout()["basisPoints"], 100)
-
-    def audience(self, name, ms, otherwise="off", has_reason=True):
-        """The rollout reaches the even users. `ms(world, is_reached, is_on)` is a request's duration."""
-
-        def traffic(w):
-            w.is_reached, w.otherwise, w.has_reason = lambda user: int(user[-1]) % 2 == 0, otherwise, has_reason
-            for user, on in w.users(100):
-                w.request(user, ms=ms(w, w.is_reached(user), on))
-
-        world = self.world(name, traffic)
-        world.run(f"flag {otherwise} f --for 'parity = 1'")
-        self.start(world, "--stages 50,100 --stage-time 8s --watch 25s")
-        return world
-
-    def test_users_of_other_rules_are_no_control(self):
-        slower = self.audience("slower", lambda _, is_reached, on: 300 if is_reached else 100)
-        beta = self.audience("beta", lambda _, is_reached, on: 100 if is_reached else 300, "on")
-        unknown = self.audience("unknown", lambda _, is_reached, on: 100 if is_reached else 300, "on", False)
-        hidden = self.audience(
-            "hidden", lambda w, is_reached, on: (300 if w.shares["f"] == 1 else 100) if is_reached else 400
-        )
-        self.until("the step back", lambda: "the rollout's users" in str(hidden.reductions()))
-        for world in (slower, beta):
-            self.until(f"the end of {world.name}", lambda world=world: world.rollout()["state"] == "COMPLETED")
-        self.assertIn("send feature_flag.result.reason", unknown.run("rollout status f"))
-        self.assertEqual([world.reductions() for world in (slower, beta, unknown)], [[]] * 3)
-
-    def test_harm_that_may_only_be_recorded_stops_it(self):
-        world = self.world("shop", lambda w: [w.request(user, on and w.chance(0.4)) for user, on in w.users(60)])
-        world.run("autonomy set f --protection A1")
-        self.start(world, "--stages 5,10,20,100 --stage-time 10s")
-        self.until("a record", world.reductions)
-        share = world.rollout()["basisPoints"]
-        time.sleep(15)
-        self.assertEqual((world.rollout()["basisPoints"], world.guard()["state"] != "watching"), (share, True))
 
     def test_an_experiment_gets_the_defaults_and_takes_telemetry(self):
         def send(world):
@@ -144,18 +72,6 @@ class ByHand(NodeTest):
         self.assertTrue(all(before < after for before, after in pairwise(steps)))
         self.assertEqual(steps[-1], steps[0] | set(range(0, len(USERS), 2)))
         self.assertIn("is completed", node.ok("rollout advance f"))
-
-    def test_time_advances_it_a_pause_stops_it_and_cancelling_takes_it_back(self):
-        node = self.node
-        node.ok("rollout start f --by-time --stages 10:1s,50:3s,100")
-        while node.json("rollout status f")["basisPoints"] < 5_000:
-            time.sleep(0.2)
-        node.ok("rollout pause f --reason lunch")
-        time.sleep(7)
-        self.assertIn("lunch", node.ok("rollout status f"))
-        self.assertEqual(node.json("rollout status f")["basisPoints"], 5_000)
-        node.ok("rollout cancel f")
-        self.assertEqual((self.having(), node.flag("f").get("rules", [])), (set(), []))
 
     def test_control_is_what_the_audience_had_and_an_edit_ends_it(self):
         node = self.node

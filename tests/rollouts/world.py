@@ -39,10 +39,7 @@ class World:
         self.cluster, self.name, self.traffic, self.rng = cluster, name, traffic, random.Random(f"{name}/{seed}")
         self.parent, self.shares, self.sent, self.end = f"environments/{name}", dict.fromkeys(flags, 0.0), 0, 0
         # Spans by service and node, and what the application itself has counted by variant.
-        # Whether a user is in the last rule's audience, what all others get, and whether the hook reports its reason.
-        self.is_reached, self.otherwise, self.has_reason = lambda _: True, "off", True
         self.spans, self.requests, self.failures = defaultdict(list), Counter(), Counter()
-        self.version, self.failed_traces = "1", set()
         for key in flags:
             flag = {"name": f"{self.parent}/flags/{key}", **BOOLEAN, "defaultVariant": "off", "safeVariant": "off"}
             self.call("FlagService/SetFlag", flag=flag)
@@ -82,8 +79,6 @@ class World:
         return [own for own in self.listed("Decision") if own["guard"].get("action", harmless[0]) not in harmless]
 
     def variant(self, user, flag="f"):
-        if not self.is_reached(user):
-            return self.otherwise
         bucket = int(hashlib.md5(f"{flag}/{user}".encode()).hexdigest()[:8], 16) / 2**32
         return "on" if bucket < self.shares[flag] else "off"
 
@@ -95,14 +90,8 @@ class World:
     def chance(self, share):
         return self.rng.random() < share
 
-    def request(
-        self, user, failed=False, ms=100, route="GET /page", calls=(), tagged=True, named=True, weight=1, **more
-    ):
-        """A server span. Each call, as (milliseconds, failed), is one of a second service, which has its own node.
-
-        `more` may have its `status`, its `exception` as type and message, and its `service`.
-        A route without a path is a job.
-        """
+    def request(self, user, failed=False, ms=100, route="GET /page", calls=(), tagged=True, named=True, weight=1):
+        """A server span. Each call, as (milliseconds, failed), is one of a second service, which has its own node."""
         trace, root = self.rng.randbytes(16).hex(), self.rng.randbytes(8).hex()
         ms *= self.rng.lognormvariate(0, 0.2)
 
@@ -114,22 +103,13 @@ class World:
         def event(flag):
             labels = {"feature_flag.key": flag, "feature_flag.result.variant": self.variant(user, flag)}
             labels |= {"feature_flag.context.id": user} if named else {}
-            is_split = self.is_reached(user) and 0 < self.shares[flag] < 1
-            labels |= {"feature_flag.result.reason": "split" if is_split else "static"} if self.has_reason else {}
+            is_split = 0 < self.shares[flag] < 1
+            labels |= {"feature_flag.result.reason": "split" if is_split else "static"}
             return {"name": "feature_flag.evaluation", "attributes": pairs(labels)}
 
         events = [event(flag) for flag in self.shares if tagged]
-        if failed and "exception" in more:
-            labels = dict(zip(("exception.type", "exception.message"), more["exception"], strict=True))
-            events.append({"name": "exception", "attributes": pairs(labels)})
-            self.failed_traces.add(trace)
-            # What OpenFeature's hooks for Python and JavaScript record when another flag is unknown.
-            for own in ({"exception.type": "Error", "feature_flag.key": "gone"}, {"exception.type": "FLAG_NOT_FOUND"}):
-                events.append({"name": "exception", "attributes": pairs(own)})
-        labels = {"http.route": route.split()[1]} if "/" in route else {}
-        labels |= {"http.response.status_code": more["status"]} if "status" in more and labels else {}
-        own = span(route, ms, failed, spanId=root, events=events, attributes=pairs(labels), kind=2 if labels else 1)
-        self.spans[more.get("service", "web"), 1].append(own)
+        labels = {"http.route": route.split()[1]}
+        self.spans["web", 1].append(span(route, ms, failed, spanId=root, events=events, attributes=pairs(labels)))
         for call in calls:
             child = span("POST /rows", *call, spanId=self.rng.randbytes(8).hex(), parentSpanId=root)
             self.spans["backend", len(self.cluster.nodes)].append(child)
@@ -165,7 +145,7 @@ class World:
         batches = list(self.spans.items())
         self.rng.shuffle(batches)
         for (service, node), spans in batches:
-            labels = {"service.name": service, "service.version": self.version}
+            labels = {"service.name": service, "service.version": "1"}
             resource = {"resource": {"attributes": pairs(labels)}, "scopeSpans": [{"spans": spans}]}
             headers = {"featureops-environment": self.name}
             status, answer = self.cluster.post("/v1/traces", {"resourceSpans": [resource]}, headers, node)

@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import Any
 
 import requests
+from node_process import free_port
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
 
 import generated
 from generated import Json
-from harness import BINARY, ENVIRONMENT, NodeTest, eventually, free_port
+from harness import BINARY, ENVIRONMENT, NodeTest, eventually
 
 SIZE = 4 if os.environ.get("FEATUREOPS_LONG") else 1
 SCRIPT = Path(__file__).parents[3] / "target/sdk/typescript/answers.js"

@@ -3,7 +3,9 @@
 import subprocess
 from pathlib import Path
 
-from harness import ENVIRONMENT, NodeTest, eventually, free_port
+from node_process import free_port
+
+from harness import ENVIRONMENT, NodeTest, eventually
 
 FOLDER = Path(__file__).parents[1] / "examples"
 COMMANDS = (["go", "run", "main.go"], ["java", "Events.java"])

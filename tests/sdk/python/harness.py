@@ -20,7 +20,7 @@ from unittest.mock import patch
 
 import requests
 from featureops import FeatureOpsProvider
-from node_process import start_node, wait_until_ready
+from node_process import free_port, start_node, wait_until_ready
 from openfeature import api
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
@@ -40,11 +40,6 @@ def eventually(read: Callable[[], object], expected: object) -> None:
     while (seen := read()) != expected:
         assert time.monotonic() < deadline, f"expected {expected}, but still got {seen}"
         time.sleep(0.05)
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
 
 
 def serve(client: OpenFeatureClient, flag: str, users: Iterable[Any]) -> dict[Any, str]:

@@ -9,12 +9,13 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import requests
+from node_process import free_port
 from openfeature import api
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent
 from openfeature.exception import ErrorCode, ProviderNotReadyError
 
-from harness import NodeTest, eventually, free_port, serve
+from harness import NodeTest, eventually, serve
 
 
 def users(flag: str, count: int = 24) -> list[str]:
@@ -125,9 +126,9 @@ class Outages(NodeTest):
             self.assertEqual(len(served), 1)
 
     def test_a_64_bit_id_is_ordered_as_a_number(self) -> None:
-        self.cli("flag set newer --type string --variant a=a --variant b=b --default a --rule signup>500->b")
+        self.cli("flag set newer --type string --variant a=a --variant b=b --default a --rule 'signup > 500 -> b'")
         for is_local in (True, False):
-            _, client = self.connect(self.url, extra=is_local)
+            _, client = self.connect(self.url, in_process=is_local)
             ids: list[int | str] = [2**60 + 1, -(2**60), 501, 500, "501", "1152921504606846977x"]
             served = [client.get_string_value("newer", "", EvaluationContext("u", {"signup": id})) for id in ids]
             self.assertEqual(served, ["b", "a", "b", "a", "a", "a"])
