@@ -56,7 +56,7 @@ fn what_is_not_run_starts_a_node_or_builds() {
     const KNOWN: [&str; 5] = [
         "cargo install ",
         "cargo test --workspace",
-        "cargo run --release -- demo",
+        "cargo run -- demo",
         "featureops demo",
         "featureops serve --data ./",
     ];
