@@ -29,7 +29,10 @@ jobs:
 
   archive:
     needs: version
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        arch: [amd64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 90
     # The oldest supported Rust. The binary needs this image's C library, glibc 2.36, or a newer one.
     container: rust:1.90-bookworm
@@ -45,28 +48,37 @@ jobs:
           bin/featureops demo --headless --assert
       - uses: actions/upload-artifact@v4
         with:
-          name: dist-archive
+          name: dist-archive-${{ matrix.arch }}
           path: target/dist/*.tar.gz*
           if-no-files-found: error
 
   image:
-    needs: version
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    needs: archive
+    strategy:
+      matrix:
+        arch: [amd64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    env:
+      ARCH: ${{ matrix.arch }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Build the image
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist-archive-${{ matrix.arch }}
+          path: target/dist
+      - name: Build the image around the archive's binary
         run: |
-          docker build --file nodes/deploy/Dockerfile --tag featureops --build-arg SOURCE_COMMIT \
+          tar -xzf target/dist/*.tar.gz --strip-components 1 -C target/dist
+          docker build --file nodes/deploy/Dockerfile --tag "featureops:$ARCH" --build-context binary=target/dist/bin \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
-          docker run --rm featureops --version
-          docker save --output image.tar featureops
+          docker run --rm "featureops:$ARCH" --version
+          docker save --output "image-$ARCH.tar" "featureops:$ARCH"
       - uses: actions/upload-artifact@v4
         with:
-          name: image
-          path: image.tar
+          name: image-${{ matrix.arch }}
+          path: image-*.tar
           if-no-files-found: error
 
   sdks:
@@ -107,7 +119,8 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: image
+          pattern: image-*
+          merge-multiple: true
       - uses: actions/download-artifact@v4
         with:
           pattern: dist-*
@@ -116,9 +129,12 @@ jobs:
       - name: Push the image
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
-          docker load --input image.tar
-          docker tag featureops "$image"
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          docker push "$image"
+          for arch in amd64 arm64; do
+            docker load --input "image-$arch.tar"
+            docker tag "featureops:$arch" "$image-$arch"
+            docker push "$image-$arch"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
       - name: Draft the release
         run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes dist/*

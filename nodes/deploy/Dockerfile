@@ -7,13 +7,17 @@ COPY . .
 ARG SOURCE_COMMIT
 RUN cargo build --release --locked -p featureops
 
+# To use a binary that is already built, pass its folder: --build-context binary=FOLDER
+FROM scratch AS binary
+COPY --from=build /source/target/release/featureops /featureops
+
 FROM debian:bookworm-slim
 # curl: for the health check of whoever runs it without an orchestrator.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl && rm -rf /var/lib/apt/lists/* \
   && useradd --system --uid 10001 --home-dir /var/lib/featureops --create-home featureops \
   && chmod 0700 /var/lib/featureops \
   && install -d -m 0700 -o 10001 -g 10001 /history
-COPY --from=build /source/target/release/featureops /usr/bin/featureops
+COPY --from=binary /featureops /usr/bin/featureops
 USER 10001:10001
 ENV FEATUREOPS_DATA=/var/lib/featureops
 VOLUME /var/lib/featureops
