@@ -6,22 +6,44 @@ on:
   pull_request:
   workflow_call:
     inputs:
-      long:
-        description: A check of .ci/long to run instead of .ci/run
+      script:
+        description: The script in .ci, run or long. Each name that it lists becomes a job
         type: string
-        default: ""
+        default: run
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}-${{ inputs.long }}
+  group: ci-${{ github.ref }}-${{ inputs.script }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  SCRIPT: ${{ inputs.script || 'run' }}
+
 jobs:
-  check:
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.long && 360 || 120 }}
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: |
+          names=$(".ci/$SCRIPT" --list | jq --raw-input --null-input --compact-output '[inputs]')
+          echo "names=$names" >>"$GITHUB_OUTPUT"
+
+  check:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        name: ${{ fromJSON(needs.list.outputs.names) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.script == 'long' && 360 || 90 }}
     # The tests need root for network namespaces and TAP devices. The image provides Rust, and Debian 12 provides Python 3.11.
     container:
       image: rust:1.95-bookworm
@@ -34,7 +56,7 @@ jobs:
         with:
           persist-credentials: false
           # The long checks build earlier releases and clone the checkout.
-          fetch-depth: ${{ inputs.long && '0' || '1' }}
+          fetch-depth: ${{ inputs.script == 'long' && '0' || '1' }}
       - name: Install Python
         run: |
           apt-get update -qq
@@ -47,14 +69,11 @@ jobs:
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
-      # Keeps compiled dependencies. The two scripts build them with different settings, and one long check saves for all.
+      # Keeps compiled dependencies. The two scripts build them with different settings, and one job of each saves for all.
       - uses: Swatinem/rust-cache@v2
         with:
-          shared-key: ${{ inputs.long && 'long' || 'run' }}
-          save-if: ${{ github.ref == 'refs/heads/main' && (!inputs.long || inputs.long == 'clients') }}
-      - if: ${{ !inputs.long }}
-        run: .ci/run
-      - if: ${{ inputs.long }}
-        run: .ci/long "$CHECK"
+          shared-key: ${{ env.SCRIPT }}
+          save-if: ${{ github.ref == 'refs/heads/main' && matrix.name == (inputs.script == 'long' && 'clients' || 'rust') }}
+      - run: '".ci/$SCRIPT" "$NAME"'
         env:
-          CHECK: ${{ inputs.long }}
+          NAME: ${{ matrix.name }}

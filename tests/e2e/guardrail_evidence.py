@@ -367,11 +367,9 @@ def browsers_in_experiments(cluster: LocalCluster, _: ExitStack) -> None:
 
 
 def main(binary: str, names: list[str]) -> None:
+    # tests/pool/areas.py names each of these.
     all_scenarios = (releases, missing_data, fast_ramp, suggestions, browsers, browsers_in_experiments)
     scenarios = {one.__name__: one for one in all_scenarios}
-    if names == ["--list"]:
-        print(*scenarios)
-        return
     for name in names or scenarios:
         with ExitStack() as stack:
             cluster = LocalCluster(binary, stack)

@@ -1,0 +1,83 @@
+"""Turns names such as `history` or `history/test_loads` into jobs, and runs one job."""
+
+import os
+import resource
+import signal
+import subprocess
+import tempfile
+from contextlib import suppress
+from dataclasses import dataclass
+
+from areas import AREAS, ROOT, Area
+
+LIMIT_SECONDS = 3_600
+# A node computes results and trains models at niceness 19. Jobs at the usual priority would starve those threads.
+NICENESS = 17
+
+
+class SelectionError(Exception):
+    """A name selects nothing that can run."""
+
+
+@dataclass(frozen=True)
+class Outcome:
+    exit_code: int
+    output: str
+    processor_seconds: float
+    """Of the job and of the processes that it waited for."""
+
+
+def variables(area: Area) -> dict[str, str]:
+    return os.environ | {
+        "PYTHON": str(ROOT / area.venv / "bin/python"),
+        "PYTHONPATH": os.pathsep.join(str(ROOT / folder) for folder in [*area.imports, "tests/e2e"]),
+        "PYTHONUNBUFFERED": "1",
+    }
+
+
+def discover(area: Area, tests: list[str]) -> list[str]:
+    if not tests:
+        return []
+    environment = variables(area)
+    command = [environment["PYTHON"], "-P", "tests/pool/discover.py", *tests]
+    listed = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    if listed.returncode != 0:
+        raise SelectionError(listed.stderr)
+    return listed.stdout.split()
+
+
+def select(name: str) -> list[str]:
+    """The jobs of an area or of a part of it, each as `AREA/NAME`."""
+    area_name, _, part = name.partition("/")
+    if area_name not in AREAS:
+        raise SelectionError(f"unknown area '{area_name}'; choose from: {' '.join(AREAS)}")
+    area = AREAS[area_name]
+    if part in area.scripts:
+        return [name]
+    parts = discover(area, [part]) if part else [*area.scripts, *discover(area, list(area.tests))]
+    return [f"{area_name}/{part}" for part in dict.fromkeys(parts)]
+
+
+def children_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def run(job: str) -> Outcome:
+    area_name, _, part = job.partition("/")
+    area = AREAS[area_name]
+    script = area.scripts.get(part, f'"$PYTHON" -m unittest --verbose {part}')
+    command = ["timeout", "--verbose", str(LIMIT_SECONDS), "nice", f"-n{NICENESS}", "bash", "-euc", script]
+    seconds_before = children_seconds()
+    # A pipe would stay open for as long as a forgotten server lives.
+    with tempfile.TemporaryFile("w+", errors="replace") as log:
+        process = subprocess.Popen(
+            command, cwd=ROOT, env=variables(area), stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0
+        )
+        try:
+            exit_code = process.wait()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+        log.seek(0)
+        return Outcome(exit_code, log.read(), children_seconds() - seconds_before)
