@@ -47,6 +47,11 @@ fn staleness(host: &Host, scope: &Scope, published: &Published) -> Option<usize>
     })
 }
 
+/// How often a relay has had to answer without a node, and could try again. Always 0 on a node.
+fn refetches(host: &Host) -> u64 {
+    host.connectors.relay().map_or(0, |relay| relay.refetches(host))
+}
+
 /// What happened to a flag, as clients see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
@@ -77,6 +82,8 @@ pub struct Follower {
     revisions: watch::Receiver<u64>,
     /// The server's [`staleness`] when the client last heard of it.
     pub(super) staleness: Option<usize>,
+    /// The same for its [`refetches`].
+    refetches: u64,
     /// The publication that the client last heard of.
     told: Arc<Published>,
     told_at: Option<Instant>,
@@ -89,7 +96,7 @@ impl Follower {
         let revisions = host.publisher.revisions();
         let told = Arc::clone(&host.publisher.load());
         let staleness = staleness(&host, &scope, &told);
-        Self { host, scope, revisions, staleness, told, told_at: None }
+        Self { refetches: refetches(&host), host, scope, revisions, staleness, told, told_at: None }
     }
 
     /// The publication that the client last heard of.
@@ -130,7 +137,7 @@ impl Follower {
     /// Waits for all changes since the last call, at least a second after it. Cancel-safe.
     ///
     /// When the server turns stale or current, all flags change, because their metadata says which it is.
-    /// The same happens when a flag passes its limit of staleness.
+    /// The same happens when a flag passes its limit of staleness, and soon after a current relay got no answer from a node.
     pub async fn next(&mut self) -> BTreeMap<String, Change> {
         if let Some(told_at) = self.told_at {
             tokio::time::sleep_until(told_at + PACE).await;
@@ -140,7 +147,10 @@ impl Follower {
             let now = Arc::clone(&self.host.publisher.load());
             let mut changes = between(&self.scope, &self.told, &now);
             let staleness = staleness(&self.host, &self.scope, &now);
-            if std::mem::replace(&mut self.staleness, staleness) != staleness {
+            let refetches = refetches(&self.host);
+            let must_refetch =
+                std::mem::replace(&mut self.refetches, refetches) != refetches && staleness.is_none();
+            if std::mem::replace(&mut self.staleness, staleness) != staleness || must_refetch {
                 for flag in self.scope.select(&now).sorted() {
                     changes.entry(flag.key().to_owned()).or_insert(Change::Update);
                 }

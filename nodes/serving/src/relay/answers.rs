@@ -33,6 +33,8 @@ use crate::host::Host;
 const FRESH_MS: u64 = 60_000;
 /// After a failure, requests do not wait for a node for this long.
 const PAUSE_MS: u64 = 2_000;
+/// Clients that got no node's answer are told to ask again after this long. It outlasts the pause, and limits the load.
+const REFETCH_MS: u64 = 5_000;
 /// A queued exposure reaches a node within this time, unless there is an outage.
 const TRANSIT_MS: u64 = 2_000;
 const SHARDS: usize = 16;
@@ -73,6 +75,26 @@ pub(super) struct Answers {
     /// The younger and the older generation.
     shards: [Mutex<[Generation; 2]>; SHARDS],
     paused_until_ms: AtomicU64,
+    refetches: Mutex<Refetches>,
+}
+
+/// A page keeps an answer until it is told to refetch, also one that is an error because no node answered in time.
+#[derive(Default)]
+struct Refetches {
+    due_ms: Option<u64>,
+    count: u64,
+}
+
+impl Refetches {
+    fn request(&mut self, now_ms: u64) {
+        self.count_at(now_ms);
+        self.due_ms.get_or_insert(now_ms + REFETCH_MS);
+    }
+
+    fn count_at(&mut self, now_ms: u64) -> u64 {
+        self.count += u64::from(self.due_ms.take_if(|due_ms| *due_ms <= now_ms).is_some());
+        self.count
+    }
 }
 
 impl Answers {
@@ -173,6 +195,11 @@ fn as_visitor(attributes: &Struct, context: &Context<'_>) -> Vec<Struct> {
 }
 
 impl Relay {
+    /// How often clients should have asked again for answers that need a node.
+    pub(crate) fn refetches(&self, host: &Host) -> u64 {
+        self.answers.refetches.lock().count_at(host.clock.monotonic_ms())
+    }
+
     /// Adds the node's context values for flagd's protocols and OFREP, and finds the answers to fetch before the evaluation.
     pub(crate) fn missing_answers(
         &self,
@@ -197,6 +224,7 @@ impl Relay {
         }
         let (view, now_ms) = (View::new(host, &published, &self.environment), host.clock.monotonic_ms());
         if now_ms < self.answers.paused_until_ms.load(Ordering::Relaxed) {
+            self.answers.refetches.lock().request(now_ms);
             return None;
         }
         let context = Context::new(attributes);
@@ -235,18 +263,22 @@ impl Relay {
         let mut answers = answered.unwrap_or_default().evaluations.into_iter().peekable();
         // A node answers in the order of the keys, and leaves out the flags that it lacks.
         for (flag, version, key) in missing {
-            let is_usable = |own: &EvaluateResponse| {
-                own.flag_version >= version
-                    && own.error() == EvaluationError::Unspecified
-                    && own.reason() != Reason::Stale
+            let is_current = |answer: &EvaluateResponse| {
+                answer.flag_version >= version && answer.reason() != Reason::Stale
             };
-            if let Some(own) = answers.next_if(|own| own.flag == flag).filter(is_usable) {
+            let answer = answers.next_if(|answer| answer.flag == flag);
+            if answer.as_ref().is_some_and(|answer| answer.error() != EvaluationError::Unspecified) {
+                continue;
+            }
+            if let Some(own) = answer.filter(is_current) {
                 let (reason, propensity) = (own.reason(), own.propensity_basis_points);
                 self.answers.put(
                     key,
                     Some(NodeAnswer { variant: own.variant, reason, receipt: own.receipt, propensity }),
                     now_ms,
                 );
+            } else {
+                self.answers.refetches.lock().request(now_ms);
             }
         }
     }
@@ -337,5 +369,21 @@ impl Relay {
         } else if flag.experiment().is_some() && self.is_new_link(question) {
             self.queue_read(question, "", answer, true);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unanswered_reads_lead_to_one_refetch_after_the_pause() {
+        let mut refetches = Refetches::default();
+        assert_eq!(refetches.count_at(60_000), 0);
+        refetches.request(60_000);
+        refetches.request(61_000);
+        let counts =
+            [PAUSE_MS, REFETCH_MS, 10 * REFETCH_MS].map(|later_ms| refetches.count_at(60_000 + later_ms));
+        assert_eq!(counts, [0, 1, 1]);
     }
 }
