@@ -7,6 +7,8 @@ pub mod causal;
 mod contrast;
 mod dispersion;
 pub mod forecast;
+#[doc(hidden)]
+pub mod harmed;
 pub mod localize;
 pub mod logs;
 mod moments;

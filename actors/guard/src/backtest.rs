@@ -13,6 +13,7 @@ use featureops_proto::v1::{
 use crate::judge::Verdict;
 use crate::protect::{self, Assessment};
 use crate::sources::{Observed, PAST_PERIODS, Situation, assemble};
+use crate::versions::Policy;
 use crate::{ALL_TRAFFIC, Measured, Traffic};
 
 const PERIOD_MS: i64 = 60_000;
@@ -89,11 +90,11 @@ pub(crate) fn play(mut situation: Situation, metrics: &[Observed], periods: i64,
         grows: true,
         automatic: true,
         reach_basis_points: 10_000,
-        version: protect::COURSE_VERSION,
+        version: Policy::LIVE.version,
         ..GuardInputs::default()
     };
     let mut backtest = Backtest::default();
-    situation.is_latest = true;
+    situation.chosen_policy = Policy::LIVE;
     for period in 0..periods {
         (situation.first, situation.last, situation.period_ms) =
             ((period - window + 1).max(0), period, PERIOD_MS);

@@ -14,8 +14,9 @@ const LIMIT_WEIGHT: f64 = 1_000.0;
 const NARROW_BIN: f64 = 1.3;
 /// Control is sparse below this many events per period.
 const SPARSE_EVENTS: f64 = 5.0;
-/// A group's failures are taken for distinct users' up to this many, plus this multiple of the average group's.
-const GROUP_FAILURES: (f64, f64) = (3.0, 1.5);
+/// A group's failures are taken for distinct users' up to a few more than a multiple of the average group's.
+const GROUP_EXTRA_FAILURES: f64 = 3.0;
+const GROUP_FAILURES_FACTOR: f64 = 1.5;
 /// Periods over which a quantile's recent harm is checked against its bins.
 const RECENT_PERIODS: i64 = 5;
 
@@ -78,7 +79,7 @@ impl Distinct {
         let Self { failures: by_group, failed_groups, repeats } = self;
         by_group.resize(by_group.len().max(cell.clusters.len()), 0.0);
         let all = by_group.len() as f64;
-        let most = GROUP_FAILURES.0 + GROUP_FAILURES.1 * by_group.iter().sum::<f64>() / all;
+        let most = GROUP_EXTRA_FAILURES + GROUP_FAILURES_FACTOR * by_group.iter().sum::<f64>() / all;
         total(groups(rule, cell).zip(by_group).map(|([n, failures], earlier)| {
             let (mut users, is_first) = (0.0, failures > 1e-9 && *earlier <= 0.0);
             let counted = if failures > 1e-9 { failures.min(most - *earlier).max(0.0) } else { 0.0 };

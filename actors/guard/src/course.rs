@@ -1,4 +1,4 @@
-//! What `guard/4` decides about a rollout apart from harm to its variant: steps back, retries, restarts and the deadline.
+//! What is decided about a rollout apart from harm to its variant: steps back, retries, restarts and the deadline.
 
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::totals_check::Outcome;
@@ -8,11 +8,15 @@ use featureops_proto::v1::{
 };
 
 use crate::periods::HORIZON;
+use crate::versions::Policy;
 
 /// From this many breaches on, a rollout is a suspect.
 const SUSPECT_BREACHES: u32 = 2;
-/// A route is broken from this share of failures on, with this many.
-const BROKEN: (f64, f64) = (0.85, 4.5);
+/// A breach that outlasts its step back by this long is an incident, whatever its cause.
+pub(crate) const LASTING_BREACH_PERIODS: i64 = 30;
+/// A route is broken from this share of failures on.
+const BROKEN_FAILURE_RATE: f64 = 0.85;
+const MIN_BROKEN_FAILURES: f64 = 4.5;
 
 pub(crate) fn of(inputs: &GuardInputs) -> Option<(&GuardStage, &RolloutCourse)> {
     let stage = inputs.stage.as_ref()?;
@@ -53,19 +57,20 @@ pub(crate) fn reads_route_errors(rule: &GuardRule) -> bool {
     !rule.route.is_empty() && !rule.hold_only && rule.metric.ends_with(".error")
 }
 
+pub(crate) fn is_broken(reading: &GuardReading) -> bool {
+    reading.rule.as_ref().is_some_and(reads_route_errors)
+        && reading.value >= BROKEN_FAILURE_RATE
+        && reading.value * reading.events >= MIN_BROKEN_FAILURES
+}
+
 /// The routes and jobs that nearly always fail during the watch, while all other totals are normal. A step back cannot test
 /// them, because a rare job may not run again before the retry.
 pub(crate) fn broken_routes(inputs: &GuardInputs) -> impl Iterator<Item = &GuardReading> {
     let is_isolated = of(inputs)
         .is_some_and(|(stage, course)| stage.basis_points == 10_000 && course.breach.is_none())
         && inputs.totals_checks.iter().all(|own| own.of_audience || own.outcome() == Outcome::Normal);
-    let is_broken = |own: &&GuardReading| {
-        own.rule.as_ref().is_some_and(reads_route_errors)
-            && own.value >= BROKEN.0
-            && own.value * own.events >= BROKEN.1
-    };
     let worse = inputs.totals_checks.iter().filter(move |own| is_isolated && own.outcome() > Outcome::Normal);
-    worse.flat_map(|own| &own.reading).filter(is_broken)
+    worse.flat_map(|own| &own.reading).filter(|reading| is_broken(reading))
 }
 
 /// Whether nothing of the second comparison keeps a rollout from its next stage, or from completing.
@@ -119,6 +124,26 @@ pub(crate) fn step_back(inputs: &GuardInputs, shared: &[GuardReading]) -> Option
     })
 }
 
+/// A first step back tells nobody, so a breach that it has not ended must. So must a retry that the deadline passes without.
+fn lasting_breach(inputs: &GuardInputs, stage: &GuardStage, course: &RolloutCourse) -> Option<GuardDecision> {
+    let present = inputs.totals_checks.iter().find(|check| check.outcome() == Outcome::Breached);
+    let has_lasted = present.is_some()
+        && inputs.log_time_ms - course.breach_ms >= LASTING_BREACH_PERIODS * inputs.period_ms;
+    let is_due = has_lasted || (1..=inputs.log_time_ms).contains(&stage.deadline_ms);
+    let is_reported = course.is_overdue || is_suspect(course) || !Policy::of(inputs).steps_back_quietly;
+    let findings = present.or(course.breach.as_ref())?.reading.iter().cloned().collect();
+    (is_due && !is_reported).then(|| GuardDecision { findings, ..decision(GuardTurn::Overdue) })
+}
+
+/// A guardrail that only holds takes no further step, so its rollout would otherwise wait for the deadline unannounced.
+fn is_lasting_hold(inputs: &GuardInputs, stage: &GuardStage, harm: Option<&GuardReading>) -> bool {
+    let long_ago = 1..=inputs.log_time_ms - LASTING_BREACH_PERIODS * inputs.period_ms;
+    Policy::of(inputs).reports_lasting_holds
+        && stage.due_ms <= inputs.log_time_ms
+        && harm.iter().flat_map(|reading| &reading.rule).any(|rule| rule.hold_only)
+        && inputs.progress.iter().any(|progress| long_ago.contains(&progress.held_ms))
+}
+
 /// The turns that move no traffic. `harm` is the first that holds the rollout.
 pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<GuardDecision> {
     let (stage, course) = of(inputs)?;
@@ -126,14 +151,18 @@ pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<
         let is_crossed = inputs.coverage.iter().any(|own| own.problem() == Problem::WarmingUp);
         let is_normal =
             doubt(inputs).is_none() && harm.is_none() && !is_crossed && has_recovered(inputs, course);
-        return (is_normal && has_waited(inputs, course) && !is_suspect(course))
-            .then(|| decision(GuardTurn::Retry));
+        if is_normal && has_waited(inputs, course) && !is_suspect(course) {
+            return Some(decision(GuardTurn::Retry));
+        }
+        return lasting_breach(inputs, stage, course);
     }
     if !inputs.new_version.is_empty() {
         return Some(decision(GuardTurn::Restart));
     }
     let is_reported = course.is_overdue || inputs.open_incident != 0 || inputs.proposal_pending;
-    ((1..=inputs.log_time_ms).contains(&stage.deadline_ms) && !is_reported).then(|| GuardDecision {
+    let is_due =
+        (1..=inputs.log_time_ms).contains(&stage.deadline_ms) || is_lasting_hold(inputs, stage, harm);
+    (is_due && !is_reported).then(|| GuardDecision {
         findings: harm.into_iter().cloned().collect(),
         ..decision(GuardTurn::Overdue)
     })

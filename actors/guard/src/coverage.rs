@@ -10,28 +10,32 @@ use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{GuardCoverage, GuardRule};
 
 /// Events in the window below which a guardrail has too little data, and from which it has enough again.
-const ENOUGH_EVENTS: (f64, f64) = (5.0, 10.0);
-/// Groups of users without which a rate, or a mean, cannot be judged.
-const ENOUGH_USERS: (usize, usize) = (4, MIN_GROUPS);
+const MIN_EVENTS: f64 = 5.0;
+const RECOVERED_EVENTS: f64 = 10.0;
+/// Groups of users without which a rate cannot be judged.
+const MIN_GROUPS_FOR_RATE: usize = 4;
 /// A silence counts if this many events were expected during it.
 const SILENT_EVENTS: f64 = 12.0;
 /// Below this share a variant may grow on few events, or a ramp could never start.
 const SMALL_SHARE: f64 = 0.05;
 /// A variant's odds of an event may differ from its odds in the split by this factor. Variants change how often users call.
 const MAX_ODDS_FACTOR: f64 = 2.5;
-/// Without user ids, a rollout's share below this one often lacks all large users, so its odds may differ by this factor.
-const TINY_SHARE: (f64, f64) = (0.03, 10.0);
+/// Without user ids, a rollout's share below this one often lacks all large users, so its odds may differ more.
+const TINY_SHARE: f64 = 0.03;
+const MAX_ODDS_FACTOR_OF_TINY_SHARE: f64 = 10.0;
 /// More events than expected also need this absolute difference, because one busy client can dominate a small variant.
 const MAX_EXTRA_SHARE: f64 = 0.25;
 const MIN_EXPECTED_EVENTS: f64 = 50.0;
 /// A ramp is fast if it gains this many basis points during the grace periods.
 const FAST_GROWTH: u32 = 1_000;
-/// Over the window, these odds are enough to count as missing events: if users are known, and if they are not.
-const DEFICIT_FACTOR: (f64, f64) = (0.7, 0.6);
+/// Over the window, these odds are enough to count as missing events.
+const DEFICIT_FACTOR: f64 = 0.7;
+const DEFICIT_FACTOR_WITHOUT_USERS: f64 = 0.6;
 /// Events are back once the last periods have these odds.
 const RECOVERED_FACTOR: f64 = 0.75;
 /// The standard errors by which events must be missing, and must still be while the guard waits for them.
-const DEFICIT_Z: (f64, f64) = (4.0, 2.5);
+const DEFICIT_Z: f64 = 4.0;
+const LASTING_DEFICIT_Z: f64 = 2.5;
 /// Without user ids, a smaller share may simply lack the large users.
 const COMPARABLE_SHARE: f64 = 0.2;
 
@@ -48,13 +52,16 @@ fn silence(side: &Side, situation: &Situation) -> Option<i64> {
         .map(|(later, earlier)| later - earlier - 1)
         .max()
         .unwrap_or(0);
-    let (silent, rate) = (situation.last - last, side.events(first..) / (last - first + 1) as f64);
+    let silent = situation.last - last;
+    // A few events may be close together by chance, so two standard errors are taken off their number.
+    let sure_events = (side.events(first..).sqrt() - 1.0).max(0.0).powi(2);
+    let rate = situation.part_of_share_kept_since(first) * sure_events / (last - first + 1) as f64;
     (silent >= GRACE_PERIODS.max(3 * pause) && rate * silent as f64 >= SILENT_EVENTS).then_some(silent)
 }
 
 /// The number of users that a side needs, if it has fewer.
 fn few_users(rule: &GuardRule, side: &Side, situation: &Situation) -> Option<usize> {
-    let needed = if side.is_rate(rule) { ENOUGH_USERS.0 } else { ENOUGH_USERS.1 };
+    let needed = if side.is_rate(rule) { MIN_GROUPS_FOR_RATE } else { MIN_GROUPS };
     (side.knows_users() && side.pooled(situation.first..).groups() < needed).then_some(needed)
 }
 
@@ -62,7 +69,7 @@ fn few_users(rule: &GuardRule, side: &Side, situation: &Situation) -> Option<usi
 pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation) -> Option<Gap> {
     let events = side.events(situation.first..);
     let enough =
-        if situation.was_blind { ENOUGH_EVENTS.1 } else { ENOUGH_EVENTS.0 }.max(rule.minimum_events as f64);
+        if situation.was_blind { RECOVERED_EVENTS } else { MIN_EVENTS }.max(rule.minimum_events as f64);
     let detail = match silence(side, situation) {
         _ if events <= 0.0 => format!("{name} has no events"),
         Some(periods) => format!("{name} has had no events for {periods} periods"),
@@ -158,12 +165,12 @@ impl Deficit {
 
     /// Whether chance in who got the variant could explain missing events.
     pub fn may_be_chance(&self, situation: &Situation) -> bool {
-        self.knows_users && self.z < if situation.was_blind { DEFICIT_Z.1 } else { DEFICIT_Z.0 }
+        self.knows_users && self.z < if situation.was_blind { LASTING_DEFICIT_Z } else { DEFICIT_Z }
     }
 
     /// Whether it could explain too many events.
     pub fn is_chance_surplus(&self) -> bool {
-        self.knows_users && self.z > -DEFICIT_Z.0
+        self.knows_users && self.z > -DEFICIT_Z
     }
 
     fn factor(&self) -> f64 {
@@ -177,9 +184,9 @@ impl Deficit {
     pub fn gap(&self, variant: &str, situation: &Situation) -> Option<Gap> {
         let factor = self.factor();
         let is_large = if self.knows_users {
-            factor < DEFICIT_FACTOR.0
+            factor < DEFICIT_FACTOR
         } else {
-            factor < DEFICIT_FACTOR.1 && self.expected >= COMPARABLE_SHARE && self.z >= DEFICIT_Z.0
+            factor < DEFICIT_FACTOR_WITHOUT_USERS && self.expected >= COMPARABLE_SHARE && self.z >= DEFICIT_Z
         };
         (is_large && !self.may_be_chance(situation)).then(|| mismatch(variant, self.share, self.expected))
     }
@@ -254,9 +261,13 @@ pub fn sample_ratio(
         return None;
     }
     let factor = own / (all - own).max(0.5) / (expected / (all - expected).max(0.5));
-    let is_small = situation.is_latest && situation.is_rollout && expected < TINY_SHARE.0 * all;
-    let tolerated =
-        if is_small && !sides.iter().any(|side| side.knows_users()) { TINY_SHARE.1 } else { MAX_ODDS_FACTOR };
+    let is_small =
+        situation.policy().excuses_small_shares && situation.is_rollout && expected < TINY_SHARE * all;
+    let tolerated = if is_small && !sides.iter().any(|side| side.knows_users()) {
+        MAX_ODDS_FACTOR_OF_TINY_SHARE
+    } else {
+        MAX_ODDS_FACTOR
+    };
     let is_missing = factor < 1.0 / tolerated && expected >= MIN_EXPECTED_EVENTS;
     let is_extra = factor > MAX_ODDS_FACTOR
         && own - expected >= MAX_EXTRA_SHARE * all

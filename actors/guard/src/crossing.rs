@@ -12,16 +12,18 @@ use crate::periods::HORIZON;
 pub const BINS: usize = 10;
 const MAX_PERIODS: usize = 40;
 const MIN_PERIODS: usize = 3;
-/// Prior weights and standard deviations, in units of the limit: the constant, a step, and a slope per period.
-const LEVELS: [(f64, f64); 2] = [(0.7, 0.12), (0.3, 1.0)];
-const STEP: (f64, f64) = (0.004, 1.5);
-const SLOPES: [(f64, f64); 2] = [(0.002, 0.05), (0.002, 0.2)];
+/// The priors of the constant, of a step, and of a slope per period.
+const LEVELS: [Prior; 2] = [Prior { weight: 0.7, deviation: 0.12 }, Prior { weight: 0.3, deviation: 1.0 }];
+const STEP: Prior = Prior { weight: 0.004, deviation: 1.5 };
+const SLOPES: [Prior; 2] =
+    [Prior { weight: 0.002, deviation: 0.05 }, Prior { weight: 0.002, deviation: 0.2 }];
 /// A trend is this much likelier to begin with the rollout than in any later period.
 const FIRST_START: f64 = 10.0;
 /// The variance per period that no amount of traffic removes, in units of the limit.
 const MIN_VARIANCE: f64 = 0.03 * 0.03;
-/// An environment's forecasts are used once there are this many, and this many of them came true.
-const MIN_EXAMPLES: (f64, f64) = (100.0, 10.0);
+/// An environment's forecasts are used once there are enough, and enough of them came true.
+const MIN_PAST_FORECASTS: f64 = 100.0;
+const MIN_PAST_CROSSINGS: f64 = 10.0;
 /// How many examples the uncorrected forecast is worth in each bin.
 const PRIOR_EXAMPLES: f64 = 20.0;
 
@@ -36,6 +38,12 @@ pub struct Forecast {
     /// Its expected growth in a period.
     #[doc(hidden)]
     pub slope: f64,
+}
+
+struct Prior {
+    weight: f64,
+    /// In units of the limit.
+    deviation: f64,
 }
 
 /// Age in periods (0 or negative), harm and precision.
@@ -86,7 +94,7 @@ struct Fit {
 fn fits(
     points: &[Point],
     shape: impl Fn(f64) -> f64,
-    (weight, deviation): (f64, f64),
+    Prior { weight, deviation }: Prior,
     is_trend: bool,
 ) -> [Fit; 2] {
     let [mut w, mut wx, mut wxx, mut wy, mut wxy] = [0.0; 5];
@@ -98,7 +106,7 @@ fn fits(
         wy += precision * harm;
         wxy += precision * x * harm;
     }
-    LEVELS.map(|(level_weight, level_deviation)| {
+    LEVELS.map(|Prior { weight: level_weight, deviation: level_deviation }| {
         let (a, d) = (w + level_deviation.powi(-2), wxx + deviation.powi(-2));
         let determinant = a * d - wx * wx;
         let (level, effect) = ((d * wy - wx * wxy) / determinant, (a * wxy - wx * wy) / determinant);
@@ -122,13 +130,13 @@ fn fits(
 #[must_use]
 pub fn forecast(periods: &[GuardPeriod]) -> Option<Forecast> {
     let points = Some(points(periods)).filter(|points| points.len() >= MIN_PERIODS)?;
-    let mut all = Vec::from(fits(&points, |_| 0.0, (1.0, 1.0), false));
+    let mut all = Vec::from(fits(&points, |_| 0.0, Prior { weight: 1.0, deviation: 1.0 }, false));
     for (at, &[start, ..]) in points.iter().enumerate() {
         all.extend(fits(&points, |age| f64::from(age >= start), STEP, false));
         // Two points cannot tell a trend from a blip.
-        for (weight, deviation) in SLOPES.into_iter().filter(|_| at + MIN_PERIODS <= points.len()) {
+        for Prior { weight, deviation } in SLOPES.into_iter().filter(|_| at + MIN_PERIODS <= points.len()) {
             let weight = if at == 0 { FIRST_START * weight } else { weight };
-            all.extend(fits(&points, |age| (age - start + 1.0).max(0.0), (weight, deviation), true));
+            all.extend(fits(&points, |age| (age - start + 1.0).max(0.0), Prior { weight, deviation }, true));
         }
     }
     let largest = all.iter().map(|fit| fit.log_weight).fold(f64::MIN, f64::max);
@@ -163,7 +171,7 @@ pub fn examples(calibration: &[f64]) -> f64 {
     let bins = calibration.as_chunks::<2>().0;
     let (made, crossed) =
         bins.iter().fold((0.0, 0.0), |(all, hits), [made, crossed]| (all + made, hits + crossed));
-    if made >= MIN_EXAMPLES.0 && crossed >= MIN_EXAMPLES.1 { made } else { 0.0 }
+    if made >= MIN_PAST_FORECASTS && crossed >= MIN_PAST_CROSSINGS { made } else { 0.0 }
 }
 
 impl Forecast {

@@ -16,9 +16,12 @@ const MAX_FAILURES: f64 = 60.0;
 /// The prior weight of harm from the first period on. The rest is spread over an hour of later starts.
 const FIRST_START: f64 = 0.5;
 const LATER_START: f64 = 0.5 / 60.0;
-/// Without user ids, failures are first assumed to come in groups of this size, with the weight of this many observations.
-const PRIOR_DISPERSION: (f64, f64) = (1.5, 3.0);
+/// Without user ids, failures are first assumed to come in groups of this size.
+const PRIOR_FAILURES_TOGETHER: f64 = 1.5;
+/// The weight of that assumption.
+const PRIOR_OBSERVATIONS: f64 = 3.0;
 const MAX_DISPERSION_TERM: f64 = 12.0;
+const CLEAR_DISPERSION: f64 = 1.8;
 
 /// The log probability of the variant's failures, given the margins and an odds ratio.
 pub fn log_probability([control, control_failures, treated, failures]: Counts, odds_ratio: f64) -> f64 {
@@ -129,13 +132,27 @@ pub fn rate_bound(events: f64, failures: f64, z: f64) -> f64 {
     (rate + (bound - rate) * (1.0 - rate.min(0.5)).sqrt()).clamp(0.0, 1.0)
 }
 
+/// By how many standard errors one share of events exceeds another, each with its number of events. It is the root of the
+/// likelihood ratio, with half an event taken off for continuity.
+pub fn excess_of_share((events, share): (f64, f64), (before, usual): (f64, f64)) -> f64 {
+    let share = share - 0.5 / events;
+    let pooled = (events * share + before * usual) / (events + before);
+    let term = |own: f64, pooled: f64| if own > 0.0 { own * libm::log(own / pooled) } else { 0.0 };
+    let divergence = |own: f64| term(own, pooled) + term(1.0 - own, 1.0 - pooled);
+    if share > usual {
+        (2.0 * (events * divergence(share) + before * divergence(usual))).max(0.0).sqrt()
+    } else {
+        0.0
+    }
+}
+
 /// How many failures come together, from each arm's events and failures by period.
 ///
 /// Pearson's statistic for two consecutive periods estimates that. Only falling rates are used, so that the onset of
 /// real harm does not pass for noise.
 pub fn dispersion<'a>(arms: impl IntoIterator<Item = &'a [[f64; 2]]>) -> f64 {
-    let (prior, mut weight) = PRIOR_DISPERSION;
-    let mut total = prior * weight;
+    let mut weight = PRIOR_OBSERVATIONS;
+    let mut total = PRIOR_FAILURES_TOGETHER * weight;
     for pair in arms.into_iter().flat_map(|periods| periods.windows(2)) {
         let &[[earlier, earlier_failures], [later, later_failures]] = pair else { continue };
         let fall = earlier_failures / earlier - later_failures / later;
@@ -147,6 +164,12 @@ pub fn dispersion<'a>(arms: impl IntoIterator<Item = &'a [[f64; 2]]>) -> f64 {
         }
     }
     (total / weight).max(1.0)
+}
+
+/// The [`dispersion`] of one series if it clearly shows retries, and otherwise 1.
+pub fn failures_together(periods: impl Iterator<Item = [f64; 2]>) -> f64 {
+    let estimate = dispersion([Vec::from_iter(periods).as_slice()]);
+    if estimate >= CLEAR_DISPERSION { estimate } else { 1.0 }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Adds to the inputs what `guard/3` knows beyond each guardrail's own evidence: single routes, and the gate.
+//! Adds to the inputs what is known beyond each guardrail's own evidence: single routes, and the gate.
 
 use featureops_proto::v1::{GateSums, GuardDecision, GuardInputs, GuardRule};
 
@@ -22,7 +22,7 @@ impl<'a> Gathering<'a> {
         since_ms: i64,
         stored: impl FnOnce() -> Option<GateSums>,
     ) -> Self {
-        let is_gated = next.is_some() && !situation.randomized.is_empty() && !situation.is_legacy;
+        let is_gated = next.is_some() && !situation.randomized.is_empty() && situation.policy().has_gate;
         Self { situation, next, gate: is_gated.then(|| Gate::new(stored(), since_ms, situation)) }
     }
 

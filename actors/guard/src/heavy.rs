@@ -12,14 +12,17 @@ use crate::periods::HORIZON;
 use crate::traffic::{Histogram, Side};
 use crate::{Cell, quantile_of};
 
-/// A user keeps failing if their rate is above the expected one by this much, at this many standard errors.
-const FAILING: (f64, f64) = (0.1, 3.0);
+/// A user keeps failing if their rate is clearly this far above the expected one.
+const FAILING_RATE_INCREASE: f64 = 0.1;
+const FAILING_Z: f64 = 3.0;
 /// The failures from which a user can be said to keep failing.
 const MIN_FAILURES: f64 = 2.5;
-/// A user is slow if their mean is worse by this factor, over this many events.
-const SLOW: (f64, f64) = (2.5, 20.0);
-/// Large users put a reading beyond an absolute limit if it exceeds the limit by this share, with this many events.
-const BEYOND_LIMIT: (f64, f64) = (0.2, 30.0);
+/// A user is slow if their mean is worse by this factor.
+const SLOW_FACTOR: f64 = 2.5;
+const MIN_EVENTS_OF_SLOW_USER: f64 = 20.0;
+/// Large users put a reading beyond an absolute limit if it exceeds the limit by this share.
+const BEYOND_LIMIT_SHARE: f64 = 0.2;
+const MIN_EVENTS_BEYOND_LIMIT: f64 = 30.0;
 
 /// The statistic and the events from each of the series' periods on.
 fn since(rule: &GuardRule, side: &Side, series: &GuardSeries) -> Vec<[f64; 2]> {
@@ -59,10 +62,17 @@ fn failing(rule: &GuardRule, side: &Side, from: i64, usual: f64) -> Vec<usize> {
     let groups: Vec<[f64; 2]> = crate::compare::groups(rule, &pooled).collect();
     let fails = |at: &&usize| {
         groups.get(**at).is_some_and(|&[n, failures]| {
-            failures >= MIN_FAILURES && rate_bound(n, failures, -FAILING.1) > usual + FAILING.0
+            failures >= MIN_FAILURES && rate_bound(n, failures, -FAILING_Z) > usual + FAILING_RATE_INCREASE
         })
     };
-    side.heavy.iter().filter(fails).copied().collect()
+    // One request and its retries fall into a single period.
+    let fails_again = |at: &&usize| {
+        let has_failed = |cell: &&Cell| {
+            crate::compare::groups(rule, cell).nth(**at).is_some_and(|[_, failures]| failures > 0.0)
+        };
+        side.whole().cells.range(from..).map(|(_, cell)| cell).filter(has_failed).count() > 1
+    };
+    side.heavy.iter().filter(fails).filter(fails_again).copied().collect()
 }
 
 /// The variant's large users whose mean is grossly worse than that of control, and of each large user there.
@@ -71,14 +81,14 @@ fn slow(rule: &GuardRule, [control, treated]: [&Side; 2], from: i64, expected: f
         let pooled = side.whole().pooled(from..);
         let scale = pooled.events / pooled.total()[0];
         let mean = |at: &usize| {
-            let [n, sum] = pooled.clusters.get(*at).filter(|[n, _]| n * scale >= SLOW.1)?;
+            let [n, sum] = pooled.clusters.get(*at).filter(|[n, _]| n * scale >= MIN_EVENTS_OF_SLOW_USER)?;
             Some((*at, sign(rule) * sum / n))
         };
         side.heavy.iter().filter_map(mean).collect::<Vec<_>>()
     };
     let worst =
         sign(rule) * means(control).into_iter().map(|(_, mean)| mean).fold(sign(rule) * expected, f64::max);
-    let margin = if rule.higher_is_better() { 1.0 - SLOW.0.recip() } else { SLOW.0 - 1.0 };
+    let margin = if rule.higher_is_better() { 1.0 - SLOW_FACTOR.recip() } else { SLOW_FACTOR - 1.0 };
     means(treated)
         .into_iter()
         .filter(|(_, mean)| excess(rule, margin, sign(rule) * mean, worst) > 0.0)
@@ -122,13 +132,13 @@ pub fn check(
     }
     let pooled = treated.whole().pooled(from..);
     let least = if is_rate {
-        failure_rate(rule, rate_bound(pooled.events, pooled.events * failure_rate(rule, value), -FAILING.1))
+        failure_rate(rule, rate_bound(pooled.events, pooled.events * failure_rate(rule, value), -FAILING_Z))
     } else {
         value
     };
     let is_hidden = rule.bound.is_some()
-        && pooled.events >= BEYOND_LIMIT.1
-        && excess(rule, if is_rate { 0.0 } else { BEYOND_LIMIT.0 }, least, expected) > 0.0
+        && pooled.events >= MIN_EVENTS_BEYOND_LIMIT
+        && excess(rule, if is_rate { 0.0 } else { BEYOND_LIMIT_SHARE }, least, expected) > 0.0
         && quantile_of(rule).is_none()
         && treated.statistic(rule, from..).is_none_or(|tested| excess(rule, 0.0, tested, expected) <= 0.0);
     let share =

@@ -17,12 +17,14 @@ pub use crate::harm::{Harm, Verdict};
 use crate::periods::{BLIP_PERIODS, HORIZON};
 pub use crate::readings::reading;
 use crate::readings::{expected_by_period, moments, with_all_traffic};
+use crate::versions::Policy;
 use crate::{exact, query};
 
 /// False discovery rates per hour for a rollback and a step down.
 const ALPHAS: [(GuardAction, f64); 2] = [(GuardAction::Rollback, 0.01), (GuardAction::StepDown, 0.05)];
 /// Standard errors clustered by user that the test of means also needs, and that are enough by themselves.
-const USER_Z: (f64, f64) = (3.5, 7.0);
+const MIN_USER_Z: f64 = 3.5;
+const CERTAIN_USER_Z: f64 = 7.0;
 /// The part of a difference that may come from the periods' weights before the plain sums prove nothing.
 const CONFOUNDED: f64 = 0.25;
 /// The log evidence of harm that is beyond doubt.
@@ -32,19 +34,26 @@ const MAX_AGE_DISCOUNT: f64 = 8.0;
 /// Log evidence charged to the exact test, because a rate gets the better of two tests.
 const SECOND_TEST_COST: f64 = 1.0;
 /// The failures that show a total failure: by distinct users, or by requests if users are not known.
-const TOTAL_FAILURE: (f64, f64) = (4.0, 8.0);
+const TOTAL_FAILURE_USERS: f64 = 4.0;
+const TOTAL_FAILURE_REQUESTS: f64 = 8.0;
+/// Control may be in an outage from this share of failures on.
+const OUTAGE_FAILURE_RATE: f64 = 0.1;
 /// With fewer events per period, means are also compared by a sign test.
 const SPARSE_EVENTS: f64 = 10.0;
-/// Probabilities of a rising trend crossing the limit: to keep a hold, to hold, and to step down.
-const RISING: (f64, f64, f64) = (0.3, 0.7, 0.95);
-/// The part of the limit that must be used up for a forecast to hold, and to step down.
-const FORECAST_LEVELS: (f64, f64) = (0.3, 0.6);
-/// The events of the last three periods from which `guard/4` steps down on a forecast.
-const FORECAST_EVENTS: f64 = 200.0;
-/// With that many events, `guard/4` holds from this probability on, which is lowered only beyond this many comparisons.
-const EARLY_HOLD: (f64, f64) = (0.33, 4.0);
+/// What the probability that a rising trend crosses the limit leads to.
+const KEEP_HOLD_PROBABILITY: f64 = 0.3;
+const HOLD_PROBABILITY: f64 = 0.7;
+const STEP_DOWN_PROBABILITY: f64 = 0.95;
+/// How much of the limit must be used up for a forecast to hold, and to step down.
+const HOLD_PART_OF_LIMIT: f64 = 0.3;
+const STEP_DOWN_PART_OF_LIMIT: f64 = 0.6;
+/// With enough events to step down, a forecast also holds sooner.
+const EARLY_HOLD_PROBABILITY: f64 = 0.33;
+/// Its probability is lowered only beyond this many comparisons.
+const EARLY_HOLD_FREE_COMPARISONS: f64 = 4.0;
 /// Large users who keep failing are harm if there are this many, or if chance would hardly put them all in the variant.
-const FAILING_USERS: (u32, f64) = (4, 0.05);
+const CLEAR_FAILING_USERS: u32 = 4;
+const MAX_FAILING_CHANCE: f64 = 0.05;
 
 fn counts(series: &GuardSeries) -> Option<Vec<exact::Counts>> {
     series.periods.iter().map(|period| period.counts.as_slice().try_into().ok()).collect()
@@ -59,14 +68,36 @@ fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
         since = exact::add(since, *period);
         let [control, control_failures, treated, failures] = since;
         // Without ids, half of the failures may be retries.
-        let (needed, independent) =
-            if knows_users { (TOTAL_FAILURE.0, failures) } else { (TOTAL_FAILURE.1, failures / 2.0) };
+        let (needed, independent) = if knows_users {
+            (TOTAL_FAILURE_USERS, failures)
+        } else {
+            (TOTAL_FAILURE_REQUESTS, failures / 2.0)
+        };
         let is_total =
             failures >= needed && failures >= 0.85 * treated && libm::pow(usual, independent) <= 1e-4;
         // Control's successes would be unlikely if it shared the variant's fault.
         let shared = libm::pow((treated - failures + 0.5) / (treated + 1.0), control - control_failures);
         (is_total && shared <= 0.05 && control_failures <= 0.25 * control).then_some(at)
     })
+}
+
+/// Whether control has failed in the last periods, on a guardrail's route or over all requests. The totals show that only later.
+fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
+    let whole = GuardRule { service: String::new(), route: String::new(), ..rule.clone() };
+    let related = inputs
+        .series
+        .iter()
+        .filter(|series| series.rule.iter().any(|other| other == rule || *other == whole));
+    let is_failing = |counts: Vec<exact::Counts>| {
+        (1..=BLIP_PERIODS).any(|periods| {
+            let [control, failures, ..] =
+                counts.iter().rev().take(periods).copied().fold([0.0; 4], exact::add);
+            failures > (OUTAGE_FAILURE_RATE * control).max(1.0)
+        })
+    };
+    Policy::of(inputs).checks_control_for_outages
+        && rule.bound.is_none()
+        && related.filter_map(counts).any(is_failing)
 }
 
 /// Bets that each period is grossly worse. Without harm, at most half of the periods are worse at all.
@@ -127,8 +158,8 @@ fn plain_harm(inputs: &GuardInputs, series: &GuardSeries, onset: i64, caveat: &s
 fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> {
     // Large users may be slow in any variant, but none simply fails.
     let is_rate = !series.periods.first()?.counts.is_empty();
-    let is_clear =
-        (is_rate && series.failing_users >= FAILING_USERS.0) || series.failing_chance <= FAILING_USERS.1;
+    let is_clear = (is_rate && series.failing_users >= CLEAR_FAILING_USERS)
+        || series.failing_chance <= MAX_FAILING_CHANCE;
     let few =
         if is_rate { "only a few very large users fail" } else { "only a few very large users are slower" };
     let caveat = if is_clear { series.caveat_unless_gross.as_str() } else { few };
@@ -152,7 +183,9 @@ fn harm_since(
     if !counts || excess(rule, series.margin, reading.value, reading.expected) <= 0.0 {
         return None;
     }
-    let has_control = inputs.version >= 4 && rule.bound.is_none() && crate::quantile_of(rule).is_none();
+    let has_control = Policy::of(inputs).weights_control_by_period
+        && rule.bound.is_none()
+        && crate::quantile_of(rule).is_none();
     let expected = || expected_by_period(series, onset, reading.expected);
     if has_control && !is_total && excess(rule, series.margin, reading.value, expected()) <= 0.0 {
         return None;
@@ -208,17 +241,18 @@ fn strongest(
 ) -> Option<Harm> {
     let rule = series.rule.as_ref()?;
     if !rule.query.is_empty() {
-        return plain_harm(inputs, series, query::onset(series, inputs.version)?, "");
+        return plain_harm(inputs, series, query::onset(series, &Policy::of(inputs), inputs.period_ms)?, "");
     }
     let period_at = |(log_e, at): (f64, usize)| Some((log_e, series.periods.get(at)?.period));
     // Each doubling of the comparisons halves the tail probability allowed to each.
     let reaches =
         |z: f64| series.user_z.map(|own| own >= (z * z + 2.0 * libm::log2(comparisons).floor()).sqrt());
     let mut tests = Vec::new();
-    if reaches(USER_Z.0) != Some(false) {
+    if reaches(MIN_USER_Z) != Some(false) {
         tests.push(of_means);
     }
-    if reaches(USER_Z.1) == Some(true) && !(inputs.version >= 4 && is_confounded(series, series.user_z_from))
+    if reaches(CERTAIN_USER_Z) == Some(true)
+        && !(Policy::of(inputs).weights_control_by_period && is_confounded(series, series.user_z_from))
     {
         tests.push((CERTAIN, series.user_z_from));
     }
@@ -228,21 +262,23 @@ fn strongest(
         };
         let total = total_failure(&counts, series.user_z.is_some()).filter(is_total);
         // While everyone may be failing, some thin route fails throughout by chance.
-        let total = total.filter(|_| rule.route.is_empty() || !crate::course::may_be_outage(inputs));
+        let total = total
+            .filter(|_| rule.route.is_empty() || !crate::course::may_be_outage(inputs))
+            .filter(|_| !control_fails_too(inputs, rule));
         let total =
             total.and_then(|at| harm_since(inputs, series, CERTAIN, series.periods.get(at)?.period, true));
         if total.is_some() {
             return total;
         }
         let tolerated = |failed: f64| failed + tolerance(rule, series.margin, failure_rate(rule, failed));
-        let exact = match rule.bound.filter(|_| inputs.version >= 3) {
+        let exact = match rule.bound.filter(|_| Policy::of(inputs).tests_limits_exactly) {
             Some(bound) => {
                 exact::against_limit(&counts, failure_rate(rule, bound), series.dispersion.max(1.0))
             }
             None => exact::sequential(&counts, tolerated, series.dispersion.max(1.0)),
         };
         tests.extend(exact.map(|(log_e, at)| (log_e - SECOND_TEST_COST, at)).and_then(period_at));
-    } else if reaches(USER_Z.0) != Some(false) {
+    } else if reaches(MIN_USER_Z) != Some(false) {
         tests.extend(sign_test(series).and_then(period_at));
     }
     let reset_ms = inputs.progress.as_ref().map_or(0, |progress| progress.reset_ms);
@@ -266,18 +302,20 @@ fn predicted(
     comparisons: f64,
 ) -> Option<Harm> {
     let (rule, last) = (series.rule.as_ref()?, series.periods.last()?);
+    let policy = Policy::of(inputs);
     // With many comparisons, some trend always looks likely.
     let among = |count: f64| forecast.rising / (forecast.rising + (1.0 - forecast.rising) * count.max(1.0));
     let rising = among(comparisons);
     let may_reduce =
         series.evidence() == GuardEvidence::Split && !rule.hold_only && series.caveat_unless_gross.is_empty();
     let reading = reading(series, last.period - 2)?;
-    let is_early = inputs.version >= 4
-        && reading.events >= FORECAST_EVENTS
-        && among(comparisons / EARLY_HOLD.1) >= EARLY_HOLD.0;
-    let action = if may_reduce && rising >= RISING.2 && forecast.level >= FORECAST_LEVELS.1 {
+    let is_early = policy.holds_on_early_forecasts
+        && reading.events >= policy.min_events_to_step_on_forecast
+        && among(comparisons / EARLY_HOLD_FREE_COMPARISONS) >= EARLY_HOLD_PROBABILITY;
+    let action = if may_reduce && rising >= STEP_DOWN_PROBABILITY && forecast.level >= STEP_DOWN_PART_OF_LIMIT
+    {
         GuardAction::StepDown
-    } else if (rising >= RISING.1 || is_early) && forecast.level >= FORECAST_LEVELS.0 {
+    } else if (rising >= HOLD_PROBABILITY || is_early) && forecast.level >= HOLD_PART_OF_LIMIT {
         GuardAction::Hold
     } else {
         return None;
@@ -286,17 +324,23 @@ fn predicted(
     let is_usable =
         !series.gross_only && !series.untrusted && !series.shared_breach && series.unusable.is_empty();
     // A few users can make a trend, and an absolute limit has no control to tell that by.
-    let is_widespread = rule.bound.is_some() || series.recent_user_z.is_none_or(|z| z >= USER_Z.0);
-    // From `guard/4` on they may still hold growth, which costs little.
-    let is_usable = is_usable && (is_widespread || inputs.version >= 4);
-    let may_step = is_widespread && (inputs.version < 4 || reading.events >= FORECAST_EVENTS);
+    let is_widespread = rule.bound.is_some() || series.recent_user_z.is_none_or(|z| z >= MIN_USER_Z);
+    // They may still hold growth, which costs little.
+    let is_usable = is_usable && (is_widespread || policy.holds_on_early_forecasts);
+    let min_events = if forecast.level >= 1.0 {
+        policy.min_events_to_step_on_crossed_trend
+    } else {
+        policy.min_events_to_step_on_forecast
+    };
+    let may_step = is_widespread && reading.events >= min_events;
     let action = if may_step { action } else { GuardAction::Hold };
     let crossing_seconds = forecast
         .periods_left()
-        .filter(|_| inputs.version >= 4)
+        .filter(|_| policy.holds_on_early_forecasts)
         .map(|left| (left * inputs.period_ms as f64 / 1e3).round());
     let onset_time = Some(timestamp((last.period - 2).saturating_mul(inputs.period_ms)));
-    let is_enough = series.periods.first()?.events_since >= rule.minimum_events as f64;
+    let is_enough = series.periods.first()?.events_since >= rule.minimum_events as f64
+        && reading.events >= policy.min_events_to_hold_on_forecast;
     (is_worse && is_usable && is_enough).then(|| Harm {
         reading: GuardReading { onset_time, crossing_seconds, ..reading },
         action,
@@ -314,9 +358,9 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     // Single routes get no forecast.
     let forecasts = comparisons * f64::from(inputs.comparisons.saturating_sub(inputs.routes).max(1))
         / f64::from(inputs.comparisons.max(1));
-    // From `guard/4` on, half of the error rate goes to the series over all requests, so that many routes do not slow them.
+    let policy = Policy::of(inputs);
     let charged = |rule: Option<&GuardRule>| match rule {
-        Some(rule) if inputs.version >= 4 && inputs.routes > 0 => {
+        Some(rule) if policy.splits_error_rate && inputs.routes > 0 => {
             2.0 * if rule.route.is_empty() { forecasts } else { comparisons - forecasts }
         }
         _ => comparisons,
@@ -348,11 +392,13 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
         let forecast = forecast.calibrated(&inputs.calibration);
         verdict.breach_probability =
             Some(forecast.probability.max(verdict.breach_probability.unwrap_or(0.0)));
-        // From `guard/4` on, a hold lasts until the trend is well below the probability that began it.
-        let is_held = inputs.version >= 4 && inputs.progress.as_ref().is_some_and(|own| own.held_ms != 0);
-        let is_clear = forecast.rising >= RISING.0 && series.recent_user_z.is_none_or(|z| z >= 2.0);
+        // A hold lasts until the trend is well below the probability that began it.
+        let is_held =
+            policy.holds_on_early_forecasts && inputs.progress.as_ref().is_some_and(|own| own.held_ms != 0);
+        let is_clear =
+            forecast.rising >= KEEP_HOLD_PROBABILITY && series.recent_user_z.is_none_or(|z| z >= 2.0);
         verdict.is_rising |=
-            !series.untrusted && (is_clear || (is_held && forecast.rising >= EARLY_HOLD.0 / 3.0));
+            !series.untrusted && (is_clear || (is_held && forecast.rising >= EARLY_HOLD_PROBABILITY / 3.0));
         verdict.harms.extend(predicted(inputs, series, forecast, forecasts));
     }
     let weighted = |harm: &Harm| {

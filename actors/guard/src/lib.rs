@@ -17,6 +17,7 @@ pub mod gate;
 #[doc(hidden)]
 pub mod gather;
 mod harm;
+mod harmed_users;
 mod heavy;
 pub mod judge;
 mod measure;
@@ -49,6 +50,8 @@ pub mod text;
 pub mod totals;
 mod traffic;
 pub mod trend;
+#[doc(hidden)]
+pub mod versions;
 #[doc(hidden)]
 pub mod wording;
 

@@ -32,12 +32,16 @@ pub fn rule(rule: &GuardRule) -> String {
 /// What a guardrail tolerates, as in `20%, at least 0.02` or `at most 0.01`.
 #[must_use]
 pub fn limit(rule: &GuardRule) -> String {
+    limit_with(rule, &rule.minimum_change.to_string(), rule.bound.map(|bound| bound.to_string()))
+}
+
+pub(crate) fn limit_with(rule: &GuardRule, minimum_change: &str, bound: Option<String>) -> String {
     let basis_points =
         if rule.limit_basis_points == 0 && rule.bound.is_none() { 500 } else { rule.limit_basis_points };
     let parts = [
         (basis_points > 0).then(|| format!("{}%", f64::from(basis_points) / 100.0)),
-        (rule.minimum_change > 0.0).then(|| format!("by at least {}", rule.minimum_change)),
-        rule.bound.map(|bound| format!("{} {bound}", if rule.higher_is_better() { "min" } else { "max" })),
+        (rule.minimum_change > 0.0).then(|| format!("by at least {minimum_change}")),
+        bound.map(|bound| format!("{} {bound}", if rule.higher_is_better() { "min" } else { "max" })),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

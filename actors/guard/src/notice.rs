@@ -5,7 +5,9 @@ use featureops_proto::v1::{
     GuardDecision, GuardInputs, GuardRule, GuardScope, GuardStage, GuardTurn, TotalsCheck,
 };
 
+use crate::gate::GATHERING_BASIS_POINTS;
 use crate::periods::HORIZON;
+use crate::versions::Policy;
 use crate::{course, text, wording};
 
 fn percent(basis_points: u32) -> f64 {
@@ -26,7 +28,7 @@ fn names(rules: &[GuardRule]) -> Vec<String> {
     names
 }
 
-fn completion(scope: &GuardScope) -> String {
+fn completion(scope: &GuardScope, policy: &Policy) -> String {
     let mut text = match scope.judged.as_slice() {
         [] => "its watch period has passed, but no guardrail had enough events to judge it".to_owned(),
         judged => format!("during its watch period, {} stayed within the limits", listed(names(judged))),
@@ -43,9 +45,19 @@ fn completion(scope: &GuardScope) -> String {
     if !thin.is_empty() {
         text += &format!(". Not judged in that period, for lack of events: {}", listed(thin));
     }
+    if !scope.unjudged_routes.is_empty() {
+        text += ". For a day, harm to those routes proposes a rollback";
+    }
     if scope.lacks_earlier_days {
-        text +=
-            ". A slow drift of all traffic was not judged, because there are no earlier days to compare with";
+        let subject = if policy.knows_usual_traffic {
+            "The usual tail and a slow drift of all traffic were"
+        } else {
+            "A slow drift of all traffic was"
+        };
+        text += &format!(". {subject} not judged, because there are no earlier days to compare with");
+    }
+    if scope.lacks_evaluations {
+        text += ". Requests that hang or crash may have gone unnoticed, because the flag's evaluations are not counted";
     }
     text
 }
@@ -54,11 +66,16 @@ pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {
     let [from, to] = [stage.basis_points, stage.next_basis_points].map(percent);
     let reason = match (stage.next_basis_points, &inputs.scope) {
         _ if inputs.comparisons == 0 => "its time has passed",
-        (0, Some(scope)) => &completion(scope),
+        (0, Some(scope)) => &completion(scope, &Policy::of(inputs)),
         (0, None) => "its watch period has passed without harm",
         (_, Some(_)) if inputs.gate.is_empty() => "its time has passed, and no guardrail objects",
         _ if inputs.gate.is_empty() => "its time has passed without harm",
         _ if inputs.gate.iter().all(|check| check.passed) => "the data exclude gross harm",
+        _ if Policy::of(inputs).limits_wait_for_evidence
+            && stage.next_basis_points > GATHERING_BASIS_POINTS =>
+        {
+            "the data exclude gross harm, except on routes with too few requests"
+        }
         _ => "no harm shows, and this share is too small to tell more",
     };
     match stage.next_basis_points {
@@ -124,6 +141,14 @@ pub(crate) fn turn(
                 inputs.new_service, inputs.new_version
             ),
             "The evidence so far was about other code.",
+        ),
+        GuardTurn::Overdue if stage.course.iter().any(|course| course.breach.is_some()) => (
+            format!("The rollout has stepped back to {from}%, but its totals have not recovered: {finding}"),
+            "The cause may not be the flag. The rollout tries again once the totals are normal.",
+        ),
+        GuardTurn::Overdue if !(1..=inputs.log_time_ms).contains(&stage.deadline_ms) => (
+            format!("A guardrail keeps holding the rollout at {from}%: {finding}"),
+            "It goes on if the cause ends, or if a person advances it.",
         ),
         GuardTurn::Overdue => (
             format!("The rollout has waited at {from}% beyond its deadline: {}", obstacle(inputs, guard)),

@@ -1,7 +1,6 @@
 //! Turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
 //!
-//! This is `guard/2`. `guard/3` also reads the gate and advances rollouts. `guard/4` also acts on harm that the gate shows,
-//! and follows a rollout's [`crate::course`]. Inputs without their fields give the same decisions.
+//! It also advances rollouts, and follows their [`crate::course`]. [`crate::versions`] says what earlier policies lack.
 //!
 //! A hold lasts at least five periods, and a variant is stepped down at most once in 15. Unless a failure rate is gross, a
 //! rollback follows a step-down by a quarter of a period. Below autonomy A3 nothing is held.
@@ -22,21 +21,13 @@ use crate::judge::judge;
 use crate::periods::{GRACE_PERIODS, HORIZON};
 use crate::readings::{reading, with_all_traffic};
 use crate::record::{self, ENGINE, MAX_FINDINGS, render};
+use crate::versions::Policy;
 use crate::{ALL_TRAFFIC, course, notice, seasonal, shift, text};
 
-/// Name and version in the records.
-pub const POLICY: &str = "guard/2";
-/// The policy of feature level 6, and its inputs' version.
-#[doc(hidden)]
-pub const LATEST_POLICY: &str = "guard/3";
-#[doc(hidden)]
-pub const LATEST_VERSION: u32 = 3;
-/// The same from feature level 7 on.
-pub(crate) const COURSE_POLICY: &str = "guard/4";
-#[doc(hidden)]
-pub const COURSE_VERSION: u32 = 4;
-/// A record keeps at most this many series, of at most this size together.
-const MAX_SERIES: (usize, usize) = (24, 600 << 10);
+/// The name in the records of inputs that have no version.
+pub const POLICY: &str = Policy::GUARD_2.name;
+const MAX_RECORDED_SERIES: usize = 24;
+const MAX_RECORDED_BYTES: usize = 600 << 10;
 
 /// All verdicts on a flag.
 #[derive(Debug, Clone, Default)]
@@ -90,6 +81,8 @@ fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
 pub fn assess(inputs: &GuardInputs) -> Assessment {
     let variants = inputs.arms.iter().skip(1).map(|arm| {
         let mut verdict = judge(inputs, &arm.variant);
+        let counted = inputs.harmed_users.iter().filter(|counts| counts.variant == arm.variant);
+        verdict.harms.splice(..0, counted.flat_map(crate::harmed_users::harms));
         let shown = inputs.gate.iter().filter(|own| own.harmful && own.variant == arm.variant);
         verdict.harms.extend(shown.map(|check| of_gate(inputs, check)));
         (arm.variant.clone(), verdict)
@@ -107,6 +100,10 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
         course::broken_routes(inputs)
             .map(|own| Harm::rollback(own.clone(), "no control ran it at the same time", false)),
     );
+    let after_completion =
+        inputs.totals_checks.iter().filter(|_| inputs.is_completed).flat_map(|check| &check.reading);
+    let caveat = "the rollout has completed, so no control shows that the flag is the cause";
+    all.harms.extend(after_completion.map(|reading| Harm::rollback(reading.clone(), caveat, false)));
     all.harms.extend(inputs.baselines.iter().filter_map(|baseline| against_baseline(inputs, baseline)));
     all.harms.sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
     let mut verdicts: Vec<_> = variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect();
@@ -172,7 +169,12 @@ impl Assessment {
 pub fn is_blind(coverage: &GuardCoverage) -> bool {
     matches!(
         coverage.problem(),
-        Problem::NoData | Problem::SampleMismatch | Problem::DominantUser | Problem::Undecided
+        Problem::NoData
+            | Problem::SampleMismatch
+            | Problem::DominantUser
+            | Problem::Undecided
+            | Problem::Vanished
+            | Problem::ProbableHarm
     ) && on_missing(coverage) != OnMissing::Ignore
 }
 
@@ -354,11 +356,7 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
 }
 
 fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
-    let name = match inputs.version {
-        COURSE_VERSION.. => COURSE_POLICY,
-        LATEST_VERSION => LATEST_POLICY,
-        _ => POLICY,
-    };
+    let name = Policy::of(&inputs).name;
     if guard.turn != 0 {
         return record::of_turn(inputs, guard, name);
     } else if !guard.findings.is_empty() {
@@ -426,9 +424,9 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
     let mut bytes = 0;
     order.retain(|(_, series)| {
         bytes += series.encoded_len();
-        bytes <= MAX_SERIES.1 && !guard.findings.is_empty() && (others || is_named(&series.rule))
+        bytes <= MAX_RECORDED_BYTES && !guard.findings.is_empty() && (others || is_named(&series.rule))
     });
-    order.truncate(MAX_SERIES.0);
+    order.truncate(MAX_RECORDED_SERIES);
     order.sort_by_key(|(at, _)| *at);
     let problems = inputs.coverage.iter().filter(|coverage| holds_growth(coverage));
     let mut problems: Vec<GuardCoverage> = problems.cloned().collect();
@@ -457,6 +455,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         scope: inputs.scope.clone(),
         new_service: inputs.new_service.clone(),
         new_version: inputs.new_version.clone(),
+        harmed_users: inputs.harmed_users.clone(),
         ..*inputs
     }
 }

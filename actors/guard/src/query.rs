@@ -8,12 +8,15 @@ use crate::compare::excess;
 use crate::observed::{Evidence, NO_CONTROL, Observed};
 use crate::periods::{GRACE_PERIODS, HORIZON};
 use crate::situation::Situation;
+use crate::versions::Policy;
 use crate::{ALL_TRAFFIC, Series};
 
 const FLAG: &str = "{{flag}}";
 const VARIANT: &str = "{{variant}}";
 /// The values in a row that cross a limit, unless the rule has a minimum.
 const IN_A_ROW: usize = 3;
+/// Values rise if each is this many times the one before.
+const RISING_FACTOR: f64 = 1.1;
 /// Without a value for more periods than this, there is no data.
 const FRESH_PERIODS: i64 = 2;
 
@@ -30,15 +33,36 @@ pub fn filled(rule: &GuardRule, flag: &str, variant: &str) -> String {
     rule.query.replace(FLAG, &quoted(flag)).replace(VARIANT, &quoted(variant))
 }
 
-/// The period from which the last values have all crossed the limit, if there are enough of them. From `guard/4` on, twice
-/// as many also count if good values lie between them.
-pub(crate) fn onset(series: &GuardSeries, version: u32) -> Option<i64> {
-    let needed = (series.rule.as_ref()?.minimum_events as usize).max(IN_A_ROW);
-    let (is_crossed, rows) = (|row: &&GuardPeriod| row.harm > 1.0, || series.periods.iter().rev());
-    let in_a_row = rows().take_while(is_crossed).enumerate().last()?;
-    let repeated =
-        rows().filter(is_crossed).enumerate().last().filter(|(at, _)| version >= 4 && at + 1 >= 2 * needed);
-    Some(in_a_row).filter(|(at, _)| at + 1 >= needed).or(repeated).map(|(_, row)| row.period)
+/// The longest range in a query, as the five minutes of `rate(errors[5m])`, in seconds.
+fn range_seconds(query: &str) -> i64 {
+    let seconds = |range: &str| {
+        let (count, unit) = range.split_at(range.find(|character: char| !character.is_ascii_digit())?);
+        let units = [("ms", 0), ("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400)];
+        let (_, unit_seconds) = units.into_iter().find(|(name, _)| unit.starts_with(name))?;
+        count.parse::<i64>().ok()?.checked_mul(unit_seconds)
+    };
+    query.split('[').skip(1).filter_map(seconds).max().unwrap_or(0)
+}
+
+/// The period from which the values have crossed the limit, if enough of them have: in a row, or twice as many in all.
+///
+/// A short blip stays in a query's range for several values. While harm lasts, they also keep rising.
+pub(crate) fn onset(series: &GuardSeries, policy: &Policy, period_ms: i64) -> Option<i64> {
+    let rule = series.rule.as_ref()?;
+    let is_crossed = |row: &&GuardPeriod| row.harm > 1.0;
+    let in_a_row: Vec<&GuardPeriod> = series.periods.iter().rev().take_while(is_crossed).collect();
+    let is_rising = in_a_row.is_sorted_by(|later, earlier| later.harm >= RISING_FACTOR * earlier.harm);
+    let range_periods =
+        (range_seconds(&rule.query).saturating_mul(1_000) / period_ms.max(1)).clamp(1, HORIZON) as usize;
+    let echoes = if policy.waits_out_query_windows { range_periods - 1 } else { 0 };
+    let needed = (rule.minimum_events as usize).max(IN_A_ROW);
+    let first = in_a_row.last()?;
+    if in_a_row.len() >= needed.saturating_add(if is_rising { 0 } else { echoes }) {
+        return Some(first.period);
+    }
+    let all: Vec<&GuardPeriod> = series.periods.iter().filter(is_crossed).collect();
+    let is_repeated = policy.remembers_query_breaches && all.len() / 2 >= needed.saturating_add(echoes);
+    all.first().filter(|_| is_repeated).map(|row| row.period)
 }
 
 fn series(rule: &GuardRule, bound: f64, variant: &str, values: &Series, first: i64) -> GuardSeries {
@@ -116,18 +140,42 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
     } else if found.series.len() < judged.len() || found.series.iter().any(|own| is_unsettled(own, situation))
     {
         found.coverage.set_problem(Problem::WarmingUp);
-        let which = if situation.is_latest { "a recent value" } else { "its last value" };
+        let which =
+            if situation.policy().remembers_query_breaches { "a recent value" } else { "its last value" };
         found.coverage.detail = format!("{which} is beyond the limit, or does not count yet");
     }
     found
 }
 
-/// Nothing grows between the first value beyond the limit and an action. From `guard/4` on, a stage also ends only after
+/// Nothing grows between the first value beyond the limit and an action. A stage also ends only after
 /// 15 periods within the limit, and a watch only if its whole window was.
 fn is_unsettled(series: &GuardSeries, situation: &Situation) -> bool {
-    if !situation.is_latest {
-        return series.periods.last().is_some_and(|row| row.harm > 1.0) && onset(series, 0).is_none();
+    if !situation.policy().remembers_query_breaches {
+        return series.periods.last().is_some_and(|row| row.harm > 1.0)
+            && onset(series, situation.policy(), situation.period_ms).is_none();
     }
     let first = if situation.is_watched() { situation.grown } else { situation.last - HORIZON + 1 };
     series.periods.iter().any(|row| row.period >= first && row.harm > 1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blip_counts_once_however_long_the_query_remembers_it() {
+        let is_breach = |query: &str, values: &[f64]| {
+            let row =
+                |(period, harm): (i64, &f64)| GuardPeriod { period, harm: *harm, ..GuardPeriod::default() };
+            let rule = Some(GuardRule { query: query.to_owned(), ..GuardRule::default() });
+            let series =
+                GuardSeries { rule, periods: (0..).zip(values).map(row).collect(), ..GuardSeries::default() };
+            onset(&series, &Policy::LIVE, 60_000).is_some()
+        };
+        let ranged = r#"rate(errors{code=~"5[0-9]+"}[4m])"#;
+        assert!(!is_breach(ranged, &[0.1, 1.5, 2.0, 2.0, 2.0, 1.2]));
+        assert!(is_breach(ranged, &[2.0; 6]), "it outlasts the range");
+        assert!(is_breach(ranged, &[0.1, 2.0, 4.0, 6.0]), "it keeps rising");
+        assert!(is_breach("errors", &[2.0; 3]));
+    }
 }

@@ -6,6 +6,7 @@ use featureops_proto::v1::{
 };
 
 use crate::periods::HORIZON;
+use crate::versions::Policy;
 use crate::{course, notice, text, wording};
 
 pub(crate) const ENGINE: &str = "detection/1";
@@ -52,7 +53,7 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
         number("ln_evidence", finding.log_evidence),
         number("users_protected", guard.users_protected as f64),
     ];
-    let observed = match wording::leading(&guard.findings).filter(|_| inputs.version >= 3) {
+    let observed = match wording::leading(&guard.findings).filter(|_| Policy::of(&inputs).has_plain_wording) {
         Some(leading) => wording::finding(leading),
         None => text::finding(&finding),
     };
@@ -64,6 +65,16 @@ pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str
         let text =
             format!("The probability of a breach within {HORIZON} periods is {:.0}%.", probability * 100.0);
         narrative.push(sentence(text, &["breach_probability"]));
+    }
+    if let Some(counts) = inputs.harmed_users.as_ref().filter(|counts| counts.variant == finding.variant) {
+        let [in_variant, in_control] =
+            [counts.treated, counts.control].map(|side| side.map_or(0, |side| side.harmed_users));
+        statistics.push(number("harmed_users", in_variant as f64));
+        statistics.push(number("harmed_users_in_control", in_control as f64));
+        let text = format!(
+            "{in_variant} users of the variant had a failed or slow request, against {in_control} of control."
+        );
+        narrative.push(sentence(text, &["harmed_users", "harmed_users_in_control"]));
     }
     if guard.users_protected > 0 {
         narrative.push(sentence(

@@ -7,6 +7,7 @@ use featureops_proto::v1::{Decision, GuardDecision};
 use crate::protect;
 use crate::record::ENGINE;
 use crate::retired::{POLICY, record};
+use crate::versions::Policy;
 
 /// Whether an earlier decision makes a new one pointless: it waits for a person, or was rejected or observed within the hour.
 #[must_use]
@@ -38,10 +39,7 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
 /// # Errors
 /// This build lacks the policy, or the record no longer holds its evidence.
 pub fn replay(recorded: &Decision) -> Result<Decision, String> {
-    if ![POLICY, protect::POLICY, protect::LATEST_POLICY, protect::COURSE_POLICY]
-        .contains(&recorded.policy.as_str())
-        || recorded.engine != ENGINE
-    {
+    if (recorded.policy != POLICY && Policy::named(&recorded.policy).is_none()) || recorded.engine != ENGINE {
         return Err(format!("this build has no policy {} on engine {}", recorded.policy, recorded.engine));
     }
     let mut guard = recorded.guard.clone().unwrap_or_default();

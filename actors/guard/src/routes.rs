@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use featureops_proto::v1::{GuardEvidence, GuardReading};
+use featureops_proto::v1::{GuardEvidence, GuardReading, HarmedUsers};
 
 use crate::Cell;
 use crate::compare::{excess, sign};
@@ -12,8 +12,10 @@ use crate::situation::Situation;
 
 /// The last periods that are looked at, beside the whole window.
 const SPANS: [i64; 3] = [3, 10, 25];
-/// The tests need more than this many standard errors, and events or failures.
-const LEAST: (f64, f64) = (2.0, 3.0);
+/// The tests need more than this many standard errors.
+const MIN_Z: f64 = 2.0;
+/// For a rate, these are failures.
+const MIN_EVENTS: f64 = 3.0;
 
 /// A route explains harm if it has this part of it. A slow call counts for two services, so it is under a half.
 const EXPLAINS: f64 = 0.4;
@@ -46,9 +48,9 @@ pub(crate) fn is_suspect(observed: &Observed, situation: &Situation, variant: &s
         let (value, is_rate) = (sum / n, rule.metric.ends_with(".error"));
         let variance = if is_rate { expected } else { (squares / n - value * value).max(0.0) };
         let error = (variance / events + if rule.bound.is_some() { 0.0 } else { variance / compared }).sqrt();
-        events * if is_rate { value } else { 1.0 } >= LEAST.1 - 0.5
+        events * if is_rate { value } else { 1.0 } >= MIN_EVENTS - 0.5
             && excess(rule, limit(rule), value, expected) > 0.0
-            && (value - expected).abs() > LEAST.0 * error
+            && (value - expected).abs() > MIN_Z * error
     })
 }
 
@@ -86,5 +88,15 @@ pub fn worst(
     let all: Vec<(f64, GuardReading)> = routes.iter().map(compare).collect();
     let total: f64 = all.iter().map(|(harm, _)| harm).sum();
     let (harm, reading) = all.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
-    (harm > EXPLAINS * total && reading.events >= LEAST.1).then_some(reading)
+    (harm > EXPLAINS * total && reading.events >= MIN_EVENTS).then_some(reading)
+}
+
+/// Names the route that has most of the harm to some users. It is left out if its periods dilute the reading.
+pub fn locate(counts: &mut HarmedUsers, routes: &[Observed], period_ms: i64) {
+    let Some(whole) = crate::harmed_users::reading(counts) else { return };
+    let during = counts.from_ms / period_ms..=counts.until_ms / period_ms;
+    counts.route = match routes {
+        [only] => Some(GuardReading { rule: Some(only.rule.clone()), ..whole }),
+        _ => worst(routes, &whole, &during).filter(|route| route.value >= whole.value),
+    };
 }

@@ -13,6 +13,7 @@ use crate::measure::{limit, z_score};
 use crate::observed::NO_CONTROL;
 use crate::periods::{HORIZON, PAST_PERIODS};
 use crate::traffic::Side;
+use crate::versions::Policy;
 use crate::{Cell, exact, quantile_of};
 
 pub const MIN_PAST_PERIODS: usize = 3;
@@ -22,8 +23,9 @@ const MIN_LOG_EVIDENCE: f64 = 8.0;
 const MIN_FAILURE_FACTOR: f64 = 2.0;
 /// Standard errors, clustered by user, from which a shift involves many users.
 const USER_Z: f64 = 3.5;
-/// Or this many groups of users fail, and this share of all events once each counts only once.
-const FAILING_USERS: (f64, f64) = (4.0, 0.8);
+/// Or enough groups of users fail, and most events do once each group counts only once.
+const MIN_FAILING_GROUPS: f64 = 4.0;
+const MIN_FAILING_SHARE: f64 = 0.8;
 
 /// A side's statistic by period. `None` without events.
 pub fn totals(rule: &GuardRule, side: &Side, is_count: bool) -> Option<GuardTotals> {
@@ -58,7 +60,7 @@ pub fn totals(rule: &GuardRule, side: &Side, is_count: bool) -> Option<GuardTota
         let ([events, failing], [more, failed]) = (users, distinct.count(rule, cell));
         users = [events + more, failing + failed];
         let all_fail =
-            totals.is_rate && failing + failed >= FAILING_USERS.0.max(FAILING_USERS.1 * (events + more));
+            totals.is_rate && failing + failed >= MIN_FAILING_GROUPS.max(MIN_FAILING_SHARE * (events + more));
         let z = || z_score(tested_as(&mean, limit(rule).min(0.05), before.mean()), before, &after);
         totals.widespread.push(!knows_users || all_fail || z() >= USER_Z);
     }
@@ -201,7 +203,7 @@ pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
         let is_watched = totals.is_rate || inputs.stage.is_some();
         let is_outage =
             is_watched && is_gross(rule, totals.is_rate, limit(rule), reading.value, reading.expected);
-        return (is_outage && inputs.version >= 3)
+        return (is_outage && Policy::of(inputs).proposes_on_late_shifts)
             .then(|| Harm::rollback(reading, NO_CONTROL, totals.untrusted));
     }
     let own = caveat(inputs, totals, &reading, onset_ms);

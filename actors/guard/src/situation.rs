@@ -1,11 +1,12 @@
 //! What a flag serves at a check, and which periods count.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use featureops_proto::v1::{GuardArm, RolloutCourse};
 
-use crate::periods::{GRACE_PERIODS, HORIZON};
+use crate::periods::{BLIP_PERIODS, GRACE_PERIODS, HORIZON};
+use crate::versions::Policy;
 
 /// What a flag serves, and which periods count.
 #[derive(Debug, Clone, Default)]
@@ -46,20 +47,49 @@ pub struct Situation {
     pub is_legacy: bool,
     /// The flag has a rollout. The users of its other rules are no control for that.
     pub is_rollout: bool,
-    /// The evidence is for `guard/4`, from feature level 7 on.
+    /// The policy that the evidence is for, unless `is_legacy` is set.
     #[doc(hidden)]
-    pub is_latest: bool,
+    pub chosen_policy: Policy,
     /// The first period after a rollout's last breach.
     pub(crate) totals_from: i64,
+    /// The periods of a rollout's last breach, until its retry.
+    pub(crate) breached: Range<i64>,
 }
 
 impl Situation {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn policy(&self) -> &Policy {
+        if self.is_legacy { &Policy::GUARD_2 } else { &self.chosen_policy }
+    }
+
+    /// Whether a rollout's share grew just before a period, so that slowness in it may be a cold start.
+    pub(crate) fn may_be_cold(&self, period: i64) -> bool {
+        let share = |period: i64| self.staged.range(..=period).next_back().map(|(_, share)| *share);
+        share(period + 1) > share(period - BLIP_PERIODS as i64)
+    }
+
+    /// 1 unless a rollout's share has fallen since a period.
+    pub(crate) fn part_of_share_kept_since(&self, period: i64) -> f64 {
+        let shares = || self.staged.range(period..).map(|(_, share)| *share);
+        match (shares().max(), shares().next_back()) {
+            (Some(largest), Some(present)) if 0 < present && present < largest => {
+                f64::from(present) / f64::from(largest)
+            }
+            _ => 1.0,
+        }
+    }
+
     /// Leaves out the periods that a rollout's course has ended. Call it once the window is set.
     #[doc(hidden)]
     pub fn follow(&mut self, course: &RolloutCourse) {
         let [totals, control] =
             [course.totals_ms, course.control_ms].map(|time_ms| time_ms / self.period_ms.max(1));
         self.totals_from = totals;
+        if course.breach_ms > 0 {
+            let end = if course.breach.is_some() { i64::MAX } else { totals };
+            self.breached = course.breach_ms / self.period_ms.max(1) - HORIZON..end;
+        }
         if course.control_ms > 0 {
             // An outage in the periods without a control would be blamed on the variant.
             self.first = self.first.max(control + 1);

@@ -28,8 +28,9 @@ const MIN_PAST_EVENTS: f64 = 30.0;
 const PAST_MARGIN: f64 = 0.25;
 /// A failure rate that cannot serve as a baseline.
 const FAILING_RATE: f64 = 0.25;
-/// Where control is beyond an absolute limit too, a variant may be this much worse than control: higher, or lower.
-const SHARED_BREACH_BASIS_POINTS: (u32, u32) = (10_000, 5_000);
+/// Where control is beyond an absolute limit too, a variant may be this much higher or lower than control.
+const SHARED_BREACH_RISE_BASIS_POINTS: u32 = 10_000;
+const SHARED_BREACH_FALL_BASIS_POINTS: u32 = 5_000;
 const SMALL_SHARE: u32 = 500;
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
 
@@ -127,8 +128,8 @@ impl Assembler<'_> {
         let mut series = compare(self.rule, sides, first, margin, is_rate)?;
         if self.is_count {
             self.count_occurrences(&mut series, variant);
-            series.is_count = self.situation.is_latest;
-        } else if !self.situation.is_legacy {
+            series.is_count = self.situation.policy().checks_kinds_of_rates;
+        } else if self.situation.policy().checks_large_users {
             heavy::add_whole(&mut series, self.rule, sides, first);
         }
         let reference = if peers == [self.situation.control()] { String::new() } else { peers.join(", ") };
@@ -136,9 +137,17 @@ impl Assembler<'_> {
     }
 
     fn check_heavy_users(&self, series: &mut GuardSeries, sides: [&Side; 2]) {
-        let is_checked = !(self.is_count || self.situation.is_legacy);
+        let is_checked = !self.is_count && self.situation.policy().checks_large_users;
         if let Some(group) = is_checked
-            .then(|| heavy::check(series, self.rule, sides, self.first, self.situation.is_latest))
+            .then(|| {
+                heavy::check(
+                    series,
+                    self.rule,
+                    sides,
+                    self.first,
+                    self.situation.policy().checks_slow_large_users,
+                )
+            })
             .flatten()
         {
             self.dominant.set(Some((series.variant.clone(), group)));
@@ -148,7 +157,7 @@ impl Assembler<'_> {
     /// Marks a lack of data that the variant's small share explains.
     fn or_thin(&self, gap: Option<Gap>, variant: &str, sides: [&Side; 2]) -> Option<Gap> {
         let is_thin = || {
-            !self.situation.is_legacy
+            self.situation.policy().has_gate
                 && self.situation.randomized.iter().any(|own| own == variant)
                 && coverage::is_thin(self.rule, sides, variant, self.situation)
         };
@@ -243,7 +252,7 @@ impl Assembler<'_> {
             Deficit::of(variant, peers, sides, situation, situation.first).filter(|_| !is_weighted)
         else {
             // A small share may simply lack the large users, and a rollout's next stage tells.
-            let is_small = situation.is_latest
+            let is_small = situation.policy().excuses_small_shares
                 && situation.is_rollout
                 && situation.share(variant, i64::MAX) <= SMALL_SHARE;
             return recent.filter(|_| !(is_weighted && is_small));
@@ -268,7 +277,7 @@ impl Assembler<'_> {
             let peers = format!("variant '{}'", peers.join("' or '"));
             let own = coverage::presence(self.rule, &name, treated, situation);
             let is_starting = |sides, share| {
-                situation.is_legacy && coverage::is_starting(self.rule, sides, share, situation)
+                !situation.policy().has_gate && coverage::is_starting(self.rule, sides, share, situation)
             };
             let gap = own.filter(|_| !is_starting(sides, share)).or_else(|| {
                 let gap = coverage::presence(self.rule, &peers, reference, situation);
@@ -313,8 +322,9 @@ impl Assembler<'_> {
         let sides = [&self.side(&[split, other], &peers), &self.side(own, &[variant])];
         let mut series = self.tagged(variant, &peers, sides);
         // These users had the variant before the rollout. If the variant is at fault, the rollout's own split shows it.
-        if let Some(series) =
-            series.as_mut().filter(|_| is_split && situation.is_rollout && situation.is_latest)
+        if let Some(series) = series
+            .as_mut()
+            .filter(|_| is_split && situation.is_rollout && situation.policy().compares_only_within_rollout)
         {
             "only the users of other rules show it, and not those of the rollout"
                 .clone_into(&mut series.caveat);
@@ -327,7 +337,7 @@ impl Assembler<'_> {
             gap
         } else if situation.is_rollout && is_randomized && treated.events(self.first..) > 0.0 {
             let detail = "no event shows that the rollout chose its variant, and not another rule; check that its audience has \
-                          traffic, and send feature_flag.result.reason or the attributes that the rules read";
+                          traffic, and add the attributes that the flag's rules read to the spans, or feature_flag.result.reason";
             Some((Problem::NoData, detail.to_owned()))
         } else if is_randomized || coverage::presence(self.rule, &name, treated, situation).is_some() {
             present(&peers, sides, share)
@@ -458,7 +468,7 @@ fn of_route(assembler: &Assembler<'_>) -> Evidence {
                 &side(variant),
                 &side(situation.control()),
             )),
-            None if situation.is_latest && situation.served.len() < 2 => {}
+            None if situation.policy().compares_only_within_rollout && situation.served.len() < 2 => {}
             None => drop(assembler.judge(variant, &mut found.series)),
         }
     }
@@ -491,13 +501,16 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
                 let side = assembler.side(&[split, other], &[variant]);
                 found.series.extend(assembler.against_limit(bound, variant, &side, &control));
                 if found.series.last().is_some_and(|series| series.shared_breach) {
-                    let (higher, lower) = SHARED_BREACH_BASIS_POINTS;
-                    let limit_basis_points = if rule.higher_is_better() { lower } else { higher };
+                    let limit_basis_points = if rule.higher_is_better() {
+                        SHARED_BREACH_FALL_BASIS_POINTS
+                    } else {
+                        SHARED_BREACH_RISE_BASIS_POINTS
+                    };
                     let rule = &GuardRule { bound: None, limit_basis_points, ..rule.clone() };
                     Assembler { rule, ..assembler }.judge(variant, &mut found.series);
                 }
                 let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
-                let is_starting = situation.is_legacy
+                let is_starting = !situation.policy().has_gate
                     && share > 0.0
                     && control.events(first..) > 0.0
                     && coverage::is_starting(rule, [&control, &side], share, situation);
@@ -576,8 +589,8 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
     {
         "its events have no histogram buckets; guard the mean instead".clone_into(&mut detail);
     }
-    if let Some(value) =
-        impossible_share(rule, &found.series).filter(|_| situation.is_latest && situation.is_rollout)
+    if let Some(value) = impossible_share(rule, &found.series)
+        .filter(|_| situation.policy().checks_kinds_of_rates && situation.is_rollout)
     {
         let percent = crate::names::digits(100.0 * value, 3);
         let fix = "report 1 for a failure and 0 for a success, or guard its mean";

@@ -29,6 +29,10 @@ pub fn problem(coverage: &GuardCoverage) -> String {
         Problem::Unproven | Problem::Undecided => {
             format!("gross harm to the {} is not excluded: {}", named(crate::wording::name), coverage.detail)
         }
+        Problem::Vanished => coverage.detail.clone(),
+        Problem::ProbableHarm => {
+            format!("probable harm to the {}: {}", named(crate::wording::name), coverage.detail)
+        }
         _ => format!("{} cannot be judged: {}{user}", named(rule), coverage.detail),
     }
 }

@@ -8,8 +8,9 @@ use featureops_proto::v1::GuardRule;
 
 use crate::{Bucket, Cell, Measured, Series, quantile_of};
 
-/// A group of users is heavy if it has more than this many times the median group's events, plus this many.
-const HEAVY: (f64, f64) = (3.0, 5.0);
+/// A group of users is heavy with more than this many times the median group's events, plus a few.
+const HEAVY_FACTOR: f64 = 3.0;
+const HEAVY_EXTRA_EVENTS: f64 = 5.0;
 /// A group may also be heavy in only this many last periods.
 const RECENT_PERIODS: usize = 3;
 
@@ -231,7 +232,7 @@ impl Side {
             let mut sizes: Vec<f64> =
                 pooled.clusters.iter().map(|[n, _]| n * scale).filter(|n| *n > 0.0).collect();
             sizes.sort_by(f64::total_cmp);
-            let most = HEAVY.0 * sizes.get(sizes.len() / 2).copied().unwrap_or(0.0) + HEAVY.1;
+            let most = HEAVY_FACTOR * sizes.get(sizes.len() / 2).copied().unwrap_or(0.0) + HEAVY_EXTRA_EVENTS;
             heavy.extend(
                 pooled.clusters.iter().enumerate().filter(|(_, [n, _])| n * scale > most).map(|(at, _)| at),
             );

@@ -40,6 +40,21 @@ pub fn amount(rule: &GuardRule, value: f64) -> String {
     }
 }
 
+/// What a guardrail tolerates, with units, as in `20%, by at least 20 ms`.
+#[must_use]
+pub fn limit(rule: &GuardRule) -> String {
+    let in_unit = |value: f64| match seconds_per_unit(&rule.metric) {
+        Some(_) => amount(rule, value),
+        None if is_share(rule) => format!("{}%", digits(100.0 * value, 6)),
+        None => value.to_string(),
+    };
+    let change = match rule.minimum_change {
+        change if is_share(rule) => format!("{} points", digits(100.0 * change, 6)),
+        change => in_unit(change),
+    };
+    names::limit_with(rule, &change, rule.bound.map(in_unit))
+}
+
 /// One of a reading's values with its unit.
 #[must_use]
 pub fn reading_amount(reading: &GuardReading, value: f64) -> String {
@@ -90,6 +105,23 @@ pub fn leading(findings: &[GuardReading]) -> Option<&GuardReading> {
         own.rule.as_ref().is_some_and(|rule| rule.metric == *metric && !rule.route.is_empty())
     };
     findings.iter().find(is_route).or(Some(first))
+}
+
+/// Whether two readings are of the same events, as those of a service and of its only route are.
+#[must_use]
+pub fn is_same(a: &GuardReading, b: &GuardReading) -> bool {
+    let measure =
+        |rule: &GuardRule| GuardRule { service: String::new(), route: String::new(), ..rule.clone() };
+    (&a.variant, a.events, digits(a.value, 6)) == (&b.variant, b.events, digits(b.value, 6))
+        && a.rule.as_ref().map(measure) == b.rule.as_ref().map(measure)
+}
+
+/// The readings without those about all requests that a single route's reading repeats.
+pub fn distinct(readings: &[GuardReading]) -> impl Iterator<Item = &GuardReading> {
+    let is_route = |reading: &GuardReading| reading.rule.as_ref().is_some_and(|rule| !rule.route.is_empty());
+    readings.iter().filter(move |reading| {
+        is_route(reading) || !readings.iter().any(|other| is_route(other) && is_same(reading, other))
+    })
 }
 
 /// What a test left out. `None` if nothing.
@@ -168,6 +200,14 @@ pub fn unproven(check: &GateCheck) -> String {
              before their span ends. If the variant no longer makes them, go on by hand",
             check.missing_events
         ),
+        _ if check.probable_harm => format!(
+            "variant '{variant}' has {value} against {expected} for control, over {events:.0} events; fix that, or go on by hand"
+        ),
+        _ if check.doubtful => {
+            format!(
+                "variant '{variant}' has {value} against {expected}, which is beyond its limit if it lasts"
+            )
+        }
         _ if events <= 0.0 => format!("variant '{variant}' has no events yet"),
         (Some(worst), None) if (worst - check.limit) * (check.limit - check.expected) < 0.0 => {
             format!(

@@ -25,7 +25,7 @@ use crate::{State, changes};
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
@@ -39,7 +39,7 @@ const OPERATOR_LEVEL: u32 = 4;
 const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 7] = [
+pub const FEATURE_LEVELS: [(u32, &str); 8] = [
     (FIRST_FEATURE_LEVEL, "flags, experiments and the cluster"),
     (
         2,
@@ -81,6 +81,11 @@ pub const FEATURE_LEVELS: [(u32, &str); 7] = [
          parts; replacing loads; teams; comments on changes; audit records name their flags, and include refused requests; \
          environments can be deleted",
     ),
+    (
+        8,
+        "guardrails count harmed users and vanished requests, and know a service's usual bursts; a rollout can have a name, \
+         watches its rare routes for a day after its end, and is undone by an alarm if it asks for that",
+    ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
@@ -102,6 +107,9 @@ fn needed(kind: &C) -> u32 {
             AUTOPILOT_LEVEL
         }
         C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => crate::results::LEVEL,
+        C::StartRollout(start) if start.rollout.iter().any(|rollout| !rollout.release.is_empty()) => {
+            crate::rollouts::RELEASE_LEVEL
+        }
         C::StartRollout(start)
             if start.rollout.iter().any(|own| own.on_harm != 0 || own.deadline_seconds != 0) =>
         {

@@ -1,9 +1,11 @@
 //! A flag's rollout: its stored plan, its stages, and the rule that it writes.
 
+use std::collections::BTreeSet;
+
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::rollout::{Stage, State as Phase};
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, GuardStage, OnHarm, Rollout, Rule, Split, WeightedVariant};
+use featureops_proto::v1::{Flag, GuardRule, GuardStage, OnHarm, Rollout, Rule, Split, WeightedVariant};
 use featureops_proto::{check_id, unix_ms};
 
 use crate::State;
@@ -17,6 +19,11 @@ pub const LEVEL: u32 = 6;
 /// The feature level of a rollout's course: its second comparison, its deadline, and a rollback that undoes only it.
 #[doc(hidden)]
 pub const COURSE_LEVEL: u32 = 7;
+/// The feature level of `guard/5`, of a release's name, and of the day after a rollout.
+#[doc(hidden)]
+pub const RELEASE_LEVEL: u32 = 8;
+/// For how long after its completion a rollout's rare routes are watched: a day, with the default period.
+const DAY_AFTER_PERIODS: i64 = 1_440;
 const DEFAULT_DEADLINE_SECONDS: u32 = 86_400;
 pub const COLLECTION: &str = "rollouts";
 /// In basis points.
@@ -155,6 +162,39 @@ impl State {
             rollout.set_state(Phase::RolledBack);
         }
         Some(rollout)
+    }
+
+    /// The completed rollout whose rare routes are still watched. That ends early if the flag no longer serves what it left.
+    pub(crate) fn in_day_after<'r>(&self, record: &'r FlagRecord) -> Option<&'r Rollout> {
+        let rollout = record.rollout.as_ref()?;
+        let definition = record.definition.as_ref()?;
+        let age_ms = self.log_time_ms() - unix_ms(rollout.end_time.as_ref()?);
+        let is_watched = !rollout.course.as_ref()?.unjudged_routes.is_empty()
+            && age_ms < DAY_AFTER_PERIODS * self.telemetry_period_ms()
+            && !(record.archived || definition.disabled || record.trip.is_some() || record.experiment != 0)
+            && served_share(definition, rollout) == Some(rollout.basis_points);
+        is_watched.then_some(rollout)
+    }
+
+    /// The flag's last rollout and its guardrails by route, during the day after its completion.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn day_after_rollout(&self, environment: &str, flag: &str) -> Option<(&Rollout, Vec<GuardRule>)> {
+        let rollout = self.in_day_after(self.flag_record(environment, flag)?)?;
+        let mut rules = Vec::new();
+        self.add_rules(environment, rollout.guardrails.iter(), &mut rules);
+        rules.retain(|rule| rule.by_route && !rule.hold_only && rule.bound.is_none());
+        Some((rollout, rules))
+    }
+
+    /// The flags that have an owner: the guarded ones, and those in the day after their rollout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watched_flags(&self) -> BTreeSet<(String, String)> {
+        let mut flags = self.guarded_flags();
+        let completed = self.flags.iter().filter(|(_, record)| self.in_day_after(record).is_some());
+        flags.extend(completed.map(|(key, _)| key.clone()));
+        flags
     }
 
     /// The flag as its rollout would leave it, if it has one.

@@ -1,6 +1,6 @@
 //! What is kept of each service's requests for rollouts and incidents, from feature level 7 on.
 
-use crate::rollouts::COURSE_LEVEL;
+use crate::rollouts::{COURSE_LEVEL, RELEASE_LEVEL};
 use crate::store::{AggregateKind, Merge};
 use crate::telemetry::{Histogram, LOGS};
 
@@ -22,7 +22,7 @@ pub const SERVICES: AggregateKind = AggregateKind {
     max_series: 500,
     max_points: 100_000,
 };
-/// Spans and their milliseconds by environment and service, for eight days.
+/// Spans and their milliseconds by environment and service, for eight days. Only older nodes write it.
 pub const SERVICE_DAYS: AggregateKind = AggregateKind {
     name: "telemetry-service-days",
     columns: &[Merge::Sum; 2],
@@ -30,6 +30,24 @@ pub const SERVICE_DAYS: AggregateKind = AggregateKind {
     periods: 8 * 96,
     max_points: 200_000,
     ..SERVICES
+};
+/// The columns of [`SERVICES`] by environment and service, for each quarter of an hour of eight days.
+pub const SERVICE_HISTORY: AggregateKind = AggregateKind {
+    name: "telemetry-service-history",
+    level: RELEASE_LEVEL,
+    period_ms: SERVICE_DAYS.period_ms,
+    periods: SERVICE_DAYS.periods,
+    ..SERVICES
+};
+/// By environment, flag and service, for a day: the spans that record an evaluation, and those of them that give its reason.
+pub const FLAG_READERS: AggregateKind = AggregateKind {
+    name: "telemetry-flag-readers",
+    level: RELEASE_LEVEL,
+    columns: &[Merge::Sum; 2],
+    period_ms: 6 * 3_600_000,
+    periods: 5,
+    max_series: 20_000,
+    max_points: 200_000,
 };
 /// Spans' exceptions by environment, flag, variant and template.
 pub const EXCEPTIONS: AggregateKind =

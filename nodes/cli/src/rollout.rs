@@ -3,6 +3,7 @@
 mod show;
 mod wait;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
 use featureops_proto::Collection;
@@ -54,19 +55,10 @@ pub enum RolloutCommand {
         after_help = "Example:
   featureops rollout status checkout --wait --wait-at-most 6h
 
-With --wait, the exit code is 0 if it has completed, 4 if it was rolled back or cancelled, and 7 if it waits for a person,
-is overdue, or is still running at the time limit."
+With --wait, the exit code is 0 if it has completed, 4 if it was rejected, rolled back or cancelled, and 7 if it waits for a
+person or an approval, is overdue, or is still running at the time limit."
     )]
-    Status {
-        /// The flag's key.
-        flag: String,
-        /// Wait until it has ended, or needs a person.
-        #[arg(long)]
-        wait: bool,
-        /// Give up after this time. The rollout goes on.
-        #[arg(long, value_name = "SPAN", value_parser = parse_seconds, requires = "wait")]
-        wait_at_most: Option<u32>,
-    },
+    Status(StatusArgs),
     /// List the rollouts that have not ended.
     List {
         /// Also each flag's last rollout if it has ended.
@@ -130,6 +122,9 @@ pub struct StartArgs {
     /// How long it may wait beyond a stage's time before an incident opens [default: 1d].
     #[arg(long, value_name = "SPAN", value_parser = parse_seconds)]
     deadline: Option<u32>,
+    /// A name for this release, such as a commit, by which 'rollout status' can ask for exactly this one.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    release: Option<String>,
     /// Use only the guardrails that are named.
     #[arg(long)]
     no_default_guardrails: bool,
@@ -138,6 +133,24 @@ pub struct StartArgs {
     reason: String,
     #[command(flatten)]
     write: WriteArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// The flag's key.
+    flag: String,
+    /// Wait until it has ended, or needs a person.
+    #[arg(long)]
+    wait: bool,
+    /// Give up after this time. The rollout goes on.
+    #[arg(long, value_name = "SPAN", value_parser = parse_seconds, requires = "wait")]
+    wait_at_most: Option<u32>,
+    /// Only the release that was started with this name [default: the last one that was started or requested].
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    release: Option<String>,
+    /// Stop waiting, with exit code 0, once the variant has this share.
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=100), requires = "wait")]
+    until: Option<u32>,
 }
 
 #[derive(Debug, Args)]
@@ -154,10 +167,11 @@ pub struct ChangeArgs {
 pub async fn run(session: &Session, command: RolloutCommand) -> Result<(), Failure> {
     let (args, action) = match command {
         RolloutCommand::Start(args) => return start(session, args).await,
-        RolloutCommand::Status { flag, wait: true, wait_at_most } => {
-            return wait::run(session, &flag, wait_at_most).await;
+        RolloutCommand::Status(args) if args.wait => return wait::run(session, &args).await,
+        RolloutCommand::Status(args) => {
+            let rollout = fetch_release(session, &args).await?;
+            return session.show(&rollout, |page| describe(page, &rollout));
         }
-        RolloutCommand::Status { flag, .. } => return status(session, &flag).await,
         RolloutCommand::List { all } => return list(session, all).await,
         RolloutCommand::Pause(args) => (args, Action::Pause),
         RolloutCommand::Resume(args) => (args, Action::Resume),
@@ -193,7 +207,9 @@ fn name(session: &Session, flag: &str) -> Result<String, Failure> {
 }
 
 async fn fetch(session: &Session, flag: &str) -> Result<Rollout, Failure> {
-    let found = present(session.read(v1::GetRolloutRequest { name: name(session, flag)? }).await)?;
+    let found = present(
+        session.read(v1::GetRolloutRequest { name: name(session, flag)?, ..Default::default() }).await,
+    )?;
     if found.is_none() {
         crate::flag::fetch(session, flag).await?;
     }
@@ -201,6 +217,22 @@ async fn fetch(session: &Session, flag: &str) -> Result<Rollout, Failure> {
         Failure::new(Exit::NotFound, format!("{flag} has had no rollout"))
             .note(format!("start one with: featureops rollout start {flag}"))
     })
+}
+
+/// The release that was asked for, also if it has not started.
+async fn fetch_release(session: &Session, args: &StatusArgs) -> Result<Rollout, Failure> {
+    let release = args.release.clone().unwrap_or_default();
+    let request = v1::GetRolloutRequest { name: name(session, &args.flag)?, include_requests: true, release };
+    match (present(session.read(request).await)?, &args.release) {
+        // An older server ignores the name.
+        (Some(rollout), Some(release)) if rollout.release == *release => Ok(rollout),
+        (_, Some(release)) => {
+            Err(Failure::new(Exit::NotFound, format!("{} has no release named {release}", args.flag))
+                .note("it was never started, or a later rollout has replaced it"))
+        }
+        (Some(rollout), None) => Ok(rollout),
+        (None, None) => fetch(session, &args.flag).await,
+    }
 }
 
 async fn status(session: &Session, flag: &str) -> Result<(), Failure> {
@@ -237,6 +269,7 @@ async fn start(session: &Session, args: StartArgs) -> Result<(), Failure> {
         by_time: args.by_time,
         on_harm: OnHarmArg::number(args.on_harm),
         deadline_seconds: args.deadline.unwrap_or(0),
+        release: args.release.unwrap_or_default(),
         ..Rollout::default()
     };
     let request = v1::StartRolloutRequest { rollout: Some(rollout), ..Default::default() };

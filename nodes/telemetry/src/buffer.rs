@@ -34,7 +34,7 @@ pub struct Pending {
 #[derive(Default)]
 pub struct Buffer {
     now_ms: i64,
-    period_ms: i64,
+    pub period_ms: i64,
     /// When each member of a limited group was last seen.
     slots: BTreeMap<u64, BTreeMap<u64, i64>>,
     /// By kind, then by start of the period and series.
@@ -42,6 +42,7 @@ pub struct Buffer {
     /// Pending points by kind, then by environment.
     counts: BTreeMap<&'static str, BTreeMap<u64, usize>>,
     pub large_users: LargeUsers,
+    pub harmed_users: crate::harmed_users::Counters,
 }
 
 impl Value<'_> {

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use featureops_state::guards::series::{
     self, BLOCKS, BY_USER, FROM_SPANS, LARGE_USERS, OTHER, RANGES, ROUTES, SPLIT, SUMS,
 };
+use featureops_state::guards::settings::REQUEST_DURATION;
 use featureops_state::guards::watches::{Need, Watch};
 use featureops_state::guards::{CLUSTERS, USERS};
 use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::ALL_TRAFFIC;
 
 use crate::buffer::{self, Buffer};
+use crate::harmed_users::Request;
 use crate::large_users::BATCH;
 use crate::services::Failure;
 use crate::session::Dropped;
@@ -32,6 +34,10 @@ pub struct Tag {
     pub variant: String,
     /// A split chose the variant.
     pub is_split: bool,
+    /// The evaluation's reason was sent.
+    pub has_reason: bool,
+    /// The hash of the attribute that the flag splits by, if that is not the targeting key.
+    pub group: Option<u64>,
 }
 
 /// One metric that a point gives.
@@ -96,9 +102,12 @@ fn outward(bound: f64, is_upper: bool) -> f64 {
 
 /// `head`, then a count and a sum for each group of users.
 fn by_user(head: &[f64], user: Option<u64>, sums: [f64; 2]) -> Vec<f64> {
-    let group =
-        |at: usize| if user.is_some_and(|user| user as usize % CLUSTERS == at) { sums } else { [0.0; 2] };
-    head.iter().copied().chain((0..CLUSTERS).flat_map(group)).collect()
+    let mut values = [head, &[0.0; 2 * CLUSTERS]].concat();
+    let start = user.map(|user| head.len() + 2 * (user as usize % CLUSTERS));
+    if let Some(group) = start.and_then(|start| values.get_mut(start..start + 2)) {
+        group.copy_from_slice(&sums);
+    }
+    values
 }
 
 impl Buffer {
@@ -186,6 +195,36 @@ impl Buffer {
         }
     }
 
+    fn count_harmed_users(
+        &mut self,
+        environment: &str,
+        point: &Point<'_>,
+        part: &Part<'_>,
+        tags: &[Tag],
+        user: Option<u64>,
+    ) {
+        // A long job would dominate the mean latency of requests.
+        let is_job_duration = part.value.is_none() && part.metric == REQUEST_DURATION;
+        let Some(route) = part.route.as_ref().filter(|_| !is_job_duration) else { return };
+        for (watch, value) in &part.watched {
+            for tag in tags.iter().filter(|tag| tag.is_split) {
+                let Some(test) = watch.flags.get(&tag.flag).and_then(|need| need.harmed_users.as_ref())
+                else {
+                    continue;
+                };
+                let Some(unit) = (if test.attribute.is_empty() { user } else { tag.group }) else { continue };
+                let [_, value, _] = value.sums();
+                let Point { time_ms, weight, .. } = *point;
+                let request =
+                    Request { variant: &tag.variant, unit, route: hash(route), time_ms, value, weight };
+                let name = series::name(&watch.rule, &part.metric);
+                if !self.harmed_users.count([environment, &tag.flag, &name], test, self.period_ms, &request) {
+                    self.count(environment, "details_over_limit", 1);
+                }
+            }
+        }
+    }
+
     /// Adds a point to these variants.
     pub fn write(
         &mut self,
@@ -211,7 +250,7 @@ impl Buffer {
         if let Some(failure) = &point.failure {
             self.record_failure(environment, &variants, time_ms, failure);
         }
-        for Part { metric, value, watched, route } in &point.parts {
+        for part @ Part { metric, value, watched, route } in &point.parts {
             if watched.iter().any(|(_, value)| !value.is_valid()) {
                 return Err(Dropped::Invalid);
             }
@@ -224,6 +263,7 @@ impl Buffer {
                 );
                 result = result.and(added);
             }
+            self.count_harmed_users(environment, point, part, tags, user);
             for (watch, value) in watched {
                 let (name, all) = (series::name(&watch.rule, metric), watch.of_all_traffic());
                 let own = tags.iter().filter_map(|tag| {

@@ -5,9 +5,11 @@
 mod attributes;
 mod buffer;
 mod guarded;
+mod harmed_users;
 mod large_users;
 mod otlp;
 mod prometheus;
+mod route_latencies;
 mod sampling;
 mod services;
 mod session;
@@ -145,8 +147,15 @@ impl Collector {
     /// Takes the sums by service, the exceptions and the failed traces, in the order of [`SERVICE_KINDS`].
     #[doc(hidden)]
     #[must_use]
-    pub fn drain_services(&self) -> [Vec<Pending>; 4] {
+    pub fn drain_services(&self) -> [Vec<Pending>; SERVICE_KINDS.len()] {
         self.buffer.lock().drain(SERVICE_KINDS)
+    }
+
+    /// Tests the guardrails whose variants have had a bad request since the last call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_harmed_users(&self, now_ms: i64) -> Vec<harmed_users::Finding> {
+        self.buffer.lock().harmed_users.take_findings(now_ms)
     }
 
     /// Counts points that were lost after they had been accepted.

@@ -1,7 +1,9 @@
 //! Prometheus remote write 1.0.
 //!
-//! Samples have no type, so names decide: `_total` is a counter; `_bucket`, `_sum` and `_count` are parts of a histogram or a
-//! summary; the rest are gauges. The parts of one scrape may come in different requests and wait until they are complete.
+//! Samples have no type. `_bucket`, `_sum` and `_count` are parts of a histogram or a summary. A counter ends in `_total`, or
+//! is named in the metadata that Prometheus sends once a minute. The rest are gauges.
+//!
+//! The parts of one scrape may come in different requests and wait until they are complete.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +14,14 @@ use crate::streams::Reading;
 use crate::{IDLE_MS, hash};
 
 const MAX_FAMILIES: usize = 20_000;
+/// These proxies' counters are known before any metadata arrive, and with senders that send none.
+const PROXY_COUNTERS: [&str; 4] = [
+    "envoy_cluster_upstream_rq",
+    "envoy_cluster_upstream_rq_xx",
+    "envoy_http_downstream_rq_xx",
+    "nginx_ingress_controller_requests",
+];
+const COUNTER_TYPE: i32 = 1;
 const MAX_BOUNDS: usize = 128;
 /// Incomplete scrapes kept per family between requests.
 const MAX_WAITING_SCRAPES: usize = 12;
@@ -22,6 +32,16 @@ const MAX_WAITING_SAMPLES: usize = 200_000;
 pub struct WriteRequest {
     #[prost(message, repeated, tag = "1")]
     pub timeseries: Vec<TimeSeries>,
+    #[prost(message, repeated, tag = "3")]
+    pub metadata: Vec<Metadata>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Metadata {
+    #[prost(int32, tag = "1")]
+    pub metric_type: i32,
+    #[prost(string, tag = "2")]
+    pub name: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -116,20 +136,47 @@ fn reading(scrape: &Scrape) -> Option<Reading> {
 pub struct Families {
     by_id: BTreeMap<u64, Family>,
     waiting_samples: usize,
+    /// When the metadata last called a metric a counter, by the hash of its environment and name.
+    counters: BTreeMap<u64, i64>,
 }
 
 impl Families {
     pub fn expire(&mut self, now_ms: i64) {
+        self.counters.retain(|_, seen_ms| now_ms - *seen_ms < IDLE_MS);
         self.by_id.retain(|_, family| now_ms - family.seen_ms < IDLE_MS);
         self.waiting_samples =
             self.by_id.values().flat_map(|family| family.scrapes.values()).map(Scrape::len).sum();
     }
 
+    fn is_counter(&self, environment: &str, name: &str) -> bool {
+        name.ends_with("_total")
+            || PROXY_COUNTERS.contains(&name)
+            || self.counters.contains_key(&hash(&(environment, name)))
+    }
+
+    fn note_counters(&mut self, session: &mut Session<'_>, metadata: &[Metadata]) {
+        for Metadata { name, .. } in metadata.iter().filter(|metric| metric.metric_type == COUNTER_TYPE) {
+            let id = hash(&(session.scope.environment, name.as_str()));
+            if self.counters.len() < MAX_FAMILIES || self.counters.contains_key(&id) {
+                self.counters.insert(id, session.scope.now_ms);
+            } else {
+                session.point(
+                    name,
+                    &Attributes::new(std::iter::empty(), None),
+                    0,
+                    Data::Unusable(Dropped::OverLimit),
+                );
+            }
+        }
+    }
+
     pub fn receive(&mut self, session: &mut Session<'_>, request: &WriteRequest) {
+        self.note_counters(session, &request.metadata);
         let mut touched = BTreeMap::new();
         for series in &request.timeseries {
             let (name, attributes) = (series.label("__name__").unwrap_or_default(), series.attributes());
-            let part = series.part().map(|(family, part)| {
+            let is_counter = self.is_counter(session.scope.environment, name);
+            let part = series.part().filter(|_| !is_counter).map(|(family, part)| {
                 let id = hash(&(session.scope.environment, family, attributes.id));
                 touched.insert(id, (family, series));
                 (id, part, session.is_guarded(&attributes, family))
@@ -146,7 +193,7 @@ impl Families {
                         Err(reason) => Data::Unusable(reason),
                     },
                     None if is_unsupported => Data::Unusable(Dropped::Unsupported),
-                    None if name.ends_with("_total") => Data::Counter {
+                    None if is_counter => Data::Counter {
                         reading: Reading { count: value, ..Reading::default() },
                         cumulative: true,
                     },

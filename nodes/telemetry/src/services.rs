@@ -2,15 +2,18 @@
 
 use std::fmt::Write as _;
 
-use featureops_state::services::{self, BUCKETS, EXCEPTIONS, FAILED_TRACES, SERVICE_DAYS, SERVICES, SUMS};
+use featureops_state::services::{
+    self, BUCKETS, EXCEPTIONS, FAILED_TRACES, FLAG_READERS, SERVICE_HISTORY, SERVICES, SUMS,
+};
 use featureops_state::store::AggregateKind;
 
 use crate::attributes::Attributes;
 use crate::buffer::{Buffer, OTHER};
 use crate::{clip, hash, status};
 
-/// The aggregates that need feature level 7.
-pub const SERVICE_KINDS: [&AggregateKind; 4] = [&SERVICES, &SERVICE_DAYS, &EXCEPTIONS, &FAILED_TRACES];
+/// The aggregates that need feature level 7 or 8.
+pub const SERVICE_KINDS: [&AggregateKind; 5] =
+    [&SERVICES, &SERVICE_HISTORY, &EXCEPTIONS, &FAILED_TRACES, &FLAG_READERS];
 pub const MAX_SERVICE_BYTES: usize = 64;
 /// Per environment.
 const MAX_TEMPLATES: usize = 200;
@@ -71,8 +74,23 @@ impl Buffer {
             .zip(sums.into_iter().chain(buckets))
             .for_each(|(own, sum)| *own = weight * sum);
         let has_room = self.add(&SERVICES, &[environment, service, version], time_ms, &values)
-            & self.add(&SERVICE_DAYS, &[environment, service], time_ms, &[weight, weight * ms]);
+            & self.add(&SERVICE_HISTORY, &[environment, service], time_ms, &values);
         if !has_room {
+            self.count(environment, "details_over_limit", 1);
+        }
+    }
+
+    /// Notes that a span's own service has read a flag.
+    pub fn record_reader(
+        &mut self,
+        environment: &str,
+        span: &Attributes<'_>,
+        time_ms: i64,
+        flag: &str,
+        has_reason: bool,
+    ) {
+        let service = clip(span.get("service.name").unwrap_or_default(), MAX_SERVICE_BYTES);
+        if !self.add(&FLAG_READERS, &[environment, flag, service], time_ms, &[1.0, has_reason.into()]) {
             self.count(environment, "details_over_limit", 1);
         }
     }

@@ -19,6 +19,7 @@ use crate::{Value, clip, hash, status};
 const MAX_LATE_MS: i64 = 10 * 60_000;
 const MAX_EARLY_MS: i64 = 60_000;
 pub const MAX_FLAGS: usize = 128;
+const MAX_EMPTY_ENVIRONMENTS: usize = 16;
 const MAX_NAME_BYTES: usize = 160;
 
 /// The flags and environments that the sender may report on.
@@ -247,9 +248,24 @@ impl<'a> Session<'a> {
             self.rejected += 1;
             *self.problems.entry(reason.as_str()).or_default() += 1;
         }
-        if self.is_known(environment) {
+        // A sender that names an environment without flags should find its drops there.
+        let is_named = |buffer: &Mutex<Buffer>| {
+            scope.is_environment_fixed
+                && buffer.lock().admit(["environments", "", ""], hash(environment), MAX_EMPTY_ENVIRONMENTS)
+        };
+        if self.is_known(environment) || is_named(self.buffer) {
             self.buffer.lock().count(environment, result.map_or_else(Dropped::as_str, |()| "accepted"), 1);
         }
+    }
+
+    /// The hash of the attribute that a guarded flag splits by, if the span has it.
+    fn split_group(&mut self, environment: &str, flag: &str, span: &Attributes<'_>) -> Option<u64> {
+        let test = [REQUEST_ERRORS, REQUEST_DURATION].into_iter().find_map(|metric| {
+            self.watches(environment, metric)
+                .iter()
+                .find_map(|watch| watch.flags.get(flag)?.harmed_users.clone())
+        })?;
+        span.get(&test.attribute).map(hash)
     }
 
     /// Adds the flags that `source` names, if they and their variants exist. The first mention of a flag wins.
@@ -282,7 +298,15 @@ impl<'a> Session<'a> {
                     let is_split = is_split.unwrap_or_else(|| {
                         reason().is_some_and(|reason| reason.eq_ignore_ascii_case("split"))
                     });
-                    tags.push(Tag { flag: key.clone(), variant: variant.to_owned(), is_split });
+                    let flag = key.clone();
+                    let group = is_split.then(|| self.split_group(environment, &flag, request)).flatten();
+                    tags.push(Tag {
+                        flag,
+                        variant: variant.to_owned(),
+                        is_split,
+                        has_reason: reason().is_some(),
+                        group,
+                    });
                 }
                 None => self.note(environment, "unknown_variant", 1),
             }
@@ -533,6 +557,15 @@ impl<'a> Session<'a> {
                     rank: (is_server, duration_ms),
                     failed,
                 });
+                for tag in &tags {
+                    self.buffer.lock().record_reader(
+                        environment,
+                        attributes,
+                        time_ms,
+                        &tag.flag,
+                        tag.has_reason,
+                    );
+                }
                 user_id.into_iter().for_each(|user| self.note_user(environment, &tags, user, time_ms));
                 self.write_traced(
                     environment,

@@ -54,7 +54,11 @@ fn series(name: &str, labels: &[(&str, &str)], samples: &[(i64, f64)]) -> TimeSe
 }
 
 fn write(collector: &Collector, timeseries: Vec<TimeSeries>) -> Receipt {
-    let body = snap::raw::Encoder::new().compress_vec(&WriteRequest { timeseries }.encode_to_vec()).unwrap();
+    write_request(collector, &WriteRequest { timeseries, metadata: Vec::new() })
+}
+
+fn write_request(collector: &Collector, request: &WriteRequest) -> Receipt {
+    let body = snap::raw::Encoder::new().compress_vec(&request.encode_to_vec()).unwrap();
     send(
         collector,
         Format { signal: Signal::RemoteWrite, json: false, compression: Compression::Snappy },
@@ -81,6 +85,20 @@ fn a_counter_survives_gaps_resets_duplicates_nan_and_wrong_times() {
     assert_eq!(total(&totals, "requests_total"), [0.0, 18.0]);
     assert_eq!(total(&totals, "requests_total.error"), [18.0, 18.0]);
     assert_eq!(results.iter().map(|point| point.values[0]).sum::<f64>(), 11.0);
+}
+
+#[test]
+fn a_counter_is_known_by_its_metadata_or_as_that_of_a_proxy() {
+    let collector = Collector::default();
+    let metadata = vec![crate::prometheus::Metadata { metric_type: 1, name: "gateway_calls".into() }];
+    write_request(&collector, &WriteRequest { timeseries: Vec::new(), metadata });
+    let names = ["gateway_calls", "nginx_ingress_controller_requests", "open_connections"];
+    write(
+        &collector,
+        names.map(|name| series(name, &[("status", "502")], &[(-20, 40.0), (-5, 47.0)])).into(),
+    );
+    let [totals, ..] = collector.drain();
+    assert_eq!(names.map(|name| total(&totals, &format!("{name}.error"))[1]), [7.0, 7.0, 0.0]);
 }
 
 #[test]

@@ -102,7 +102,8 @@ async fn run_all(client: &mut Client, kind: Kind) -> Option<()> {
         client.sleep_between(1_000, 5_000).await;
     }
     for mut rollout in rollouts {
-        let request = v1::GetRolloutRequest { name: client.name("rollouts", &rollout.flag) };
+        let request =
+            v1::GetRolloutRequest { name: client.name("rollouts", &rollout.flag), ..Default::default() };
         rollout.state = client.require(rpc!(RolloutServiceClient, get_rollout), &request).await?.state();
         rollout.versions = client.versions(&rollout.flag).await?.iter().map(version).collect();
         match rollout.state {
@@ -161,7 +162,8 @@ async fn start(client: &mut Client, kind: Kind, number: usize) -> Option<Rollout
 
 /// Sends traffic until the rollout ends or the time is up.
 async fn drive(client: &mut Client, rollout: &mut Rollout) {
-    let request = v1::GetRolloutRequest { name: client.name("rollouts", &rollout.flag) };
+    let request =
+        v1::GetRolloutRequest { name: client.name("rollouts", &rollout.flag), ..Default::default() };
     let mut closing = None;
     loop {
         for _ in 0..3 {

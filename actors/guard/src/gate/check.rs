@@ -8,44 +8,61 @@ use featureops_proto::v1::{GateCheck, GuardRule};
 
 use super::sums::bins;
 use crate::compare::{failure_rate, sign, tolerance};
-use crate::exact::{log_evidence, rate_bound};
+use crate::exact::{excess_of_share, log_evidence, rate_bound};
 use crate::measure::{MIN_GROUPS, limit};
 use crate::traffic::{Histogram, share_beyond};
+use crate::versions::{Policy, Special};
 use crate::{Cell, quantile_of};
 
 /// 99%, one-sided.
 const Z: f64 = 2.326;
-/// Gross harm: points of a failure rate, and the factor of any other metric.
-const GROSS: (f64, f64) = (0.05, 2.0);
+/// Gross harm is a failure rate five points higher, or twice the value of any other metric.
+const GROSS_RATE_INCREASE: f64 = 0.05;
+const GROSS_FACTOR: f64 = 2.0;
 /// The factor that is excluded whichever users the variant got.
 const CLUSTERED_FACTOR: f64 = 3.0;
 /// Events of each side from which a mean is near enough to normal.
 const MIN_EVENTS: f64 = 20.0;
 /// A quantile further out would take too many events.
 const MIN_TAIL: f64 = 0.01;
-/// A user dominates a side with more than this share of at least this many events.
-const DOMINANT: (f64, f64) = (0.5, 50.0);
-/// A route is gated from one request a minute. By chance it may have this share of them, or this many standard errors fewer.
-const ROUTE_RATE: (f64, f64) = (0.8, 3.0);
-/// A side has stopped using a route if it has less than this share of the other's events, of which there are this many.
-const UNUSED: (f64, f64) = (0.1, 30.0);
+/// A user dominates a side with more than this share of its events.
+const DOMINANT_SHARE: f64 = 0.5;
+const MIN_EVENTS_TO_COUNT_USERS: f64 = 50.0;
+/// A route is gated from one request a period. By chance it may have fewer, within both of these bounds.
+const MIN_ROUTE_REQUESTS_PER_PERIOD: f64 = 0.8;
+const ROUTE_RATE_Z: f64 = 3.0;
+/// A side has stopped using a route if it has less than this share of the other side's events.
+const UNUSED_SHARE: f64 = 0.1;
+const MIN_EVENTS_OF_USED_ROUTE: f64 = 30.0;
 /// The standard errors by which a route that takes over another's requests must have grown.
 const REPLACING_Z: f64 = 4.0;
-/// The log evidence that shows a grossly worse rate: over all requests, and on one of many routes.
-const HARM_EVIDENCE: (f64, f64) = (5.0, 8.0);
+/// What shows a grossly worse rate over all requests, and on one of many routes.
+const HARM_LOG_EVIDENCE: f64 = 5.0;
+const ROUTE_HARM_LOG_EVIDENCE: f64 = 8.0;
 /// The standard errors that show another grossly worse metric, and that show it across users.
-const HARM_Z: (f64, f64) = (3.5, 2.0);
-/// A rarer route is gated from this many events on, while it has this part of gross harm.
-const RARE_ROUTE: (f64, f64) = (80.0, 0.8);
+const HARM_Z: f64 = 3.5;
+const WIDESPREAD_Z: f64 = 2.0;
+const MIN_FAILING_USERS: usize = 3;
+/// A variant is doubtful from this many events on, while it has most of the gross harm.
+const MIN_DOUBTFUL_EVENTS: f64 = 80.0;
+const DOUBTFUL_PART_OF_GROSS: f64 = 0.8;
 /// The failures from which a raised failure rate does not pass.
 const RAISED_FAILURES: f64 = 6.0;
-/// By which part of a doubling it must be raised, and by how many standard errors: over all requests, and on a route.
-const RAISED: ((f64, f64), (f64, f64)) = ((0.7, 2.0), (1.0, 2.4));
+/// By which part of a doubling the rate of all requests must be raised. A route's rate must have doubled.
+const RAISED_PART_OF_DOUBLING: f64 = 0.7;
+/// By how many standard errors a value must be raised: over all requests, and on a route.
+const RAISED_Z: f64 = 2.0;
+const ROUTE_RAISED_Z: f64 = 2.4;
+/// A value beyond its limit is doubtful, and then probably harmful, from these standard errors above control. Both are for
+/// a single check, and grow with the number of checks.
+const DOUBTFUL_Z: f64 = 1.5;
+const PROBABLE_Z: f64 = 2.3;
 /// The share by which a mean must be raised.
 const RAISED_MEAN: f64 = 0.5;
-/// Events without squares give only the variance across users, which more events of the same users never lower. From this
-/// many events on, one event's standard deviation is taken to be at most this many times the mean.
-const MANY_EVENTS: (f64, f64) = (20_000.0, 10.0);
+/// Events without squares give only the variance across users, which more events of the same users never lower.
+/// From this many events on, one event's standard deviation is bounded by a multiple of the mean.
+const MANY_EVENTS: f64 = 20_000.0;
+const MAX_DEVIATION_IN_MEANS: f64 = 10.0;
 /// The search for the events that passing takes ends at this multiple.
 const MAX_GROWTH: f64 = 1e4;
 
@@ -83,9 +100,21 @@ impl Summary {
         self.cell.clusters.len() > 1
     }
 
+    /// How many failures of a rate come together, as with retries: its variance across users over that of independent events.
+    fn failures_together(&self) -> f64 {
+        (self.cell.variance() * self.events / (self.mean * (1.0 - self.mean)).max(f64::EPSILON)).max(1.0)
+    }
+
+    fn has_few_failing_users(&self, rule: &GuardRule) -> bool {
+        let failing = crate::compare::groups(rule, &self.cell).filter(|[_, failures]| *failures > 0.0);
+        self.knows_users() && failing.count() < MIN_FAILING_USERS
+    }
+
     fn dominant(&self) -> Option<usize> {
         let is_dominant = |[n, _]: &[f64; 2]| {
-            self.knows_users() && self.cell.events >= DOMINANT.1 && *n > DOMINANT.0 * self.weight
+            self.knows_users()
+                && self.cell.events >= MIN_EVENTS_TO_COUNT_USERS
+                && *n > DOMINANT_SHARE * self.weight
         };
         self.cell.clusters.iter().position(is_dominant)
     }
@@ -143,7 +172,7 @@ fn worse_by(rule: &GuardRule, expected: f64, factor: f64) -> f64 {
 
 /// Whether one side of a route has next to none of the other's events.
 fn is_unused(own: &Summary, other: &Summary) -> bool {
-    other.weight >= UNUSED.1 && own.weight < UNUSED.0 * other.weight
+    other.weight >= MIN_EVENTS_OF_USED_ROUTE && own.weight < UNUSED_SHARE * other.weight
 }
 
 /// A failed check for a route whose requests have vanished under the variant, as when they crash before their span ends.
@@ -174,15 +203,29 @@ pub fn vanished<'p>(
     })
 }
 
-/// `all_control`: control over all routes. `periods` have been summed, each of `minutes`. `None` if the pair is not gated.
-pub fn check(
-    pair: &Pair,
-    all_control: Option<&Side>,
-    periods: f64,
-    minutes: f64,
-    share: f64,
-    is_latest: bool,
-) -> Option<GateCheck> {
+/// What all checks of one variant share.
+#[derive(Clone, Copy)]
+pub struct Terms<'a> {
+    pub policy: &'a Policy,
+    /// How many have been summed.
+    pub periods: f64,
+    /// The variant's share now, from 0 to 1.
+    pub share: f64,
+    pub checks: usize,
+    /// More than 1 if failed requests are retried.
+    pub failures_together: f64,
+}
+
+impl Terms<'_> {
+    /// The standard errors that chance reaches in some check about as often as it reaches `z` in a single one.
+    fn among_checks(&self, z: f64) -> f64 {
+        (z * z + 2.0 * libm::log(self.checks.max(1) as f64)).sqrt()
+    }
+}
+
+/// `all_control`: control over all routes. `None` if the pair is not gated.
+pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Option<GateCheck> {
+    let Terms { policy, periods, share, .. } = terms;
     let (rule, sides) = (pair.rule.as_ref()?, [pair.control.as_ref()?, pair.treated.as_ref()?]);
     let ([mut control, treated], is_route) = (sides.map(Summary::of), !rule.route.is_empty());
     let requests = control.cell.events + treated.cell.events;
@@ -198,11 +241,15 @@ pub fn check(
         value: treated.mean,
         expected: control.mean,
         events: treated.cell.events,
-        limit: worse_by(rule, control.mean, GROSS.1),
+        limit: worse_by(rule, control.mean, GROSS_FACTOR),
         ..GateCheck::default()
     };
-    let clustered =
-        |factor: f64| Z * (treated.cell.variance() + factor * factor * control.cell.variance()).sqrt();
+    let together = if pair.is_rate { terms.failures_together } else { 1.0 };
+    // The variance across users already includes their retries.
+    let inflation = if treated.knows_users() { 1.0 } else { together };
+    let clustered = |factor: f64| {
+        Z * (inflation * (treated.cell.variance() + factor * factor * control.cell.variance())).sqrt()
+    };
     let ([usual, failed], compared) =
         ([&control, &treated].map(|side| failure_rate(rule, side.mean)), control.events);
     let (test, holds_for_others) = match quantile_of(rule) {
@@ -211,13 +258,13 @@ pub fn check(
             let [others, own] = sides.map(bins);
             [check.expected, check.value] =
                 [&others, &own].map(|bins| Histogram::of(bins).quantile(failure_rate(rule, 1.0 - tail)));
-            check.limit = worse_by(rule, check.expected, GROSS.1);
+            check.limit = worse_by(rule, check.expected, GROSS_FACTOR);
             let [usual, value] =
                 [&others, &own].map(|bins| share_beyond(bins, check.limit, rule.higher_is_better()));
             (Test::Share { value, usual, limit: tail, compared: 0.0 }, true)
         }
         None if pair.is_rate && (usual < 0.5 || !rule.higher_is_better()) => {
-            let margin = GROSS.0.max(tolerance(rule, limit(rule), control.mean));
+            let margin = GROSS_RATE_INCREASE.max(tolerance(rule, limit(rule), control.mean));
             check.limit = failure_rate(rule, usual + margin);
             let value = if treated.weight > 0.0 { failed } else { usual };
             (
@@ -228,11 +275,11 @@ pub fn check(
         None => {
             let (usual, value) =
                 (control.mean, if treated.weight > 0.0 { treated.mean } else { control.mean });
-            let variance = |side: &Summary| match is_latest
+            let variance = |side: &Summary| match policy.gate_shows_harm
                 && side.cell.squares <= 0.0
-                && side.events >= MANY_EVENTS.0
+                && side.events >= MANY_EVENTS
             {
-                true => side.variance.min((MANY_EVENTS.1 * side.mean).powi(2)),
+                true => side.variance.min((MAX_DEVIATION_IN_MEANS * side.mean).powi(2)),
                 false => side.variance,
             };
             let (variances, sign, far) = (
@@ -246,45 +293,79 @@ pub fn check(
         }
     };
     let (worst, is_excluded) = test.bound(treated.events, 1.0, Z);
-    let is_proven =
-        matches!(test.bound(treated.events, 1.0, -Z), (Some(_), false)) && treated.cell.events >= 3.0;
+    let is_proven = matches!(test.bound(treated.events / together, 1.0, -Z), (Some(_), false))
+        && treated.cell.events >= 3.0 * together;
     let harm = sign(rule) * (check.value - check.expected);
     let gross_part = harm / (sign(rule) * (check.limit - check.expected));
     let tolerated = tolerance(rule, limit(rule), check.expected);
     let is_shown = || match test {
         Test::Share { value, usual, compared, .. } if compared > 0.0 => {
             let table = [compared, compared * usual, treated.events, treated.events * value];
-            log_evidence(table, |rate| rate + tolerated, 1.0)
-                >= if is_route { HARM_EVIDENCE.1 } else { HARM_EVIDENCE.0 }
+            let together = together.max(treated.failures_together());
+            log_evidence(table, |rate| rate + tolerated, together)
+                >= if is_route { ROUTE_HARM_LOG_EVIDENCE } else { HARM_LOG_EVIDENCE }
         }
         _ => {
-            matches!(test.bound(treated.events, 1.0, -HARM_Z.0), (Some(_), false))
+            matches!(test.bound(treated.events, 1.0, -HARM_Z), (Some(_), false))
                 && compared >= MIN_EVENTS.max(treated.events / 2.0)
         }
     };
     let is_widespread = match quantile_of(rule) {
-        // Two slow requests of one user would be a small sample's whole tail.
-        Some(_) => treated.cell.events >= RARE_ROUTE.0,
-        None => harm - tolerated > clustered(1.0) * HARM_Z.1 / Z,
+        // One user's slow requests can be the whole tail. Those of many users also raise the mean beyond doubt.
+        Some(_) => {
+            treated.cell.events >= MIN_DOUBTFUL_EVENTS
+                && (!treated.knows_users()
+                    || sign(rule) * (treated.mean - control.mean) > clustered(1.0) * WIDESPREAD_Z / Z)
+        }
+        None => {
+            harm - tolerated > clustered(1.0) * WIDESPREAD_Z / Z
+                && !(pair.is_rate && treated.has_few_failing_users(rule))
+        }
     };
-    check.harmful = is_latest && gross_part > 1.0 && is_widespread && is_shown();
+    check.harmful = policy.gate_shows_harm && gross_part > 1.0 && is_widespread && is_shown();
     // Gross harm that comes in bursts shows only as a raised failure rate or mean.
-    let (part, z) = if is_route { RAISED.1 } else { RAISED.0 };
+    let (part, z) = if is_route { (1.0, ROUTE_RAISED_Z) } else { (RAISED_PART_OF_DOUBLING, RAISED_Z) };
     let is_high = match test {
         Test::Share { value, usual, compared, .. } => {
-            compared > 0.0 && harm > part * tolerated.max(usual) && value * treated.events >= RAISED_FAILURES
+            compared > 0.0
+                && harm > part * tolerated.max(usual)
+                && value * treated.events >= RAISED_FAILURES * together
         }
         Test::Mean { usual, compared, .. } => {
-            harm > tolerated.max(RAISED_MEAN * usual.abs()) && treated.events.min(compared) >= RARE_ROUTE.0
+            harm > tolerated.max(RAISED_MEAN * usual.abs())
+                && treated.events.min(compared) >= MIN_DOUBTFUL_EVENTS
         }
     };
-    let is_raised = is_latest && is_high && harm > clustered(1.0) * z / Z;
-    let is_doubtful =
-        is_raised || (is_latest && treated.cell.events >= RARE_ROUTE.0 && gross_part >= RARE_ROUTE.1);
-    let elapsed = periods * minutes;
-    let is_rare = requests < (ROUTE_RATE.0 * elapsed).max(elapsed - ROUTE_RATE.1 * elapsed.sqrt());
+    let is_raised = policy.gate_shows_harm
+        && policy.has(Special::RaisedValues)
+        && is_high
+        && harm > clustered(1.0) * z / Z;
+    let is_doubtful = is_raised
+        || (policy.gate_shows_harm
+            && treated.cell.events >= MIN_DOUBTFUL_EVENTS * together
+            && gross_part >= DOUBTFUL_PART_OF_GROSS);
+    // Without user ids, a few slow accounts would look like a slower variant.
+    let knows_many_users = treated.cell.groups().min(control.cell.groups()) >= MIN_GROUPS;
+    let z_beyond_limit = match test {
+        _ if !policy.limits_wait_for_evidence || harm <= tolerated => 0.0,
+        Test::Share { value, usual, .. } if quantile_of(rule).is_some() && gross_part > 1.0 => {
+            excess_of_share((treated.events, value), (control.events, usual))
+        }
+        Test::Share { .. } if is_high => Z * harm / clustered(1.0),
+        Test::Mean { .. } if is_high || (knows_many_users && treated.events.min(compared) >= MIN_EVENTS) => {
+            Z * harm / clustered(1.0)
+        }
+        _ => 0.0,
+    };
+    let is_raised = is_raised || z_beyond_limit > terms.among_checks(DOUBTFUL_Z);
+    check.doubtful = policy.limits_wait_for_evidence && (is_raised || is_doubtful || is_proven);
+    check.probable_harm = z_beyond_limit > terms.among_checks(PROBABLE_Z);
+    let is_rare =
+        requests < (MIN_ROUTE_REQUESTS_PER_PERIOD * periods).max(periods - ROUTE_RATE_Z * periods.sqrt());
     // A guardrail that only holds does not make every route prove itself.
-    if is_route && (is_rare || (is_latest && rule.hold_only)) && !(is_proven || is_doubtful || check.harmful)
+    if is_route
+        && (is_rare || (policy.gate_shows_harm && rule.hold_only))
+        && !(is_proven || is_doubtful || is_raised || check.harmful)
     {
         return None;
     }
@@ -301,8 +382,8 @@ pub fn check(
             (check.dominant_variant, check.dominant_group) = (variant.clone(), group as u32);
         }
         let is_few = |side: &Summary| side.cell.groups() < MIN_GROUPS;
-        let lacks_users =
-            requests * share.min(1.0 - share) >= DOMINANT.1 && (is_few(&treated) || is_few(&control));
+        let lacks_users = requests * share.min(1.0 - share) >= MIN_EVENTS_TO_COUNT_USERS
+            && (is_few(&treated) || is_few(&control));
         check.few_users =
             lacks_users || !check.dominant_variant.is_empty() || (is_excluded && !holds_for_others);
     }

@@ -5,20 +5,30 @@
 mod check;
 mod sums;
 
+use featureops_proto::v1::gate_sums::Series as Pair;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{GateCheck, GateSums, GuardCoverage, GuardEvidence, GuardInputs, GuardRule};
 
-use crate::compare::sign;
+use self::check::Terms;
+use crate::compare::{failure_rate, sign};
 use crate::observed::Observed;
 use crate::periods::{GRACE_PERIODS, PAST_PERIODS};
 use crate::situation::Situation;
+use crate::versions::Policy;
 use crate::wording;
 
-/// The share up to which a variant may grow unjudged, and up to which it may if it lacks users.
-const UNJUDGED: (u32, u32) = (2_500, 5_000);
-/// Periods are stored once they are this old, when late events are unlikely, and this many at a time.
-const STORED: (i64, i64) = (15, 10);
+/// The share up to which a variant may grow unjudged.
+const UNJUDGED_BASIS_POINTS: u32 = 2_500;
+/// The share at which evidence comes quickest. A variant that lacks users or rare events may grow to it.
+pub(crate) const GATHERING_BASIS_POINTS: u32 = 5_000;
+/// How long a rollout gathers evidence on its routes at one share.
+const ROUTE_WAIT_PERIODS: i64 = 60;
+/// How long a rollout waits at one share for more users, before it asks a person.
+const USER_WAIT_PERIODS: i64 = 30;
+/// Periods are stored once they are this old, when late events are unlikely.
+const SETTLED_PERIODS: i64 = 15;
+const PERIODS_PER_WRITE: i64 = 10;
 
 /// Sums the guardrails of one flag. Periods that are about to leave the window are kept in a record.
 pub struct Gate {
@@ -27,6 +37,8 @@ pub struct Gate {
     all: GateSums,
     /// The periods that the record lacks.
     first: i64,
+    /// For each guardrail, from control's recent periods.
+    failures_together: Vec<(GuardRule, f64)>,
 }
 
 impl Gate {
@@ -37,18 +49,26 @@ impl Gate {
         let new = GateSums { since_ms, period_ms, until: since_ms / period_ms, ..GateSums::default() };
         let mut all =
             stored.filter(|own| (own.since_ms, own.period_ms) == (since_ms, period_ms)).unwrap_or(new);
-        let (first, until) = ((all.until + 1).max(situation.first - PAST_PERIODS), situation.last - STORED.0);
+        let (first, until) =
+            ((all.until + 1).max(situation.first - PAST_PERIODS), situation.last - SETTLED_PERIODS);
         let periods = |last: i64| all.periods + (last + 1 - first).max(0) as u32;
-        let stored = (until + 1 - first >= STORED.1).then(|| GateSums {
+        let stored = (until + 1 - first >= PERIODS_PER_WRITE).then(|| GateSums {
             until,
             periods: periods(until),
             ..all.clone()
         });
         all.periods = periods(situation.last);
-        Self { stored, all, first }
+        Self { stored, all, first, failures_together: Vec::new() }
     }
 
     pub fn add(&mut self, observed: &Observed, situation: &Situation) {
+        let rule = &observed.rule;
+        if rule.route.is_empty() {
+            let cells = observed.split.cells(situation.control());
+            let periods =
+                cells.values().map(|cell| [cell.events, cell.events * failure_rate(rule, cell.mean())]);
+            self.failures_together.push((rule.clone(), crate::exact::failures_together(periods)));
+        }
         sums::add(&mut self.all, observed, situation, self.first..=situation.last);
         if let Some(stored) = &mut self.stored {
             sums::add(stored, observed, situation, self.first..=stored.until);
@@ -58,33 +78,42 @@ impl Gate {
     /// The checks of these guardrails and their routes. Those that are furthest from passing come first.
     #[must_use]
     pub fn checks(&self, rules: &[GuardRule], situation: &Situation) -> Vec<GateCheck> {
-        let whole =
-            |rule: &GuardRule| GuardRule { service: String::new(), route: String::new(), ..rule.clone() };
-
-        let (pairs, minutes) = (|| self.all.series.values(), situation.period_ms as f64 / 60_000.0);
-        let check = |pair: &featureops_proto::v1::gate_sums::Series| {
-            let rule = pair.rule.as_ref().map(whole).filter(|rule| rules.contains(rule))?;
-            let is_split = |variant: &str| situation.randomized.iter().any(|own| own == variant);
-            let pooled = pairs().find(|own| own.variant == pair.variant && own.rule.as_ref() == Some(&rule));
-            let share = f64::from(situation.share(&pair.variant, i64::MAX)) / 1e4;
-            check::check(
-                pair,
-                pooled.and_then(|own| own.control.as_ref()),
-                self.all.periods.into(),
-                minutes,
-                share,
-                situation.is_latest,
-            )
-            .or_else(|| {
-                let routes = pairs().filter(|own| {
-                    own.variant == pair.variant && own.rule.as_ref().map(whole).as_ref() == Some(&rule)
-                });
-                check::vanished(pair, pooled.filter(|_| situation.is_latest)?, routes)
-            })
-            .filter(|_| is_split(&pair.variant))
+        let mut checks: Vec<GateCheck> = Vec::new();
+        let whole = |pair: &Pair| {
+            Some(GuardRule { service: String::new(), route: String::new(), ..pair.rule.clone()? })
         };
-        let mut checks: Vec<GateCheck> = pairs().filter_map(check).collect();
-        let key = |own: &GateCheck| (own.passed, !own.harmful, !own.few_users, own.passed && is_route(own));
+        let pairs: Vec<(GuardRule, &Pair)> =
+            self.all.series.values().filter_map(|pair| Some((whole(pair)?, pair))).collect();
+        for variant in &situation.randomized {
+            let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
+            for rule in rules {
+                let together = self.failures_together.iter().find(|(known, _)| known == rule);
+                let terms = Terms {
+                    policy: situation.policy(),
+                    periods: self.all.periods.into(),
+                    share,
+                    checks: pairs.len(),
+                    failures_together: together.map_or(1.0, |(_, together)| *together),
+                };
+                let of_rule = pairs.iter().filter(|(whole, pair)| pair.variant == *variant && whole == rule);
+                let of_rule: Vec<&Pair> = of_rule.map(|(_, pair)| *pair).collect();
+                let pooled = of_rule.iter().find(|pair| pair.rule.as_ref() == Some(rule));
+                checks.extend(of_rule.iter().filter_map(|pair| {
+                    check::check(pair, pooled.and_then(|pooled| pooled.control.as_ref()), terms).or_else(
+                        || {
+                            check::vanished(
+                                pair,
+                                pooled.filter(|_| terms.policy.gate_shows_harm)?,
+                                of_rule.iter().copied(),
+                            )
+                        },
+                    )
+                }));
+            }
+        }
+        let key = |own: &GateCheck| {
+            (own.passed, !own.harmful, !own.probable_harm, !own.few_users, own.passed && is_route(own))
+        };
         let wait = |own: &GateCheck| own.periods_needed.unwrap_or(f64::MAX);
         checks.sort_by(|a, b| key(a).cmp(&key(b)).then(wait(b).total_cmp(&wait(a))));
         checks
@@ -122,10 +151,66 @@ pub fn require_variants(all: &mut [GuardCoverage], situation: &Situation) {
     }
 }
 
+/// For how many periods a rollout has had its share, if its wait for evidence is limited.
+fn waited_periods(inputs: &GuardInputs) -> Option<i64> {
+    let course =
+        inputs.stage.as_ref()?.course.as_ref().filter(|_| Policy::of(inputs).limits_wait_for_evidence)?;
+    Some((inputs.log_time_ms - course.reached_ms) / inputs.period_ms.max(1))
+}
+
+/// Whether a rollout may take its next share although a check of rare events has not passed.
+///
+/// A sequential test needs about as many harmed requests at 50% as at 25%, so the evidence is gathered at 50%.
+fn is_waived(check: &GateCheck, next: u32, waited_periods: i64) -> bool {
+    let is_tail = check.rule.as_ref().and_then(crate::quantile_of).is_some();
+    let shows_harm = check.harmful
+        || check.probable_harm
+        || check.missing_events > 0.0
+        || (check.doubtful && looks_gross(check));
+    match next {
+        _ if shows_harm || check.few_users => false,
+        ..=GATHERING_BASIS_POINTS => is_route(check) || is_tail,
+        _ => is_route(check) && !check.doubtful && waited_periods >= ROUTE_WAIT_PERIODS,
+    }
+}
+
+/// The periods that a rollout is expected to wait for a check. `None` if that cannot be told.
+#[must_use]
+pub fn periods_left(inputs: &GuardInputs, check: &GateCheck) -> Option<f64> {
+    let waited = waited_periods(inputs).filter(|_| is_route(check) && !check.doubtful);
+    let until_waived = waited.map(|waited| (ROUTE_WAIT_PERIODS - waited).max(0) as f64);
+    check.periods_needed.into_iter().chain(until_waived).reduce(f64::min)
+}
+
+fn problem(inputs: &GuardInputs, check: &GateCheck) -> Problem {
+    let waited = waited_periods(inputs);
+    let is_due = inputs.stage.iter().all(|stage| stage.due_ms <= inputs.log_time_ms);
+    match check.periods_needed {
+        _ if !check.dominant_variant.is_empty() => Problem::DominantUser,
+        _ if check.probable_harm && is_due => Problem::ProbableHarm,
+        _ if check.missing_events > 0.0 && waited.is_some() => Problem::Undecided,
+        None if check.few_users && waited.is_none_or(|waited| waited >= USER_WAIT_PERIODS) => {
+            Problem::Undecided
+        }
+        None if looks_gross(check) && !Policy::of(inputs).gate_shows_harm => Problem::Undecided,
+        _ => Problem::Unproven,
+    }
+}
+
 /// Turns what keeps the flag from the `next` share into problems of its coverage. `None`: it does not grow by itself.
 pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
-    let open =
-        || inputs.gate.iter().filter(|own| !own.passed && (own.events > 0.0 || matters(own.rule.as_ref())));
+    let limited_wait = next.zip(waited_periods(inputs));
+    let is_settled = |check: &GateCheck| {
+        check.passed || limited_wait.is_some_and(|(next, waited)| is_waived(check, next, waited))
+    };
+    // The status shows the first check as the one that is awaited.
+    inputs.gate.sort_by_key(is_settled);
+    let open = || {
+        inputs
+            .gate
+            .iter()
+            .filter(|check| !is_settled(check) && (check.events > 0.0 || matters(check.rule.as_ref())))
+    };
     let needs_users =
         open().any(|own| own.few_users) && !open().any(|own| looks_gross(own) && !is_route(own));
     let is_failing = |own: &&GateCheck| {
@@ -138,33 +223,26 @@ pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
     let unjudged = if failing.is_some() {
         0
     } else if needs_users {
-        UNJUDGED.1
+        GATHERING_BASIS_POINTS
     } else {
-        UNJUDGED.0
+        UNJUDGED_BASIS_POINTS
     };
     let is_blocked = next.is_some_and(|next| next > unjudged);
-    let gated = failing.or(open().next()).filter(|_| is_blocked).map(|check| {
-        let problem = match check.periods_needed {
-            _ if !check.dominant_variant.is_empty() => Problem::DominantUser,
-            // From `guard/4` on, more data either shows the harm or excludes it.
-            None if check.few_users || (looks_gross(check) && inputs.version < 4) => Problem::Undecided,
-            _ => Problem::Unproven,
-        };
-        GuardCoverage {
-            rule: check.rule.clone().map(|rule| GuardRule { on_missing: 0, ..rule }),
-            problem: problem.into(),
-            detail: wording::unproven(check),
-            variant: check.dominant_variant.clone(),
-            user_group: check.dominant_group,
-            ..GuardCoverage::default()
-        }
+    let gated = failing.or(open().next()).filter(|_| is_blocked).map(|check| GuardCoverage {
+        rule: check.rule.clone().map(|rule| GuardRule { on_missing: 0, ..rule }),
+        problem: problem(inputs, check).into(),
+        detail: wording::unproven(check),
+        variant: check.dominant_variant.clone(),
+        user_group: check.dominant_group,
+        ..GuardCoverage::default()
     });
     // Too little data is normal while a variant grows into its users, or collects events for the gate.
-    let has_passed = !inputs.gate.is_empty() && inputs.gate.iter().all(|own| own.passed);
+    let has_passed = !inputs.gate.is_empty() && inputs.gate.iter().all(is_settled);
     let is_collecting = gated.as_ref().is_some_and(|own| own.problem() == Problem::Unproven);
     for coverage in inputs.coverage.iter_mut().filter(|own| own.problem() == Problem::Thin) {
         if next.is_none() || (is_blocked && !is_collecting && !has_passed) {
-            coverage.set_problem(Problem::NoData);
+            let is_early = limited_wait.is_some_and(|(_, waited)| waited < USER_WAIT_PERIODS);
+            coverage.set_problem(if is_early { Problem::Waiting } else { Problem::NoData });
         }
     }
     inputs.coverage.splice(..0, gated);

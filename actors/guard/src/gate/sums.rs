@@ -69,13 +69,18 @@ pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, peri
     {
         return;
     }
+    let is_declared_rate = rule.statistic == "rate" || rule.metric.ends_with(".error");
+    let skips_cold_starts = situation.policy().limits_wait_for_evidence && !is_declared_rate;
     for variant in situation.judged().filter(|name| situation.randomized.iter().any(|own| own == name)) {
         let Some(&reference) = situation.peers(&situation.randomized, variant).first() else { continue };
         let places = [variant, reference].map(|name| situation.place(name));
         let odds = |period: i64| {
             let [own, other] = situation.shares_at(places, period).map(f64::from);
+            // An outage's failures would decide a rare route's rate for hours.
+            let is_skipped =
+                situation.breached.contains(&period) || (skips_cold_starts && situation.may_be_cold(period));
             // Outcomes are already weighted by their shares.
-            (own > 0.0 && other > 0.0).then_some(if rule.source() == Source::Outcomes {
+            (own > 0.0 && other > 0.0 && !is_skipped).then_some(if rule.source() == Source::Outcomes {
                 1.0
             } else {
                 own / other
@@ -100,8 +105,7 @@ pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, peri
         let is_share = |side: &Side| {
             side.groups.as_chunks::<2>().0.iter().all(|[n, sum]| (-1e-6..=n + 1e-6).contains(sum))
         };
-        let is_declared = rule.statistic == "rate" || rule.metric.ends_with(".error");
-        pair.is_rate = is_declared
+        pair.is_rate = is_declared_rate
             && quantile_of(rule).is_none()
             && pair.control.iter().chain(&pair.treated).all(is_share);
     }

@@ -317,7 +317,8 @@ fn a_rejection_covers_only_its_metric_until_the_harm_doubles() {
 #[test]
 fn failures_among_the_users_of_an_earlier_rule_only_propose_to_end_a_rollout() {
     let mut scenario = split(errors(), |_| (0.01, 50.0), (0.01, 50.0));
-    (scenario.situation.is_rollout, scenario.situation.is_latest) = (true, true);
+    scenario.situation.is_rollout = true;
+    scenario.situation.chosen_policy = crate::versions::Policy::LIVE;
     for (minute, user) in (0..20).flat_map(|minute| (0..400).map(move |user| (minute, user))) {
         scenario.add(minute, Request { variant: "on", user, failed: user % 3 > 0, ms: 50.0, fixed: true });
     }

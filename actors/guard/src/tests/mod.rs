@@ -3,7 +3,6 @@
 mod cases;
 mod modules;
 mod rates;
-mod rollouts;
 mod scenario;
 
 use featureops_proto::v1::guard_rule::Source;

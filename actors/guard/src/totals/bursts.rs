@@ -14,17 +14,24 @@ use crate::measure::quantile_of;
 /// The periods of a block.
 pub const BLOCK: i64 = 5;
 /// The sum from which a watch does not end, and the same for one of many routes. No single block reaches it.
-pub const DOUBT: (f64, f64) = (3.5, 5.0);
-/// The most that a block adds, and the largest sum. They bound the delay that an unrelated outage causes.
-const MOST: (f64, f64) = (3.0, 12.0);
+pub const DOUBT_LOG_EVIDENCE: f64 = 3.5;
+pub const ROUTE_DOUBT_LOG_EVIDENCE: f64 = 5.0;
+/// These two bound the delay that an unrelated outage causes.
+const MAX_LOG_EVIDENCE_PER_BLOCK: f64 = 3.0;
+const MAX_LOG_EVIDENCE: f64 = 12.0;
 /// The share of blocks with harm.
 const HARMED: f64 = 0.25;
-/// The harm that is sought: added failures, and the factor of a mean. A burst may fill only part of a block.
-const HARM: (f64, f64) = (0.08, 2.5);
-/// A mean is compared with the fifth best of twelve blocks, which follows a daily peak. It wanders by this share.
-const LEVEL: (i64, f64) = (12, 0.15);
-/// The standard errors that are added to a baseline's failures, and the variance that a mean's level adds to a block's.
-const NOISE: (f64, f64) = (0.8, 0.3);
+/// The harm that is sought in a rate, and in a mean. A burst may fill only part of a block.
+const BURST_RATE_INCREASE: f64 = 0.08;
+const BURST_FACTOR: f64 = 2.5;
+/// A mean is compared with the fifth best of twelve blocks, which follows a daily peak.
+const LEVEL_BLOCKS: i64 = 12;
+/// The share by which that level wanders.
+const LEVEL_DEVIATION: f64 = 0.15;
+/// The standard errors that are added to a baseline's failures.
+const BASELINE_Z: f64 = 0.8;
+/// What a mean's level adds to the variance of a block.
+const LEVEL_VARIANCE_SHARE: f64 = 0.3;
 /// The events that a block needs for its mean.
 const MIN_EVENTS: f64 = 3.0;
 
@@ -34,6 +41,7 @@ pub struct Bursts<'a> {
     pub periods: &'a Periods,
     pub usual: &'a Tally,
     pub is_rate: bool,
+    pub failures_together: f64,
 }
 
 impl Bursts<'_> {
@@ -45,10 +53,14 @@ impl Bursts<'_> {
 
     fn of_rate(&self, block: &Tally) -> f64 {
         // A thin baseline may be low by chance, or have no failure at all.
-        let failures = self.usual.events * failure_rate(self.rule, self.usual.mean()) + 1.0;
-        let usual = ((failures + NOISE.0 * failures.sqrt()) / self.usual.events).min(0.5);
-        let (harmed, rate) = (usual + HARM.0, failure_rate(self.rule, block.mean()).clamp(0.0, 1.0));
-        block.events
+        let failures =
+            self.usual.events * failure_rate(self.rule, self.usual.mean()) + self.failures_together;
+        let usual = ((failures + BASELINE_Z * (failures * self.failures_together).sqrt())
+            / self.usual.events)
+            .min(0.5);
+        let (harmed, rate) =
+            (usual + BURST_RATE_INCREASE, failure_rate(self.rule, block.mean()).clamp(0.0, 1.0));
+        block.events / self.failures_together
             * (rate * libm::log(harmed / usual) + (1.0 - rate) * libm::log((1.0 - harmed) / (1.0 - usual)))
     }
 
@@ -58,13 +70,13 @@ impl Bursts<'_> {
         };
         let now = log(block)?;
         let mut past: Vec<f64> =
-            (1..=LEVEL.0).filter_map(|back| log(&self.block(end - back * BLOCK))).collect();
+            (1..=LEVEL_BLOCKS).filter_map(|back| log(&self.block(end - back * BLOCK))).collect();
         past.sort_by(f64::total_cmp);
         let level = *past.get(2 * past.len() / 5).filter(|_| past.len() >= 3)?;
         let spread = |own: &Tally| own.variance() / own.mean().powi(2);
-        let variance =
-            (1.0 + NOISE.1) * spread(block).max(spread(self.usual)) / block.events + LEVEL.1 * LEVEL.1;
-        let harm = libm::log(HARM.1);
+        let variance = (1.0 + LEVEL_VARIANCE_SHARE) * spread(block).max(spread(self.usual)) / block.events
+            + LEVEL_DEVIATION * LEVEL_DEVIATION;
+        let harm = libm::log(BURST_FACTOR);
         Some(harm * (now - level - harm / 2.0) / variance).filter(|ratio| ratio.is_finite())
     }
 
@@ -81,7 +93,7 @@ impl Bursts<'_> {
         });
         ratios.fold(sum, |sum, ratio| {
             let evidence = libm::log(1.0 - HARMED + HARMED * libm::exp(ratio));
-            (sum + evidence.min(MOST.0)).clamp(0.0, MOST.1)
+            (sum + evidence.min(MAX_LOG_EVIDENCE_PER_BLOCK)).clamp(0.0, MAX_LOG_EVIDENCE)
         })
     }
 }

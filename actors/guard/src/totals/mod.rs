@@ -5,53 +5,68 @@
 //! rolls back: it keeps the rollout at its stage, or steps it back.
 
 mod bursts;
-mod day;
+pub mod day_after;
 mod mix;
 mod reference;
 mod series;
 mod tally;
+mod usual;
+mod vanished;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_coverage::Problem;
-use featureops_proto::v1::guard_rule::OnMissing;
-use featureops_proto::v1::rollout_baseline::Day;
+use featureops_proto::v1::guard_rule::{self, OnMissing};
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{
-    GuardEvidence, GuardInputs, GuardRule, GuardScope, RolloutBaseline, RolloutCourse, TotalsCheck,
+    GuardCoverage, GuardEvidence, GuardInputs, GuardReading, GuardRoute, GuardRule, GuardScope,
+    RolloutBaseline, RolloutCourse, TotalsCheck,
 };
 
-use self::series::{Frame, HOUR, Series};
-use self::tally::{Periods, Tally, add_variant};
+use self::series::{Frame, Series, failures_together, key, may_be_retries};
+use self::tally::{Periods, Tally, merge, of_variant};
+use self::usual::{History, Usual};
+use self::vanished::{Arm, Volumes};
 use crate::measure::{ALL_TRAFFIC, quantile_of};
 use crate::observed::{NO_CONTROL, Observed};
 use crate::periods::{GRACE_PERIODS, HORIZON, PAST_PERIODS};
 use crate::query;
 use crate::situation::Situation;
-use crate::suggest::is_kept_by_service;
+use crate::suggest::{REFUSALS, is_kept_by_service};
 use crate::traffic::Traffic;
+use crate::versions::Special;
 
-const ALL: u32 = 10_000;
+const ALL_BASIS_POINTS: u32 = 10_000;
 /// The record is written once it lacks this many periods.
 const STORED_PERIODS: i64 = 10;
 /// Bound the record.
 const MAX_SERIES: usize = 800;
 const MAX_SERVICES: usize = 32;
 /// Up to this share, totals may still complete a thin baseline.
-const SMALL_SHARE: u32 = 2_500;
-/// The events from which a stage has judged a series, and a quantile.
-const JUDGED_EVENTS: (f64, f64) = (200.0, 2_000.0);
+const SMALL_BASIS_POINTS: u32 = 2_500;
+/// The events from which a stage has judged a series.
+const JUDGED_EVENTS: f64 = 200.0;
+const JUDGED_EVENTS_FOR_QUANTILE: f64 = 2_000.0;
 /// The events that show whether an outage explains a crossed limit.
 const WITNESS_EVENTS: f64 = 50.0;
 const MAX_NAMED: usize = 5;
+/// The periods of a baseline, and of the longest span that is tested.
+const HOUR: i64 = 60;
+/// A variant with fewer requests since just before a breach cannot have caused it.
+const MIN_EXPOSED_REQUESTS: f64 = 20.0;
+/// A series with this share of its service's requests moves the service's median.
+const MOST_REQUESTS_SHARE: f64 = 0.75;
+const MEDIAN: &str = "p50";
 
 /// The totals over all traffic. A rule with a service asks for that service's.
 pub trait Source {
     /// The events from a period on.
     fn recent(&self, rule: &GuardRule, first: i64) -> Traffic;
-    /// A mean's earlier days: the middle of each span of time, its number of events, and their sum.
-    fn earlier(&self, rule: &GuardRule) -> Vec<(i64, f64, f64)>;
+    /// The events of earlier days by span of time, and a span's length in milliseconds. `None` if they are not kept.
+    fn earlier(&self, rule: &GuardRule) -> Option<(Traffic, i64)>;
+    /// The evaluations of the flag that gave a variant, from a period on.
+    fn evaluations(&self, variant: &str, first: i64) -> BTreeMap<i64, f64>;
 }
 
 pub struct Comparison<'a> {
@@ -63,6 +78,9 @@ pub struct Comparison<'a> {
     record: RolloutBaseline,
     frame: Frame,
     series: Vec<Series>,
+    /// The first guardrail that reads all requests, with those of the variant and of control.
+    requests: Option<(GuardRule, Arm, Arm)>,
+    is_last_stage: bool,
     has_news: bool,
 }
 
@@ -70,8 +88,23 @@ fn is_mean(rule: &GuardRule) -> bool {
     rule.statistic != "rate" && !rule.metric.ends_with(".error") && rule.filters.is_empty()
 }
 
-fn day_key(rule: &GuardRule) -> String {
-    format!("{} {}", rule.metric, rule.service)
+fn is_tail(rule: &GuardRule) -> bool {
+    quantile_of(rule).is_some_and(|q| q > 0.5) && !rule.higher_is_better()
+}
+
+/// The usual bursts of a series. An audience takes those of its burstiest service.
+fn usual_bursts(record: &RolloutBaseline, rule: &GuardRule, of_audience: bool) -> Option<Usual> {
+    if !of_audience || record.usual_bursts.is_empty() {
+        return Usual::load(record, &key(rule, false));
+    }
+    let baseline = |key: &str| Some(Tally::load(record.series.get(key)?.usual.as_ref()).value(rule));
+    let own_baseline = baseline(&key(rule, true))?;
+    let of_service = |service: &String| {
+        let key = key(&GuardRule { service: service.clone(), route: String::new(), ..rule.clone() }, false);
+        Usual::load(record, &key)?.scaled(!is_mean(rule), baseline(&key)?, own_baseline)
+    };
+    let services = record.services.iter().filter(|_| rule.service.is_empty()).chain([&rule.service]);
+    services.filter_map(of_service).max_by(|a, b| a.level.total_cmp(&b.level))
 }
 
 impl<'a> Comparison<'a> {
@@ -92,6 +125,7 @@ impl<'a> Comparison<'a> {
         }
         let is_stepped_back = course.breach.is_some();
         let frame = Frame {
+            policy: *situation.policy(),
             period_ms,
             start: course.baseline_ms / period_ms,
             first: if is_stepped_back { course.step_back_ms } else { course.totals_ms } / period_ms + 1,
@@ -103,7 +137,18 @@ impl<'a> Comparison<'a> {
             may_be_outage: course.breach.as_ref().is_some_and(|own| !own.of_audience),
         };
         let (variant, basis_points) = (stage.variant.clone(), stage.basis_points);
-        Some(Self { situation, variant, basis_points, course, record, frame, series: Vec::new(), has_news })
+        Some(Self {
+            situation,
+            variant,
+            basis_points,
+            course,
+            record,
+            frame,
+            series: Vec::new(),
+            requests: None,
+            is_last_stage: stage.next_basis_points == 0,
+            has_news,
+        })
     }
 
     fn share(&self, period: i64) -> u32 {
@@ -131,19 +176,36 @@ impl<'a> Comparison<'a> {
             return;
         }
         // Other rules may serve the variant too. Their users cannot be told from the audience at 100%, so they always count.
-        let (mut unharmed, last) = (Periods::new(), self.frame.last);
-        add_variant(&mut unharmed, split, self.situation.control(), |period| period <= last);
-        let (mut periods, mut exposed) = (unharmed.clone(), Periods::new());
-        for traffic in [split, other] {
-            add_variant(&mut periods, traffic, &self.variant, |period| period <= last);
-            if quantile_of(rule).is_none() {
-                add_variant(&mut exposed, traffic, &self.variant, |period| period <= last);
-            }
+        let last = self.frame.last;
+        let control = of_variant(split, self.situation.control(), last);
+        let by_split = of_variant(split, &self.variant, last);
+        let by_rules = of_variant(other, &self.variant, last);
+        let mut exposed = by_split.clone();
+        merge(&mut exposed, &by_rules, |_| true);
+        let reads_all_requests = rule.route.is_empty()
+            && rule.source() == guard_rule::Source::Telemetry
+            && (rule.filters.is_empty() && rule.error_statuses.is_empty());
+        if reads_all_requests && self.requests.is_none() {
+            let mut all_control = of_variant(other, self.situation.control(), last);
+            merge(&mut all_control, &control, |_| true);
+            let counts =
+                |periods: &Periods| periods.iter().map(|(period, tally)| (*period, tally.events)).collect();
+            let arm =
+                |all, split| Arm { requests: counts(all), split_requests: counts(split), ..Arm::default() };
+            self.requests = Some((rule.clone(), arm(&exposed, &by_split), arm(&all_control, &control)));
         }
-        let is_split = |period: i64| (period - 1..=period + 1).all(|own| self.share(own) < ALL);
-        add_variant(&mut unharmed, other, &self.variant, |period| period <= last && is_split(period));
+        let mut periods = control.clone();
+        merge(&mut periods, &exposed, |_| true);
+        let mut unharmed = control;
+        merge(&mut unharmed, &by_rules, |period| {
+            (period - 1..=period + 1).all(|near| self.share(near) < ALL_BASIS_POINTS)
+        });
         unharmed.retain(|period, _| self.is_calm(*period));
+        let key = key(rule, true);
+        let of_all_routes = self.whole_audience(rule).map(|whole| whole.failures_together);
         self.series.push(Series {
+            failures_together: of_all_routes.unwrap_or_else(|| failures_together(rule, &periods)),
+            key,
             rule: rule.clone(),
             of_audience: true,
             periods,
@@ -152,67 +214,160 @@ impl<'a> Comparison<'a> {
         });
     }
 
-    fn add_all_traffic(&mut self, rule: GuardRule, source: &impl Source) {
-        let mut series = Series {
-            rule,
-            of_audience: false,
-            periods: Periods::new(),
-            unharmed: Periods::new(),
-            exposed: None,
-        };
-        let Frame { start, last, .. } = self.frame;
-        let is_known = self
-            .record
-            .series
-            .get(&series.key())
-            .and_then(|own| own.usual.as_ref())
-            .is_some_and(|own| own.events > 0.0);
-        let first = (last - HOUR - PAST_PERIODS).min(if is_known { i64::MAX } else { start - HOUR });
-        let traffic = source.recent(&series.rule, first);
-        if traffic.measured.is_count() && traffic.has_events(i64::MIN) {
-            return;
-        }
-        add_variant(&mut series.periods, &traffic, ALL_TRAFFIC, |period| period <= last);
-        let is_unharmed =
-            |period: i64| period < start || (self.is_calm(period) && self.share(period) <= SMALL_SHARE);
-        add_variant(&mut series.unharmed, &traffic, ALL_TRAFFIC, is_unharmed);
-        if is_mean(&series.rule) && !self.record.days.contains_key(&day_key(&series.rule)) {
-            let day = day::usual(&source.earlier(&series.rule), self.course.baseline_ms);
-            self.record.days.insert(day_key(&series.rule), day);
-            self.has_news = true;
-        }
-        self.series.push(series);
+    /// Notes the usual bursts of a series of all traffic, if it has earlier days.
+    fn learn_history(&mut self, rule: &GuardRule, key: &str, source: &impl Source) -> Option<()> {
+        let (traffic, span_ms) = source.earlier(rule)?;
+        let start_ms = self.course.baseline_ms;
+        let history =
+            History::new(of_variant(&traffic, ALL_TRAFFIC, start_ms / span_ms - 1), span_ms, start_ms)?;
+        self.record.usual_drop =
+            history.deepest_drop().into_iter().chain(self.record.usual_drop).reduce(f64::min);
+        history.usual(rule)?.store(&mut self.record, key);
+        Some(())
     }
 
-    /// The earlier days of a series, or else those of the same metric in some service.
-    fn day(&self, rule: &GuardRule) -> Option<&Day> {
-        let key = day_key(rule);
-        let mut related = self.record.days.range(key.clone()..).take_while(|(own, _)| own.starts_with(&key));
-        let own = if rule.service.is_empty() {
-            related.next().map(|(_, day)| day)
-        } else {
-            self.record.days.get(&key)
+    fn add_all_traffic(&mut self, rule: GuardRule, source: &impl Source) {
+        let Frame { start, last, policy, .. } = self.frame;
+        let key = key(&rule, false);
+        let stored = self.record.series.get(&key);
+        let has_baseline =
+            stored.and_then(|stored| stored.usual.as_ref()).is_some_and(|usual| usual.events > 0.0);
+        let first = (last - HOUR - PAST_PERIODS).min(if has_baseline { i64::MAX } else { start - HOUR });
+        let traffic = source.recent(&rule, first);
+        if (traffic.measured.is_count() && traffic.has_events(i64::MIN))
+            || self.series.iter().any(|series| series.key == key)
+        {
+            return;
+        }
+        if stored.is_none() && policy.knows_usual_traffic && policy.has(Special::UsualBursts) {
+            self.learn_history(&rule, &key, source);
+        }
+        let periods = of_variant(&traffic, ALL_TRAFFIC, last);
+        let mut unharmed = periods.clone();
+        unharmed.retain(|&period, _| {
+            period < start || (self.is_calm(period) && self.share(period) <= SMALL_BASIS_POINTS)
+        });
+        let failures_together = failures_together(&rule, &periods);
+        self.series.push(Series {
+            key,
+            rule,
+            of_audience: false,
+            failures_together,
+            periods,
+            unharmed,
+            exposed: None,
+        });
+    }
+
+    fn usual(&self, series: &Series) -> Option<Usual> {
+        usual_bursts(&self.record, &series.rule, series.of_audience)
+    }
+
+    /// Whether a series that is worse from a period on may step the rollout back, and not only delay it.
+    ///
+    /// The tail of a real service has bursts that no release caused, and they move its mean too. So a service's median speaks
+    /// for any mean that covers most of its requests.
+    fn may_step_back(&self, series: &Series, onset: i64) -> bool {
+        let rule = &series.rule;
+        let medians = self.series.iter().filter(|median| {
+            (!median.of_audience && median.rule.statistic == MEDIAN && median.rule.metric == rule.metric)
+                && (rule.service.is_empty() || rule.service == median.rule.service)
+        });
+        let under_medians: f64 = medians.map(|median| median.events_since(onset)).sum();
+        let has_median = quantile_of(rule).is_none()
+            && under_medians > 0.0
+            && series.events_since(onset) > MOST_REQUESTS_SHARE * under_medians;
+        let exposed_events = |exposed: &Periods| {
+            exposed.range(onset - GRACE_PERIODS..).map(|(_, tally)| tally.events).sum::<f64>()
         };
-        own.filter(|day| is_mean(rule) && !day.means.is_empty())
+        let is_exposed = self.basis_points == ALL_BASIS_POINTS
+            || self.course.breach.is_some()
+            || self
+                .series
+                .iter()
+                .flat_map(|series| &series.exposed)
+                .any(|exposed| exposed_events(exposed) >= MIN_EXPOSED_REQUESTS);
+        // A median that lies between two kinds of requests jumps with their mix, and the mean does not.
+        let is_mix = rule.statistic == MEDIAN && self.is_mean_normal(rule);
+        is_exposed && !is_mix && !has_median && !is_tail(rule)
+    }
+
+    /// Whether the mean of a service's latency shows nothing unusual, whatever its usual bursts.
+    fn is_mean_normal(&self, median: &GuardRule) -> bool {
+        let is_its_mean = |series: &&Series| {
+            !series.of_audience
+                && quantile_of(&series.rule).is_none()
+                && (&series.rule.service, &series.rule.metric) == (&median.service, &median.metric)
+        };
+        self.series.iter().filter(is_its_mean).any(|mean| {
+            self.record
+                .series
+                .get(&mean.key)
+                .is_some_and(|stored| mean.check(stored, None, &self.frame).outcome() == Outcome::Normal)
+        })
+    }
+
+    /// Holds the rollout while its requests vanish.
+    fn check_volumes(&mut self, inputs: &mut GuardInputs, source: &impl Source) {
+        let Some((rule, mut variant, mut control)) = self.requests.take() else { return };
+        let situation = self.situation;
+        let overruled = self.course.overruled_ms / self.frame.period_ms;
+        let first = situation.expected_from.max(overruled) + 1;
+        variant.evaluations = source.evaluations(&self.variant, situation.first - PAST_PERIODS);
+        control.evaluations = source.evaluations(situation.control(), situation.first - PAST_PERIODS);
+        let volumes = Volumes {
+            situation,
+            name: &self.variant,
+            variant,
+            control,
+            basis_points: self.basis_points,
+            first,
+            overruled,
+        };
+        let before = (self.record.collapse_period, self.record.evaluations > 0.0);
+        volumes.note_reference(&mut self.record);
+        let collapse = volumes.collapse(&mut self.record);
+        self.has_news |= before != (self.record.collapse_period, self.record.evaluations > 0.0);
+        if let Some(detail) = volumes.lost_requests(&self.record).or(collapse) {
+            let problem = Problem::Vanished.into();
+            inputs
+                .coverage
+                .insert(0, GuardCoverage { rule: Some(rule), problem, detail, ..GuardCoverage::default() });
+        }
+        inputs.scope.iter_mut().for_each(|scope| scope.lacks_evaluations = self.record.evaluations <= 0.0);
+    }
+
+    /// The audience's series over all routes, under the guardrail of one route.
+    fn whole_audience(&self, rule: &GuardRule) -> Option<&Series> {
+        let whole = GuardRule { service: String::new(), route: String::new(), ..rule.clone() };
+        self.series.iter().find(|series| series.of_audience && series.rule == whole)
     }
 
     /// For a route's errors, the failure rate of the whole audience before the rollout.
     fn usual_failures(&self, rule: &GuardRule) -> Option<f64> {
-        let whole = GuardRule { service: String::new(), route: String::new(), ..rule.clone() };
-        let whole = self.series.iter().find(|own| own.of_audience && own.rule == whole);
-        let stored = whole.and_then(|own| self.record.series.get(&own.key()));
+        let stored = self.whole_audience(rule).and_then(|own| self.record.series.get(&own.key));
         crate::course::reads_route_errors(rule)
             .then(|| Tally::load(stored.and_then(|own| own.usual.as_ref())).mean())
     }
 
     fn check(&self, series: &Series) -> Option<TotalsCheck> {
-        let (rule, frame, stored) = (&series.rule, &self.frame, self.record.series.get(&series.key())?);
-        let mut check = series.check(stored, self.day(rule), frame);
+        let (rule, frame, stored) = (&series.rule, &self.frame, self.record.series.get(&series.key)?);
+        let mut check = series.check(stored, self.usual(series), frame);
         if check.outcome() == Outcome::Unspecified {
             check = self
                 .usual_failures(rule)
                 .and_then(|usual| series.check_new(stored, usual, frame))
                 .unwrap_or(check);
+        }
+        let is_excused = |reading: &&mut GuardReading| {
+            reading.onset_time.is_some()
+                && self
+                    .whole_audience(rule)
+                    .is_some_and(|whole| may_be_retries(reading, &whole.periods, frame.period_ms))
+        };
+        if let Some(reading) = check.reading.as_mut().filter(is_excused) {
+            reading.onset_time = None;
+            check.set_outcome(Outcome::Normal);
         }
         let is_same = |breach: &&TotalsCheck| {
             breach.of_audience == series.of_audience
@@ -224,7 +379,7 @@ impl<'a> Comparison<'a> {
             check = if again.outcome >= check.outcome { again } else { check };
         }
         let expected_from = match series.of_audience {
-            true => (self.share(i64::MAX) == ALL).then_some(frame.stage + 1),
+            true => (self.share(i64::MAX) == ALL_BASIS_POINTS).then_some(frame.stage + 1),
             false => Some(frame.first),
         };
         let is_expected = rule.route.is_empty()
@@ -238,6 +393,11 @@ impl<'a> Comparison<'a> {
             .as_ref()
             .and_then(|own| own.onset_time)
             .map(|time| unix_ms(&time) / frame.period_ms);
+        if check.outcome() == Outcome::Breached
+            && !onset.is_some_and(|onset| self.may_step_back(series, onset))
+        {
+            check.set_outcome(Outcome::Doubtful);
+        }
         check.basis_points = self.share(onset.map_or(i64::MAX, |onset| onset.midpoint(frame.last)));
         Some(check)
     }
@@ -246,7 +406,7 @@ impl<'a> Comparison<'a> {
     fn excludes_outage(&self, onset: i64) -> Option<bool> {
         let frame = Frame { first: self.frame.start + 1, longest: HORIZON, is_due: false, ..self.frame };
         let all = self.series.iter().filter(|own| !own.of_audience).filter_map(|own| {
-            let check = own.check(self.record.series.get(&own.key())?, self.day(&own.rule), &frame);
+            let check = own.check(self.record.series.get(&own.key)?, self.usual(own), &frame);
             let events = Tally::pooled(own.periods.range(onset..).map(|(_, own)| own)).events;
             (check.outcome() != Outcome::Unspecified).then_some((check.outcome(), events))
         });
@@ -259,8 +419,9 @@ impl<'a> Comparison<'a> {
     fn attribute_limits(&self, inputs: &mut GuardInputs) {
         for series in inputs.series.iter_mut().filter(|own| own.evidence() == GuardEvidence::Limit) {
             let is_crossed = series.periods.iter().rev().take(2).any(|row| row.harm > 1.0);
-            if is_crossed && (series.variant == ALL_TRAFFIC || self.share(i64::MAX) == ALL) {
-                let onset = query::onset(series, inputs.version).unwrap_or(self.frame.last - GRACE_PERIODS);
+            if is_crossed && (series.variant == ALL_TRAFFIC || self.share(i64::MAX) == ALL_BASIS_POINTS) {
+                let onset = query::onset(series, &self.frame.policy, self.frame.period_ms)
+                    .unwrap_or(self.frame.last - GRACE_PERIODS);
                 series.shared_breach |=
                     series.caveat == NO_CONTROL || self.excludes_outage(onset) == Some(false);
             }
@@ -272,8 +433,7 @@ impl<'a> Comparison<'a> {
         let is_plain_mean =
             |own: &&Series| own.of_audience && is_mean(&own.rule) && quantile_of(&own.rule).is_none();
         for audience in self.series.iter().filter(is_plain_mean) {
-            let usual =
-                Tally::load(self.record.series.get(&audience.key()).and_then(|own| own.usual.as_ref()));
+            let usual = Tally::load(self.record.series.get(&audience.key).and_then(|own| own.usual.as_ref()));
             for series in inputs.series.iter_mut().filter(|own| {
                 own.evidence() == GuardEvidence::Split && own.rule.as_ref() == Some(&audience.rule)
             }) {
@@ -285,11 +445,12 @@ impl<'a> Comparison<'a> {
     fn scope(&self, inputs: &GuardInputs, checks: &[(&Series, TotalsCheck)]) -> GuardScope {
         let mut scope = GuardScope { services: self.record.services.clone(), ..GuardScope::default() };
         let is_judged = |(series, check): &(&Series, TotalsCheck)| {
-            let needed = if quantile_of(&series.rule).is_some() { JUDGED_EVENTS.1 } else { JUDGED_EVENTS.0 };
+            let needed =
+                if quantile_of(&series.rule).is_some() { JUDGED_EVENTS_FOR_QUANTILE } else { JUDGED_EVENTS };
             let events = self
                 .record
                 .series
-                .get(&series.key())
+                .get(&series.key)
                 .map_or(0.0, |own| series.of_stage(own, &self.frame).events);
             check.outcome() != Outcome::Unspecified && events >= needed
         };
@@ -300,15 +461,24 @@ impl<'a> Comparison<'a> {
         }
         thin.retain(|own| !routes.contains(own));
         (scope.routes, scope.thin_routes) = (routes.len() as u32, thin.len() as u32);
+        if self.frame.is_due && self.frame.policy.limits_wait_for_evidence {
+            let route = |(service, route): &(&String, &String)| GuardRoute {
+                service: (*service).clone(),
+                route: (*route).clone(),
+            };
+            scope.unjudged_routes = thin.iter().map(route).collect();
+        }
         scope.thin_route_names = thin.into_iter().take(MAX_NAMED).map(|(_, route)| route.clone()).collect();
         for (coverage, rule) in inputs.coverage.iter().filter_map(|own| Some((own, own.rule.as_ref()?))) {
             let mut own = checks.iter().filter(|(own, _)| {
-                own.of_audience && crate::names::rule(&own.rule) == crate::names::rule(rule)
+                own.of_audience
+                    && own.rule.route == rule.route
+                    && crate::names::rule(&own.rule) == crate::names::rule(rule)
             });
             let has_data = coverage.problem() == Problem::Unspecified;
             let is_covered = if rule.bound.is_some() { has_data } else { own.any(is_judged) };
             scope.lacks_earlier_days |=
-                is_covered && rule.bound.is_none() && is_mean(rule) && self.day(rule).is_none();
+                is_covered && rule.bound.is_none() && is_mean(rule) && self.record.usual_bursts.is_empty();
             if is_covered { &mut scope.judged } else { &mut scope.unjudged }.push(rule.clone());
         }
         scope
@@ -321,17 +491,23 @@ impl<'a> Comparison<'a> {
         rules: &[GuardRule],
         source: &impl Source,
     ) -> Option<RolloutBaseline> {
-        for rule in rules.iter().filter(|rule| rule.bound.is_none()) {
+        // Scanners are refused on paths that never read the flag, so only the audience's refusals count.
+        for rule in rules.iter().filter(|rule| rule.bound.is_none() && rule.error_statuses != [REFUSALS]) {
             let services =
                 Vec::from_iter(self.record.services.iter().filter(|_| is_kept_by_service(rule)).cloned());
             for service in if services.is_empty() { vec![String::new()] } else { services } {
+                if !service.is_empty() && is_mean(rule) && quantile_of(rule).is_none() {
+                    let median =
+                        GuardRule { service: service.clone(), statistic: MEDIAN.to_owned(), ..rule.clone() };
+                    self.add_all_traffic(median, source);
+                }
                 self.add_all_traffic(GuardRule { service, ..rule.clone() }, source);
             }
         }
         let until = std::mem::replace(&mut self.record.until, self.frame.settled);
         self.series.sort_by_key(|own| !own.rule.route.is_empty());
         for series in &self.series {
-            let (key, has_room) = (series.key(), self.record.series.len() < MAX_SERIES);
+            let (key, has_room) = (series.key.clone(), self.record.series.len() < MAX_SERIES);
             let is_new = !self.record.series.contains_key(&key);
             if has_room || !is_new {
                 series.settle(
@@ -342,7 +518,9 @@ impl<'a> Comparison<'a> {
                 self.has_news |= is_new && !series.of_audience;
             }
         }
-        let checks: Vec<_> = self.series.iter().filter_map(|own| Some((own, self.check(own)?))).collect();
+        // A tail holds only the completion.
+        let judged = self.series.iter().filter(|series| self.is_last_stage || !is_tail(&series.rule));
+        let checks: Vec<_> = judged.filter_map(|own| Some((own, self.check(own)?))).collect();
         inputs.scope = Some(self.scope(inputs, &checks));
         inputs.totals_checks =
             checks.into_iter().map(|(_, check)| check).filter(|own| own.outcome != 0).collect();
@@ -351,7 +529,12 @@ impl<'a> Comparison<'a> {
         };
         inputs.totals_checks.sort_by_key(|own| (std::cmp::Reverse(urgency(own)), own.of_audience));
         self.attribute_limits(inputs);
-        self.excuse_user_mix(inputs);
+        if self.frame.policy.has(Special::UserMix) {
+            self.excuse_user_mix(inputs);
+        }
+        if self.frame.policy.knows_usual_traffic {
+            self.check_volumes(inputs, source);
+        }
         (self.has_news || self.frame.settled - until >= STORED_PERIODS).then_some(self.record)
     }
 }

@@ -4,28 +4,27 @@ use featureops_proto::v1::GuardRule;
 
 use super::tally::{EXACT, Tally};
 use crate::compare::{failure_rate, sign, tolerance};
+use crate::exact::excess_of_share;
 use crate::measure::{limit, quantile_of};
 use crate::traffic::share_beyond;
 
-/// Events that a reference needs, and that a mean needs to be tested.
-const MIN_EVENTS: (f64, f64) = (20.0, 10.0);
+pub const MIN_REFERENCE_EVENTS: f64 = 20.0;
+const MIN_EVENTS_FOR_MEAN: f64 = 10.0;
 /// The events that a reference needs beyond its quantile.
 const MIN_TAIL_EVENTS: f64 = 2.0;
 
 /// How much worse than expected a mean or a quantile may be. The rule's own tolerance applies if it is larger.
 #[derive(Debug, Clone, Copy)]
 pub struct Allowance {
-    /// The factor that the data must exclude, and the one that the value must exceed.
-    pub factors: (f64, f64),
-    /// A further share of the expected value.
-    pub slack: f64,
+    /// The data must exclude this multiple of the expected value.
+    pub excluded_factor: f64,
+    /// Their value must exceed this one.
+    pub exceeded_factor: f64,
 }
 
 /// What totals are compared with.
 pub struct Reference {
     tally: Tally,
-    /// By how much the present should differ from the tally, as at another time of day.
-    scale: f64,
     is_rate: bool,
     pub expected: f64,
     /// The data must exclude this value.
@@ -40,45 +39,37 @@ pub fn counts_failures(rule: &GuardRule, tally: &Tally) -> bool {
     is_declared && quantile_of(rule).is_none() && (0.0..0.5).contains(&failure_rate(rule, tally.mean()))
 }
 
-/// By how many standard errors one share of events exceeds another, each with its number of events. It is the root of the
-/// likelihood ratio, with half an event taken off for continuity.
-pub fn excess_of_share((events, share): (f64, f64), (before, usual): (f64, f64)) -> f64 {
-    let share = share - 0.5 / events;
-    let pooled = (events * share + before * usual) / (events + before);
-    let term = |own: f64, pooled: f64| if own > 0.0 { own * libm::log(own / pooled) } else { 0.0 };
-    let divergence = |own: f64| term(own, pooled) + term(1.0 - own, 1.0 - pooled);
-    if share > usual {
-        (2.0 * (events * divergence(share) + before * divergence(usual))).max(0.0).sqrt()
-    } else {
-        0.0
-    }
-}
-
 impl Reference {
     /// `None` with too few events. A failure rate drifts by itself, so it must at least double, whatever the allowance.
-    pub fn new(rule: &GuardRule, tally: Tally, scale: f64, allowance: Allowance) -> Option<Self> {
-        let needed = quantile_of(rule).map_or(MIN_EVENTS.0, |q| MIN_TAIL_EVENTS / q.min(1.0 - q));
+    pub fn new(rule: &GuardRule, tally: Tally, allowance: Allowance) -> Option<Self> {
+        let needed = quantile_of(rule).map_or(MIN_REFERENCE_EVENTS, |q| MIN_TAIL_EVENTS / q.min(1.0 - q));
         if tally.events < needed || (quantile_of(rule).is_some() && tally.histogram.bins().is_empty()) {
             return None;
         }
-        let (is_rate, expected) = (counts_failures(rule, &tally), scale * tally.value(rule));
+        let (is_rate, expected) = (counts_failures(rule, &tally), tally.value(rule));
         let usual = tolerance(rule, limit(rule), expected);
         let distance = |factor: f64| {
             let share = if rule.higher_is_better() { 1.0 - factor.recip() } else { factor - 1.0 };
-            usual.max(share * expected.abs()) + allowance.slack * expected.abs()
+            usual.max(share * expected.abs())
         };
         let distances = match is_rate {
             true => [usual / 2.0, usual.max(failure_rate(rule, expected))],
-            false => [allowance.factors.0, allowance.factors.1].map(distance),
+            false => [allowance.excluded_factor, allowance.exceeded_factor].map(distance),
         };
         let [tolerated, limit] = distances.map(|distance| expected + sign(rule) * distance);
-        Some(Self { tally, scale, is_rate, expected, tolerated, limit })
+        Some(Self { tally, is_rate, expected, tolerated, limit })
     }
 
     /// The reference of an earlier breach.
     pub fn fixed(rule: &GuardRule, expected: f64, limit: f64) -> Self {
         let tally = Tally::exactly(expected);
-        Self { is_rate: counts_failures(rule, &tally), tally, scale: 1.0, expected, tolerated: limit, limit }
+        Self { is_rate: counts_failures(rule, &tally), tally, expected, tolerated: limit, limit }
+    }
+
+    /// Also tolerates values up to this one.
+    pub fn tolerating(self, rule: &GuardRule, value: Option<f64>) -> Self {
+        let worse = |bound: f64| value.filter(|value| sign(rule) * (value - bound) > 0.0).unwrap_or(bound);
+        Self { tolerated: worse(self.tolerated), limit: worse(self.limit), ..self }
     }
 
     pub const fn is_rate(&self) -> bool {
@@ -101,7 +92,7 @@ impl Reference {
         match quantile_of(rule) {
             Some(q) => {
                 let below = rule.higher_is_better();
-                let usual = share_beyond(self.tally.histogram.bins(), self.tolerated / self.scale, below);
+                let usual = share_beyond(self.tally.histogram.bins(), self.tolerated, below);
                 let own = (events, share_beyond(now.histogram.bins(), self.tolerated, below));
                 excess_of_share(own, (EXACT, if below { q } else { 1.0 - q }))
                     .min(excess_of_share(own, (before, usual)))
@@ -112,10 +103,9 @@ impl Reference {
                     [value, self.tolerated].map(|own| failure_rate(rule, own).clamp(0.0, 1.0));
                 excess_of_share((events, share), (before, tolerated)) / z
             }
-            None if now.events < MIN_EVENTS.1 => 0.0,
+            None if now.events < MIN_EVENTS_FOR_MEAN => 0.0,
             None => {
-                let growth =
-                    if self.expected == 0.0 { 1.0 } else { self.scale * self.tolerated / self.expected };
+                let growth = if self.expected == 0.0 { 1.0 } else { self.tolerated / self.expected };
                 let usual = growth * growth * self.tally.variance();
                 let error = (now.variance().max(usual) / now.events + usual / before).sqrt();
                 sign(rule) * (value - self.tolerated) / (z * error.max(f64::MIN_POSITIVE))

@@ -1,53 +1,105 @@
 //! One series of totals: its baseline, and its check against that.
 //!
-//! With earlier days, a service's mean is compared with the same hours, at the rule's own tolerance. Other means may follow
-//! a daily peak, so they are compared with the preceding hour at 1.5 times, and with the baseline only for gross harm.
+//! A failure rate is compared with the baseline. Other values may follow a daily peak, so they are compared with the
+//! preceding hour, and with the baseline only as far as earlier days show the peak. Nothing within the usual bursts counts.
 
 use std::ops::RangeInclusive;
 
-use featureops_proto::timestamp;
-use featureops_proto::v1::rollout_baseline::{Day, Series as Stored};
+use featureops_proto::v1::rollout_baseline::Series as Stored;
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{GuardEvidence, GuardReading, GuardRule, TotalsCheck};
+use featureops_proto::{timestamp, unix_ms};
 
 use super::bursts::{self, BLOCK, Bursts};
-use super::day;
-use super::reference::{Allowance, Reference, counts_failures, excess_of_share};
-use super::tally::{Periods, Tally};
+use super::reference::{Allowance, MIN_REFERENCE_EVENTS, Reference, counts_failures};
+use super::tally::{self, Periods, Tally};
+use super::usual::Usual;
+use super::{HOUR, is_mean};
 use crate::compare::{failure_rate, sign};
-use crate::exact;
+use crate::exact::{self, excess_of_share};
 use crate::measure::quantile_of;
-use crate::periods::{BLIP_PERIODS, HORIZON};
+use crate::periods::{BLIP_PERIODS, GRACE_PERIODS, HORIZON};
 use crate::traffic::share_beyond;
+use crate::versions::{Policy, Special};
 
-/// The periods of a baseline, and of the longest span that is tested.
-pub const HOUR: i64 = 60;
-/// The spans of last periods that are tested.
-const SPANS: [i64; 8] = [3, 5, 8, 12, 20, 30, 45, HOUR];
+/// The spans of last periods that are tested. Quantiles are noisy in short ones.
+const SPANS: &[i64] = &[3, 5, 8, HORIZON, 30, HOUR];
+const QUANTILE_SPANS: &[i64] = &[HORIZON, HOUR];
 /// Standard errors for a doubt, and for a breach. A breach must also hold without its three worst periods.
-const Z: (f64, f64) = (2.0, 4.0);
-/// A baseline grows after the start until it has this many periods and events, or this many for a rate or a quantile.
-const FULL: (u32, f64, f64) = (10, 500.0, 2_000.0);
-/// A rate is as precise as its failures are many, so a route's baseline also grows until it has this many, or this many events.
-const FULL_ROUTE: (f64, f64) = (30.0, 20_000.0);
-/// The preceding hour needs this many periods with events.
-const MIN_PAST_PERIODS: u32 = 5;
-const USUAL: Allowance = Allowance { factors: (1.0, 1.0), slack: 0.0 };
-const PRECEDING_HOUR: Allowance = Allowance { factors: (1.0, 1.5), slack: 0.0 };
-/// Against the baseline: without earlier days, and with those of a related series.
-const GROSS: [Allowance; 2] =
-    [Allowance { factors: (2.0, 2.3), slack: 0.0 }, Allowance { factors: (1.4, 1.8), slack: 0.0 }];
-/// A series is silent if it lacks this many more periods than its traffic explains, and this many standard errors.
-const SILENCE: (f64, f64) = (6.0, 3.5);
-/// The worst quarter of an hour's blocks must stand out by these standard errors. Earlier bursts count if it has these events.
-const BURSTS: (f64, f64) = (3.2, 20.0);
-/// A tail has grown if this part of it lies beyond this multiple of its usual place, by these standard errors.
-const GROWN_TAIL: (f64, f64, f64) = (0.3, 2.0, 2.0);
-/// A route without a baseline is harmed from this many points above the usual failure rate, with this many failures.
-const NEW_ROUTE: (f64, f64) = (0.05, 3.5);
-const BETWEEN_BURSTS: Allowance = Allowance { factors: (1.0, 1.5), slack: 0.0 };
+const DOUBT_Z: f64 = 2.0;
+pub const BREACH_Z: f64 = 4.0;
+/// A baseline grows after the start until it has enough periods and events.
+const FULL_BASELINE_PERIODS: u32 = 10;
+const FULL_BASELINE_EVENTS_FOR_MEAN: f64 = 500.0;
+const FULL_BASELINE_EVENTS: f64 = 2_000.0;
+/// A rate is as precise as its failures are many, so a route's baseline also grows until it reaches one of these.
+const FULL_ROUTE_FAILURES: f64 = 30.0;
+const FULL_ROUTE_EVENTS: f64 = 20_000.0;
+const HALF_AS_MUCH_AGAIN: Allowance = Allowance { excluded_factor: 1.0, exceeded_factor: 1.5 };
+/// Against the baseline, without earlier days. A daily peak may double a latency.
+pub const GROSS: Allowance = Allowance { excluded_factor: 2.0, exceeded_factor: 2.3 };
+/// A series is silent if it lacks this many more periods than its traffic explains.
+const MIN_SILENT_PERIODS: f64 = 6.0;
+const SILENCE_Z: f64 = 3.5;
+/// The worst quarter of an hour's blocks must stand out by these standard errors.
+const WORST_QUARTER_Z: f64 = 3.2;
+/// A tail has grown if a part of it lies beyond a multiple of its usual place.
+const GROWN_PART_OF_TAIL: f64 = 0.3;
+const GROWN_TAIL: Allowance = Allowance { excluded_factor: 1.0, exceeded_factor: 2.0 };
+/// A route without a baseline is harmed from this far above the usual failure rate.
+pub const GROSS_RATE_INCREASE: f64 = 0.05;
+/// A route's failures count from this many, apart from retries.
+const MIN_ROUTE_FAILURES: f64 = 3.0;
+
+/// A series' key in the record.
+pub fn key(rule: &GuardRule, of_audience: bool) -> String {
+    format!("{} {} {} {}", u8::from(of_audience), rule.source, rule.service, crate::names::rule(rule))
+}
+
+/// Whether some periods are worse beyond doubt, also without the worst of them. A mean must be worse in most of them,
+/// because a few very slow requests can move it.
+pub fn is_breach(
+    rule: &GuardRule,
+    periods: &Periods,
+    reference: &Reference,
+    span: RangeInclusive<i64>,
+) -> bool {
+    let harm = |tally: &Tally| tally.events * sign(rule) * (tally.value(rule) - reference.expected);
+    let mut all: Vec<(f64, &Tally)> =
+        periods.range(span.clone()).map(|(_, tally)| (harm(tally), tally)).collect();
+    all.sort_by(|(a, _), (b, _)| b.total_cmp(a));
+    let rest = Tally::pooled(all.iter().skip(BLIP_PERIODS).map(|(_, tally)| *tally));
+    if !reference.is_rate() {
+        let beyond = all.iter().filter(|(_, tally)| reference.is_exceeded(rule, tally.value(rule))).count();
+        return 2 * beyond > all.len().max(HORIZON as usize)
+            && reference.clarity(rule, &rest, BREACH_Z, 1.0) > 1.0;
+    }
+    rest.periods >= 2
+        && reference.clarity(rule, &rest, BREACH_Z, dispersion_before(rule, periods, *span.start())) > 1.0
+}
+
+/// How many failures came together before a period, as with retries.
+fn dispersion_before(rule: &GuardRule, periods: &Periods, end: i64) -> f64 {
+    let failures = |tally: &Tally| [tally.events, tally.events * failure_rate(rule, tally.mean())];
+    let earlier: Vec<[f64; 2]> = periods.range(..end).map(|(_, tally)| failures(tally)).collect();
+    exact::dispersion([earlier.as_slice()])
+}
+
+pub fn failures_together(rule: &GuardRule, periods: &Periods) -> f64 {
+    let failures = |tally: &Tally| [tally.events, tally.events * failure_rate(rule, tally.mean())];
+    if is_mean(rule) { 1.0 } else { exact::failures_together(periods.values().map(failures)) }
+}
+
+/// Whether a route's failures may be those of one or two requests and their retries.
+pub fn may_be_retries(reading: &GuardReading, all_routes: &Periods, period_ms: i64) -> bool {
+    let (Some(rule), Some(onset)) = (&reading.rule, &reading.onset_time) else { return false };
+    crate::course::reads_route_errors(rule)
+        && reading.value * reading.events
+            < MIN_ROUTE_FAILURES * dispersion_before(rule, all_routes, unix_ms(onset) / period_ms)
+}
 
 pub struct Series {
+    pub key: String,
     pub rule: GuardRule,
     pub of_audience: bool,
     pub periods: Periods,
@@ -55,11 +107,14 @@ pub struct Series {
     pub unharmed: Periods,
     /// The variant's own events, if `periods` has those of control too.
     pub exposed: Option<Periods>,
+    /// More than 1 if failed requests are retried. A route takes that of all routes.
+    pub failures_together: f64,
 }
 
 /// Which periods a check reads.
 #[derive(Debug, Clone, Copy)]
 pub struct Frame {
+    pub policy: Policy,
     pub period_ms: i64,
     /// The baseline is from before this period.
     pub start: i64,
@@ -86,18 +141,12 @@ struct Finding {
 }
 
 impl Series {
-    pub fn key(&self) -> String {
-        let GuardRule { service, source, .. } = &self.rule;
-        format!("{} {source} {service} {}", u8::from(self.of_audience), crate::names::rule(&self.rule))
+    fn pooled(&self, periods: RangeInclusive<i64>) -> Tally {
+        tally::during(&self.periods, periods)
     }
 
-    fn pooled(&self, periods: RangeInclusive<i64>) -> Tally {
-        Tally::pooled(
-            self.periods
-                .range(periods.start()..)
-                .take_while(|(period, _)| *period <= periods.end())
-                .map(|(_, own)| own),
-        )
+    pub fn events_since(&self, period: i64) -> f64 {
+        self.periods.range(period..).map(|(_, tally)| tally.events).sum()
     }
 
     /// Adds the periods after `until` to the stored sums. An outage just before the start is left out of the baseline.
@@ -106,18 +155,23 @@ impl Series {
         let first = if usual.events > 0.0 { stored.last + 1 } else { frame.start - HOUR };
         let last = frame.settled.max(frame.last.min(frame.start - 1));
         let new = || self.unharmed.range(first..).take_while(|(period, _)| **period <= last);
-        let needed =
-            if quantile_of(&self.rule).is_some() || !super::is_mean(&self.rule) { FULL.2 } else { FULL.1 };
-        let is_route_rate = !self.rule.route.is_empty() && !super::is_mean(&self.rule);
+        let needed = if quantile_of(&self.rule).is_some() || !is_mean(&self.rule) {
+            FULL_BASELINE_EVENTS
+        } else {
+            FULL_BASELINE_EVENTS_FOR_MEAN
+        };
+        let is_route_rate = !self.rule.route.is_empty() && !is_mean(&self.rule);
         let lacks_failures = |usual: &Tally| {
-            usual.events * failure_rate(&self.rule, usual.mean()) < FULL_ROUTE.0
-                && usual.events < FULL_ROUTE.1
+            usual.events * failure_rate(&self.rule, usual.mean()) < FULL_ROUTE_FAILURES
+                && usual.events < FULL_ROUTE_EVENTS
         };
         let is_full = |usual: &Tally| {
-            usual.periods >= FULL.0 && usual.events >= needed && !(is_route_rate && lacks_failures(usual))
+            usual.periods >= FULL_BASELINE_PERIODS
+                && usual.events >= needed
+                && !(is_route_rate && lacks_failures(usual))
         };
         let all = (!is_full(&usual)).then(|| Tally::pooled(new().map(|(_, own)| own).chain([&usual])));
-        let all = all.and_then(|all| Reference::new(&self.rule, all, 1.0, PRECEDING_HOUR));
+        let all = all.and_then(|all| Reference::new(&self.rule, all, HALF_AS_MUCH_AGAIN));
         for (&period, own) in new() {
             if period >= frame.start && is_full(&usual) {
                 break;
@@ -125,7 +179,10 @@ impl Series {
             if usual.events <= 0.0 {
                 stored.first = period;
             }
-            if all.as_ref().is_none_or(|all| all.clarity(&self.rule, own, Z.1, 1.0) <= 1.0) {
+            if all
+                .as_ref()
+                .is_none_or(|all| all.clarity(&self.rule, own, BREACH_Z, self.failures_together) <= 1.0)
+            {
                 usual.add(own);
             }
             stored.last = period;
@@ -141,8 +198,14 @@ impl Series {
 
     fn burst_evidence(&self, sum: f64, usual: &Tally, periods: RangeInclusive<i64>) -> f64 {
         let (rule, is_rate) = (&self.rule, counts_failures(&self.rule, usual));
-        let bursts = Bursts { rule, periods: self.exposed.as_ref().unwrap_or(&self.periods), usual, is_rate };
-        if usual.events < BURSTS.1 || (!is_rate && !super::is_mean(rule)) {
+        let bursts = Bursts {
+            rule,
+            periods: self.exposed.as_ref().unwrap_or(&self.periods),
+            usual,
+            is_rate,
+            failures_together: self.failures_together,
+        };
+        if usual.events < MIN_REFERENCE_EVENTS || (!is_rate && !is_mean(rule)) {
             sum
         } else {
             bursts.add(sum, periods)
@@ -156,65 +219,43 @@ impl Series {
         all
     }
 
-    /// Whether the series has the usual course of its own day, and not only that of a related one.
-    fn owns_day(&self) -> bool {
-        !self.of_audience && quantile_of(&self.rule).is_none()
-    }
-
-    /// The baseline for the periods from one on, and the preceding hour if that is needed.
+    /// The preceding hour if that is needed, and the baseline, for the periods from one on.
     fn references(
         &self,
         stored: &Stored,
-        day: Option<&Day>,
+        usual: Option<Usual>,
         frame: &Frame,
         from: i64,
     ) -> [Option<Reference>; 2] {
-        let (rule, usual) = (&self.rule, Tally::load(stored.usual.as_ref()));
-        let level = |periods: RangeInclusive<i64>| day::during(day?, &periods, frame.period_ms);
-        let now = level(from..=frame.last);
-        let season = |periods: RangeInclusive<i64>| Some(now? / level(periods)?);
-        let frozen = match (season(stored.first..=stored.last), now.zip(day)) {
-            (Some(scale), Some((now, day))) if self.owns_day() => {
-                // Today may have been better or worse than the earlier days from the start. The worse of the two counts.
-                let earlier = now / usual.mean();
-                let scale =
-                    if sign(rule) * (earlier - scale) > 0.0 && earlier.is_finite() { earlier } else { scale };
-                return [
-                    Reference::new(rule, usual, scale, Allowance { slack: 2.0 * day.error, ..USUAL }),
-                    None,
-                ];
-            }
-            (Some(scale), _) => Reference::new(rule, usual, scale, GROSS[1]),
-            (None, _) => Reference::new(rule, usual, 1.0, GROSS[0]),
-        };
+        let rule = &self.rule;
+        let allowance = if usual.is_some() { HALF_AS_MUCH_AGAIN } else { GROSS };
+        let frozen = Reference::new(rule, Tally::load(stored.usual.as_ref()), allowance)
+            .map(|frozen| frozen.tolerating(rule, usual.map(|usual| usual.level)));
         if frozen.as_ref().is_some_and(Reference::is_rate) {
-            return [frozen, None];
+            return [None, frozen];
         }
         let first = (from - HOUR).max(if frame.first > frame.start + 1 { frame.first } else { i64::MIN });
-        let past = Some(self.pooled(first..=from - 1)).filter(|past| past.periods >= MIN_PAST_PERIODS);
-        let scale = season(first..=from - 1).unwrap_or(1.0);
-        [frozen, past.and_then(|past| Reference::new(rule, past, scale, PRECEDING_HOUR))]
+        let past =
+            Some(self.pooled(first..=from - 1)).filter(|past| i64::from(past.periods) >= GRACE_PERIODS);
+        [past.and_then(|past| self.recent_reference(past, usual)), frozen]
     }
 
-    /// Whether the periods from one on are worse beyond doubt, also without the worst of them.
-    fn is_breach(&self, reference: &Reference, from: i64, last: i64) -> bool {
-        let rule = &self.rule;
-        let harm = |own: &Tally| own.events * sign(rule) * (own.value(rule) - reference.expected);
-        let mut all: Vec<(f64, &Tally)> =
-            self.periods.range(from..=last).map(|(_, own)| (harm(own), own)).collect();
-        all.sort_by(|a, b| b.0.total_cmp(&a.0));
-        let rest = Tally::pooled(all.into_iter().skip(BLIP_PERIODS).map(|(_, own)| own));
-        let failures = |own: &Tally| [own.events, own.events * failure_rate(rule, own.mean())];
-        let by_period: Vec<[f64; 2]> = self.periods.range(..from).map(|(_, own)| failures(own)).collect();
-        let dispersion = if reference.is_rate() { exact::dispersion([by_period.as_slice()]) } else { 1.0 };
-        rest.periods >= 2 && reference.clarity(rule, &rest, Z.1, dispersion) > 1.0
+    /// A reference of nearby periods, from which the series may make its usual jumps.
+    fn recent_reference(&self, nearby: Tally, usual: Option<Usual>) -> Option<Reference> {
+        let reference = Reference::new(&self.rule, nearby, HALF_AS_MUCH_AGAIN)?;
+        let tolerated = usual
+            .map(|usual| if reference.is_rate() { usual.level } else { usual.jump * reference.expected });
+        Some(reference.tolerating(&self.rule, tolerated))
     }
 
     fn finding(&self, from: i64, now: &Tally, reference: Reference, frame: &Frame) -> Finding {
-        let clarity = reference.clarity(&self.rule, now, Z.0, 1.0);
+        let clarity = reference.clarity(&self.rule, now, DOUBT_Z, self.failures_together);
         let outcome = match () {
             () if clarity <= 1.0 => Outcome::Normal,
-            () if from > frame.last - HOUR && self.is_breach(&reference, from, frame.last) => {
+            () if from > frame.last - HOUR
+                && clarity > BREACH_Z / DOUBT_Z
+                && is_breach(&self.rule, &self.periods, &reference, from..=frame.last) =>
+            {
                 Outcome::Breached
             }
             () => Outcome::Doubtful,
@@ -249,9 +290,9 @@ impl Series {
     }
 
     /// The clearest finding over the last periods and the whole stage. Without any, the longest span's reading.
-    pub fn check(&self, stored: &Stored, day: Option<&Day>, frame: &Frame) -> TotalsCheck {
+    pub fn check(&self, stored: &Stored, usual: Option<Usual>, frame: &Frame) -> TotalsCheck {
         let (mut now, mut end, mut spans) = (Tally::default(), frame.last, Vec::new());
-        for from in SPANS
+        for from in if quantile_of(&self.rule).is_some() { QUANTILE_SPANS } else { SPANS }
             .iter()
             .filter(|span| **span <= frame.longest)
             .map(|span| frame.first.max(frame.last - span + 1))
@@ -262,14 +303,15 @@ impl Series {
                 end = from - 1;
             }
         }
-        if frame.longest >= HOUR && frame.stage < frame.last - HOUR {
+        // One burst would stay in the whole stage of a latency for many hours.
+        if !is_mean(&self.rule) && frame.longest >= HOUR && frame.stage < frame.last - HOUR {
             spans.push((frame.stage + 1, self.of_stage(stored, frame)));
         }
         let findings = spans.iter().filter(|(_, now)| now.events > 0.0).flat_map(|(from, now)| {
-            let references = self.references(stored, day, frame, *from).into_iter().rev().flatten();
+            let references = self.references(stored, usual, frame, *from).into_iter().flatten();
             references.map(|reference| self.finding(*from, now, reference, frame))
         });
-        let findings = findings.chain(frame.is_due.then(|| self.bursts(stored, frame)).flatten());
+        let findings = findings.chain(frame.is_due.then(|| self.bursts(stored, usual, frame)).flatten());
         let rank = |own: &Finding| if own.outcome == Outcome::Normal { 0.0 } else { own.clarity };
         self.report(
             findings.max_by(|a, b| a.outcome.cmp(&b.outcome).then(rank(a).total_cmp(&rank(b)))),
@@ -280,15 +322,14 @@ impl Series {
     /// A route or a job without a baseline, as one that first runs during the watch. It may fail as often as `usual`, and
     /// only gross harm counts. `None` without that.
     pub fn check_new(&self, stored: &Stored, usual: f64, frame: &Frame) -> Option<TotalsCheck> {
-        let (from, limit) = (frame.first.max(frame.stage + 1), usual + NEW_ROUTE.0);
+        let (from, limit) = (frame.first.max(frame.stage + 1), usual + GROSS_RATE_INCREASE);
         let now = if from > frame.stage + 1 {
             self.pooled(from..=frame.last)
         } else {
             self.of_stage(stored, frame)
         };
         let found = self.finding(from, &now, Reference::fixed(&self.rule, usual, limit), frame);
-        (found.outcome > Outcome::Normal && now.events * now.mean() >= NEW_ROUTE.1)
-            .then(|| self.report(Some(found), frame))
+        (found.outcome > Outcome::Normal).then(|| self.report(Some(found), frame))
     }
 
     /// The series that caused a step back, against the limit of that time. It is normal only if it is seen to be.
@@ -318,52 +359,58 @@ impl Series {
         let rate = (0..8).fold(events / present, |rate: f64, _| events / present * -libm::expm1(-rate));
         let (presence, span) =
             (if present > 0.0 { usual.min(-libm::expm1(-rate)) } else { usual }, (last - first + 1) as f64);
-        presence * span - present >= SILENCE.0.max(SILENCE.1 * (span * presence * (1.0 - presence)).sqrt())
+        presence * span - present
+            >= MIN_SILENT_PERIODS.max(SILENCE_Z * (span * presence * (1.0 - presence)).sqrt())
     }
 
-    /// How clearly the stage has more very slow events than the baseline, though too few to move its quantile. They are
+    /// How clearly the last hour has more very slow events than the baseline, though too few to move its quantile. They are
     /// measured against the median, which a daily peak moves as much as the tail.
-    fn tail_growth(&self, stored: &Stored, frame: &Frame) -> Option<f64> {
-        let q = quantile_of(&self.rule).filter(|q| *q > 0.5 && !self.rule.higher_is_better())?;
-        let usual = Tally::load(stored.usual.as_ref());
-        let far = Reference::new(
-            &self.rule,
-            usual.clone(),
-            1.0,
-            Allowance { factors: (1.0, GROWN_TAIL.1), slack: 0.0 },
-        )?
-        .limit;
-        let now = self.of_stage(stored, frame);
-        let scale = (now.histogram.quantile(0.5) / usual.histogram.quantile(0.5)).max(1.0);
-        let [share, before] = [(&now, scale), (&usual, 1.0)]
-            .map(|(own, scale)| share_beyond(own.histogram.bins(), far * scale, false));
-        (share >= (GROWN_TAIL.0 * (1.0 - q)).max(2.0 * before))
-            .then(|| excess_of_share((now.events, share), (usual.events, before)) / GROWN_TAIL.2)
+    fn tail_growth(&self, baseline: &Tally, now: &Tally) -> Option<f64> {
+        let q = quantile_of(&self.rule).filter(|_| super::is_tail(&self.rule))?;
+        let far = Reference::new(&self.rule, baseline.clone(), GROWN_TAIL)?.limit;
+        let scale = (now.histogram.quantile(0.5) / baseline.histogram.quantile(0.5)).max(1.0);
+        let share = share_beyond(now.histogram.bins(), far * scale, false);
+        let before = share_beyond(baseline.histogram.bins(), far, false);
+        (share >= (GROWN_PART_OF_TAIL * (1.0 - q)).max(2.0 * before))
+            .then(|| excess_of_share((now.events, share), (baseline.events, before)) / DOUBT_Z)
     }
 
     /// Harm that comes and goes during a watch. It is diluted in long spans, and may be absent from the short ones.
-    fn bursts(&self, stored: &Stored, frame: &Frame) -> Option<Finding> {
-        let (rule, first) = (&self.rule, frame.first.max(frame.stage + 1).max(frame.last - HOUR + 1));
+    fn bursts(&self, stored: &Stored, usual: Option<Usual>, frame: &Frame) -> Option<Finding> {
+        let rule = &self.rule;
+        let first = frame.first.max(frame.stage + BLIP_PERIODS as i64).max(frame.last - HOUR + 1);
         let block = |start: i64| self.pooled(start..=(start + BLOCK - 1).min(frame.last));
         let mut blocks: Vec<Tally> = (first..=frame.last).step_by(BLOCK as usize).map(block).collect();
-        let all = Tally::pooled(&blocks).value(rule);
-        blocks.sort_by_cached_key(|own| {
-            (-1e6 * own.events * sign(rule) * (own.value(rule) - all) / all.abs().max(1e-9)) as i64
-        });
+        let hour = Tally::pooled(&blocks);
+        let harm = |block: &Tally| block.events * sign(rule) * (block.value(rule) - hour.value(rule));
+        blocks.sort_by(|a, b| harm(b).total_cmp(&harm(a)));
         let (worst, rest) = blocks.split_at(blocks.len() / 4);
-        let usual = Tally::load(stored.usual.as_ref());
-        let evidence = self.burst_evidence(stored.bursts, &usual, frame.settled + 1..=frame.last);
-        let doubt = if rule.route.is_empty() { bursts::DOUBT.0 } else { bursts::DOUBT.1 };
-        let has_events = blocks.iter().map(|own| own.events).sum::<f64>() >= BURSTS.1;
-        let usual = Reference::new(rule, usual, 1.0, USUAL).filter(Reference::is_rate);
-        let (now, reference) = (
-            Tally::pooled(worst),
-            usual.or_else(|| Reference::new(rule, Tally::pooled(rest), 1.0, BETWEEN_BURSTS))?,
-        );
-        let clarity = reference
-            .clarity(rule, &now, BURSTS.0, 1.0)
-            .max(self.tail_growth(stored, frame).unwrap_or(0.0))
-            .max(if has_events { evidence / doubt } else { 0.0 });
+        let baseline = Tally::load(stored.usual.as_ref());
+        let reference = self.recent_reference(baseline.clone(), usual).filter(Reference::is_rate);
+        let reference = reference.or_else(|| self.recent_reference(Tally::pooled(rest), usual))?;
+        let now = Tally::pooled(worst);
+
+        // The two sensitive tests would never let a service complete that has bursts every day.
+        let has_usual_bursts = usual.is_some_and(|usual| match reference.is_rate() {
+            true => sign(rule) * (usual.level - reference.expected) > GROSS_RATE_INCREASE / 2.0,
+            false => usual.jump > HALF_AS_MUCH_AGAIN.exceeded_factor,
+        });
+        let is_sensitive = |test: Special| {
+            frame.policy.has(test) && !has_usual_bursts && hour.events >= MIN_REFERENCE_EVENTS
+        };
+        let doubt =
+            if rule.route.is_empty() { bursts::DOUBT_LOG_EVIDENCE } else { bursts::ROUTE_DOUBT_LOG_EVIDENCE };
+        let tests = [
+            frame
+                .policy
+                .has(Special::WorstQuarter)
+                .then(|| reference.clarity(rule, &now, WORST_QUARTER_Z, self.failures_together)),
+            self.tail_growth(&baseline, &hour).filter(|_| is_sensitive(Special::TailGrowth)),
+            is_sensitive(Special::BurstSums).then(|| {
+                self.burst_evidence(stored.bursts, &baseline, frame.settled + 1..=frame.last) / doubt
+            }),
+        ];
+        let clarity = tests.into_iter().flatten().fold(0.0, f64::max);
         (worst.len() > 1 && clarity > 1.0).then_some(Finding {
             from: first,
             now,

@@ -1,6 +1,7 @@
 //! The events of one series of totals, summed over some periods.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::rollout_baseline::Tally as Stored;
@@ -23,21 +24,39 @@ pub struct Tally {
 
 pub type Periods = BTreeMap<i64, Tally>;
 
-/// Adds a variant's events, in the periods that `is_wanted` accepts.
-pub fn add_variant(into: &mut Periods, traffic: &Traffic, variant: &str, is_wanted: impl Fn(i64) -> bool) {
+/// Adds the periods that `is_wanted` accepts.
+pub fn merge(into: &mut Periods, from: &Periods, is_wanted: impl Fn(i64) -> bool) {
+    for (period, tally) in from.iter().filter(|(period, _)| is_wanted(**period)) {
+        let merged = into.entry(*period).or_default();
+        merged.add(tally);
+        merged.periods = 1;
+    }
+}
+
+/// A variant's events up to a period.
+pub fn of_variant(traffic: &Traffic, variant: &str, last: i64) -> Periods {
     let by_period = traffic.bins.get(variant);
-    for (&period, cell) in traffic.cells(variant).iter().filter(|(period, _)| is_wanted(**period)) {
+    let mut into = Periods::new();
+    for (&period, cell) in traffic.cells(variant).range(..=last) {
         let [weight, sum] = cell.total();
         if cell.events <= 0.0 || weight <= 0.0 {
             continue;
         }
         // Weights undo shares or sampling, but only observed events add precision.
         let (scale, own) = (cell.events / weight, into.entry(period).or_default());
-        own.squares += if cell.squares > 0.0 { scale * cell.squares } else { cell.moments().sum_squares };
+        own.squares +=
+            if cell.squares > 0.0 || sum == 0.0 { scale * cell.squares } else { cell.moments().sum_squares };
         (own.events, own.sum, own.periods) = (own.events + cell.events, own.sum + scale * sum, 1);
         let bins = by_period.and_then(|all| all.get(&period)).into_iter().flatten();
         own.histogram.add(&Vec::from_iter(bins.map(|bin| Bin::new(bin.lower, bin.upper, scale * bin.count))));
     }
+    into
+}
+
+/// All events of some periods.
+pub fn during(periods: &Periods, range: RangeInclusive<i64>) -> Tally {
+    let within = periods.range(range.start()..).take_while(|(period, _)| *period <= range.end());
+    Tally::pooled(within.map(|(_, tally)| tally))
 }
 
 impl Tally {

@@ -18,6 +18,7 @@ use featureops_proto::log::{
     CancelSchedule, ChangeRecord, CreateSchedule, DeleteRecord, Entry, PutRecord, Refusal, ReviewChange,
     SubmitChange, change_record,
 };
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{ChangeComments, ChangeRequest, Principal, Schedule, Team, principal, schedule};
@@ -501,7 +502,12 @@ impl State {
         }
         // The review records what was done, and the flag's history holds its definitions.
         if !matches!(request.state(), Phase::Pending | Phase::Scheduled) {
-            request.operations.clear();
+            // A pipeline must still find a release that was never started.
+            let keeps_releases =
+                request.state() != Phase::Applied && self.feature_level() >= crate::rollouts::RELEASE_LEVEL;
+            request
+                .operations
+                .retain(|step| keeps_releases && matches!(step.request, Some(Operation::StartRollout(_))));
         }
         let summary = request.review.as_ref().map_or("", |review| review.summary.as_str());
         let detail =

@@ -2,14 +2,14 @@
 
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::{Decision, Flag, GuardDecision, GuardTurn, OnHarm, Rollout, RolloutCourse, Trip};
-use featureops_proto::{ErrorCode, timestamp, unix_ms};
+use featureops_proto::{ALARM_POLICY, Collection, ErrorCode, Name, timestamp, unix_ms};
 
 use super::{Context, flag_changed, refuse};
 use crate::State;
 use crate::allocation::BUCKETS;
 use crate::effect::Effect;
 use crate::flags::Change;
-use crate::rollouts::{at_share, next_stage};
+use crate::rollouts::{RELEASE_LEVEL, at_share, next_stage};
 use crate::state::Key;
 
 /// The periods with normal totals that come before a retry.
@@ -43,7 +43,12 @@ impl State {
     /// Returns the flag's new definition, if it changes.
     pub(super) fn check_course(&self, flag: &Key, decision: &Decision) -> Result<Option<Flag>, Refusal> {
         let stale = |message: &str| refuse(ErrorCode::StaleDecision, "decision", &decision.flag, message);
-        let found = self.active_rollout(flag).filter(|(rollout, _)| rollout.undone.is_none());
+        let completed = || {
+            let record = self.flags.get(flag).filter(|_| decision.guard.iter().any(|guard| guard.undo))?;
+            self.in_day_after(record).zip(record.definition.as_ref())
+        };
+        let found =
+            self.active_rollout(flag).filter(|(rollout, _)| rollout.undone.is_none()).or_else(completed);
         let (Some((rollout @ Rollout { course: Some(course), .. }, definition)), Some(guard)) =
             (found, &decision.guard)
         else {
@@ -65,12 +70,16 @@ impl State {
 
     fn note_turn(&mut self, now_ms: i64, flag: &Key, guard: &GuardDecision) {
         let period_ms = self.telemetry_period_ms();
+        let has_breach_time = self.feature_level() >= RELEASE_LEVEL;
         let Some(Rollout { course: Some(course), stage_time, basis_points, .. }) = self.rollout_mut(flag)
         else {
             return;
         };
         match guard.turn() {
             GuardTurn::StepBack | GuardTurn::Suspect => {
+                if has_breach_time && course.breach.is_none() {
+                    course.breach_ms = now_ms;
+                }
                 course.breaches += u32::from(course.breach.is_none());
                 (course.breach, course.step_back_ms) = (guard.breach.clone(), now_ms);
                 if *basis_points == BUCKETS {
@@ -108,16 +117,14 @@ impl State {
         };
         let (flag, name, reason) = (flag.clone(), name.clone(), reason.clone());
         let before = self.flag(&flag.0, &flag.1).filter(|_| definition.is_some()).map(|own| own.rules);
+        self.reopen_completed(&flag);
         self.note_turn(ctx.now_ms, &flag, &guard);
         if definition.is_some() {
             self.define(&flag, definition);
             self.follow_rule(&flag);
         }
-        if let Some(rollout) = self.rollout_mut(&flag).filter(|_| guard.undo) {
-            let (time, principal) = (Some(timestamp(ctx.now_ms)), Some(ctx.principal.clone()));
-            rollout.undone = Some(Trip { reason, time, principal, decision: name.clone() });
-            self.reset_guard(ctx, &flag);
-            self.supersede_except(ctx, &flag, number, effects);
+        if guard.undo {
+            self.mark_undone(ctx, &flag, number, reason, effects);
         }
         let change = if before.is_some() { Change::Set } else { Change::Other("guardrail") };
         let version = self.change_flag(ctx, &flag, change, &name);
@@ -126,6 +133,86 @@ impl State {
             (decision.weights_applied, decision.flag_version_after) =
                 (decision.weights_after.clone(), version);
             decision.guard.get_or_insert_default().rules_before = before.unwrap_or_default();
+        }
+    }
+
+    /// Keeps the routes that the decision which completes a rollout could not judge.
+    pub(super) fn note_unjudged_routes(&mut self, flag: &Key, completion: &Decision) {
+        let inputs = completion.guard.as_ref().and_then(|guard| guard.inputs.as_ref());
+        let scope =
+            inputs.and_then(|inputs| inputs.scope.as_ref()).filter(|_| self.feature_level() >= RELEASE_LEVEL);
+        if let Some((scope, course)) = scope.zip(self.course_mut(flag)) {
+            course.unjudged_routes.clone_from(&scope.unjudged_routes);
+        }
+    }
+
+    /// A rollout that is undone during the day after has not ended after all.
+    fn reopen_completed(&mut self, flag: &Key) {
+        let rollout = self.flag_mut(flag).and_then(|record| record.rollout.as_mut());
+        if let Some(rollout) = rollout.filter(|rollout| rollout.end_time.is_some()) {
+            rollout.end_time = None;
+            rollout.note.clear();
+            rollout.set_state(featureops_proto::v1::rollout::State::Running);
+            rollout.course.get_or_insert_default().unjudged_routes.clear();
+        }
+    }
+
+    /// Undoes the flag's rollout for an alarm's decision, if the rollout asks for that. Returns whether it did.
+    pub(super) fn undo_for_alarm(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        number: u64,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let alarm = self.decisions.get(number).map(|(_, decision)| decision);
+        let alarm =
+            alarm.filter(|decision| decision.policy == ALARM_POLICY && self.feature_level() >= RELEASE_LEVEL);
+        let rollout = self
+            .active_rollout(flag)
+            .filter(|(rollout, _)| rollout.on_harm() == OnHarm::Undo && rollout.undone.is_none());
+        let Some((alarm, (rollout, definition))) = alarm.zip(rollout) else { return false };
+        let Ok(definition) =
+            at_share(definition, rollout, rollout.start_basis_points.min(rollout.basis_points))
+        else {
+            return false;
+        };
+        let name = alarm.name.clone();
+        let reason = alarm.reason.clone();
+        self.define(flag, Some(definition));
+        self.follow_rule(flag);
+        self.mark_undone(ctx, flag, number, reason, effects);
+        self.change_flag(ctx, flag, Change::Set, &name);
+        effects.push(flag_changed(flag));
+        true
+    }
+
+    /// The decision that has undone the flag's rollout, if a further alarm is about the same harm: it has the same source,
+    /// or comes within an hour. Any other alarm trips the flag.
+    pub(super) fn undo_covering_alarm(&self, flag: &Key, source: &str, now_ms: i64) -> Option<String> {
+        let undone =
+            self.active_rollout(flag)?.0.undone.as_ref().filter(|_| self.feature_level() >= RELEASE_LEVEL)?;
+        let is_recent = now_ms - undone.time.as_ref().map_or(0, unix_ms) < crate::learning::HOUR_MS;
+        (is_recent || super::trip::is_from(&undone.reason, source)).then(|| undone.decision.clone())
+    }
+
+    fn mark_undone(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        number: u64,
+        reason: String,
+        effects: &mut Vec<Effect>,
+    ) {
+        if let Some(rollout) = self.rollout_mut(flag) {
+            rollout.undone = Some(Trip {
+                reason,
+                time: Some(timestamp(ctx.now_ms)),
+                principal: Some(ctx.principal.clone()),
+                decision: Name::format(&flag.0, Collection::Decisions, number),
+            });
+            self.reset_guard(ctx, flag);
+            self.supersede_except(ctx, flag, number, effects);
         }
     }
 

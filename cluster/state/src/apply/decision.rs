@@ -315,7 +315,9 @@ impl State {
                 effects.push(flag_changed(flag));
             }
             Action::Trip => {
-                self.trip(ctx, flag, &reason, &name, effects);
+                if !self.undo_for_alarm(ctx, flag, number, effects) {
+                    self.trip(ctx, flag, &reason, &name, effects);
+                }
                 if let Some(optimizer) = self.optimizer_mut(experiment) {
                     optimizer.tripped_variant = variant;
                 }

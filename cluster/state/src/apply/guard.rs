@@ -69,7 +69,9 @@ impl State {
         {
             return stale(decision, "the flag changed after the owner looked");
         }
-        if plan.rules.is_empty() {
+        if plan.rules.is_empty()
+            && !(guard.needs_approval && self.day_after_rollout(&flag.0, &flag.1).is_some())
+        {
             return stale(decision, "the flag is no longer guarded");
         }
         if decision.encoded_len() > MAX_BYTES {
@@ -182,6 +184,9 @@ impl State {
         let number = self.file_decision(ctx, flag, stored, effects);
         if let Some(record) = self.flag_mut(flag) {
             record.guard.get_or_insert_default().last_decision = number;
+        }
+        if step.definition.is_none() {
+            self.note_unjudged_routes(flag, decision);
         }
         let version =
             self.advance_rollout(ctx, flag, step, &Name::format(&flag.0, Collection::Decisions, number));

@@ -28,6 +28,7 @@ const MAX_STAGES: usize = 20;
 const MAX_STAGE_SECONDS: u32 = 366 * 86_400;
 const MAX_BYTES: usize = 64 << 10;
 const MAX_REASON_BYTES: usize = 2_000;
+const MAX_RELEASE_BYTES: usize = 128;
 
 /// A checked step to the next stage, or to the end if it has no definition.
 pub(super) struct Advance {
@@ -113,6 +114,9 @@ impl State {
             return invalid("rollout.variant", &given.variant, message);
         }
         check_plan(&given)?;
+        if given.release.len() > MAX_RELEASE_BYTES {
+            return invalid("rollout.release", given.release.len(), "must have at most 128 bytes");
+        }
         if OnHarm::try_from(given.on_harm).is_err() {
             return invalid("rollout.on_harm", given.on_harm, "use TRIP or UNDO, or leave it out");
         }
@@ -195,7 +199,10 @@ impl State {
         if let Some(rollout) = self.rollout_mut(flag) {
             (rollout.state, rollout.end_time, rollout.note) =
                 (phase.into(), Some(timestamp(ctx.now_ms)), note);
-            rollout.before = None;
+            // A rollback during the day after can make it an undone rollout, which a person may then cancel.
+            if rollout.course.iter().all(|course| course.unjudged_routes.is_empty()) {
+                rollout.before = None;
+            }
         }
         if self.guard_plan(&flag.0, &flag.1).is_some_and(|plan| plan.rules.is_empty()) {
             self.reset_guard(ctx, flag);

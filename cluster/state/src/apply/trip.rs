@@ -17,6 +17,11 @@ use crate::state::Key;
 
 const MAX_REASON_BYTES: usize = 4_096;
 
+/// Whether the reason of an alarm's decision names this source.
+pub(super) fn is_from(reason: &str, source: &str) -> bool {
+    reason.starts_with(&format!("{source}: "))
+}
+
 impl State {
     pub(super) fn trip_command(
         &mut self,
@@ -47,7 +52,8 @@ impl State {
                 AutonomyLevel::A2Recommend => Status::Proposed,
                 _ => Status::Applied,
             };
-            if let Some(same) = self.same_alarm(&key, c, ctx.now_ms) {
+            let undo = self.undo_covering_alarm(&key, &c.source, ctx.now_ms);
+            if let Some(same) = undo.or_else(|| self.same_alarm(&key, c, ctx.now_ms)) {
                 let done = Done { name: flag_name(&key), decision: same, ..Done::default() };
                 return Ok(Outcome { done, detail: "repeated".to_owned(), ..Outcome::default() });
             }
@@ -109,11 +115,10 @@ impl State {
     /// not evict the flag's other decisions.
     fn same_alarm(&self, key: &Key, c: &TripFlag, now_ms: i64) -> Option<String> {
         const NOTED_MS: i64 = 60_000;
-        let source = format!("{}: ", c.source);
         let mut alarms = self
             .decisions
             .of_flag(key)
-            .filter(|(_, d)| d.policy == ALARM_POLICY && d.reason.starts_with(&source));
+            .filter(|(_, d)| d.policy == ALARM_POLICY && is_from(&d.reason, &c.source));
         let (_, newest) = alarms.next()?;
         let age_ms = now_ms - newest.time.as_ref().map_or(0, unix_ms);
         let same =

@@ -297,7 +297,7 @@ impl State {
     }
 
     /// A relative and an absolute limit are tested apart.
-    fn add_rules<'a>(
+    pub(crate) fn add_rules<'a>(
         &self,
         environment: &str,
         given: impl Iterator<Item = &'a GuardRule>,

@@ -69,6 +69,15 @@ pub const LARGE_USERS: AggregateKind = AggregateKind {
     max_series: 5_000,
     max_points: 60_000,
 };
+/// Evaluations by environment, flag and variant, while the flag has a rollout.
+#[doc(hidden)]
+pub const EVALUATIONS: AggregateKind = AggregateKind {
+    name: "guard-evaluations",
+    level: crate::rollouts::RELEASE_LEVEL,
+    columns: &[Merge::Sum],
+    max_points: 300_000,
+    ..SUMS
+};
 /// The last label of the distinct users that spans name. Those of outcomes are hashed differently.
 #[doc(hidden)]
 pub const FROM_SPANS: &str = "spans";

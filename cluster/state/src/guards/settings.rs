@@ -129,6 +129,15 @@ impl Resource for GateSums {
     const RETENTION_MS: Option<i64> = Some(DAY_MS);
 }
 
+impl Resource for featureops_proto::v1::HarmedUsers {
+    const COLLECTION: &'static str = "harmed-users";
+    const LEVEL: u32 = crate::rollouts::RELEASE_LEVEL;
+    const MAX_RECORDS: usize = 2_000;
+    const MAX_BYTES: usize = 16 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const RETENTION_MS: Option<i64> = Some(DAY_MS);
+}
+
 impl Resource for RolloutBaseline {
     const COLLECTION: &'static str = "rollout-baselines";
     const LEVEL: u32 = crate::rollouts::COURSE_LEVEL;

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{GuardArm, GuardRule};
 
 use super::series::{self, BLOCKS, BY_USER, SUMS};
+use super::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use super::{GuardPlan, MAX_RULES};
 use crate::State;
 use crate::telemetry::{ALL_TRAFFIC, BLOCK_BUCKETS, Histogram, TOTALS};
@@ -40,6 +42,23 @@ pub struct Need {
     pub tails: Vec<Tail>,
     /// Each service and route is also summed by itself.
     pub by_route: bool,
+    /// The users with a bad request are counted.
+    #[doc(hidden)]
+    pub harmed_users: Option<Arc<UserTest>>,
+}
+
+/// What the test of harmed users needs to know about a guardrail and its flag's split.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct UserTest {
+    pub rule: GuardRule,
+    /// Control first.
+    pub arms: Vec<GuardArm>,
+    /// What the rule splits by. Empty: the targeting key.
+    pub attribute: String,
+    /// When the flag or its shares last changed. Earlier requests do not count.
+    pub since_ms: i64,
 }
 
 /// The flags that guard the same events of a metric.
@@ -88,6 +107,7 @@ fn add(watches: &mut Vec<Arc<Watch>>, rule: &GuardRule, is_named: bool, flag: &s
     let own = watch.flags.entry(flag.to_owned()).or_default();
     own.histogram |= need.histogram;
     own.by_route |= need.by_route;
+    own.harmed_users = own.harmed_users.take().or(need.harmed_users);
     own.tails.retain(|old| need.tails.iter().all(|new| new.series != old.series));
     own.tails.extend(need.tails);
 }
@@ -113,6 +133,7 @@ impl Watches {
                 histogram: quantile(rule).is_some(),
                 tails: threshold.map(tail).into_iter().collect(),
                 by_route: rule.by_route,
+                harmed_users: state.user_test(plan, rule).map(Arc::new),
             };
             self.stems.extend(rule.metric.strip_suffix('*').map(str::to_owned));
             for metric in [&rule.metric, &rule.per].into_iter().filter(|metric| !metric.is_empty()) {
@@ -157,6 +178,35 @@ impl Watches {
 }
 
 impl State {
+    /// `None` unless the guardrail compares the errors or the mean latency of requests, and one split chooses the variants.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user_test(&self, plan: &GuardPlan, rule: &GuardRule) -> Option<UserTest> {
+        let is_suited = self.feature_level() >= crate::rollouts::RELEASE_LEVEL
+            && (plan.active && plan.experiment == 0 && plan.has_control())
+            && [REQUEST_ERRORS, REQUEST_DURATION].contains(&rule.metric.as_str())
+            && (rule.bound.is_none() && quantile(rule).is_none() && rule.per.is_empty())
+            && !(rule.hold_only || rule.higher_is_better());
+        let shape = is_suited.then(|| self.guard_shape(plan)).filter(|shape| shape.one_split)?;
+        let record = self.flag_record(&plan.environment, &plan.flag)?;
+        let attributes =
+            record.definition.as_ref()?.rules.iter().filter_map(|rule| match rule.serve.as_ref()? {
+                Serve::Split(split) => Some(split.attribute.as_str()),
+                Serve::Ramp(_) => Some(""),
+                Serve::Variant(_) => None,
+            });
+        let attribute =
+            Some(BTreeSet::from_iter(attributes)).filter(|all| all.len() == 1)?.pop_first()?.to_owned();
+        // A ramp grows all the time. Its present share is at least that of any earlier moment, so its counts stay valid.
+        let change_ms = match crate::rollouts::active(record) {
+            Some(_) => shape.grown_ms,
+            None => self.flag_change_ms(&plan.environment, &plan.flag),
+        };
+        let since_ms =
+            plan.progress.step_down_ms.values().copied().chain([shape.since_ms, change_ms]).max()?;
+        Some(UserTest { rule: rule.clone(), arms: plan.arms.clone(), attribute, since_ms })
+    }
+
     /// A quantile of control's recent events, or of all variants' if control has none.
     fn present_quantile(&self, plan: &GuardPlan, rule: &GuardRule, q: f64) -> Option<f64> {
         let since_ms = self.log_time_ms() - THRESHOLD_PERIODS * self.telemetry_period_ms();

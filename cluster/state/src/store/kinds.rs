@@ -45,6 +45,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::Team>(),
     RecordKind::of::<featureops_proto::v1::ChangeComments>(),
     RecordKind::of::<featureops_proto::v1::AppliedFile>(),
+    RecordKind::of::<featureops_proto::v1::HarmedUsers>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]
@@ -82,6 +83,9 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::services::EXCEPTIONS,
     &crate::services::FAILED_TRACES,
     &crate::relays::WRONG_TYPES,
+    &crate::services::SERVICE_HISTORY,
+    &crate::services::FLAG_READERS,
+    &crate::guards::series::EVALUATIONS,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

@@ -24,9 +24,9 @@ const MAX_PROBLEMS: usize = 8;
 #[must_use]
 pub const fn state_name(problem: Problem) -> &'static str {
     match problem {
-        Problem::SampleMismatch => "sample_mismatch",
+        Problem::SampleMismatch | Problem::Vanished => "sample_mismatch",
         Problem::DominantUser => "dominant_user",
-        Problem::Undecided => "undecided",
+        Problem::Undecided | Problem::ProbableHarm => "undecided",
         _ => "no_data",
     }
 }
@@ -182,8 +182,10 @@ pub(super) async fn save(core: &Core, plan: &GuardPlan, coverage: &[GuardCoverag
         |all: &[GuardCoverage]| all.iter().map(|own| (own.rule.clone(), own.problem)).collect::<Vec<_>>();
     let is_waiting = |old: &GuardCoverage| {
         // The gate may go back and forth between needing users and needing events. That is announced once.
-        let is_unproven =
-            |new: &GuardCoverage| old.problem() == Problem::Undecided && new.problem() == Problem::Unproven;
+        let is_unproven = |new: &GuardCoverage| {
+            matches!(old.problem(), Problem::Undecided | Problem::ProbableHarm)
+                && new.problem() == Problem::Unproven
+        };
         coverage
             .iter()
             .any(|new| (new.rule == old.rule && new.problem() == Problem::Waiting) || is_unproven(new))

@@ -79,7 +79,9 @@ fn action_of(decision: &Decision) -> IncidentAction {
 fn is_uncontrolled(decision: &Decision) -> bool {
     decision.guard.as_ref().is_some_and(|guard| {
         let is_total = guard.findings.first().is_some_and(|first| first.evidence() == GuardEvidence::Totals);
-        is_unattributed(guard) || guard.turn() == GuardTurn::StepBack || (guard.needs_approval && is_total)
+        is_unattributed(guard)
+            || guard.turn() == GuardTurn::StepBack
+            || (is_total && (guard.needs_approval || guard.turn() == GuardTurn::Overdue))
     })
 }
 
@@ -142,7 +144,14 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
 async fn update(core: &Arc<Core>, stored: Stored<Incident>) -> Result<(), Status> {
     let Stored { environment, id, value: mut incident, etag, .. } = stored;
     for action in &mut incident.actions {
-        if let Some(decision) = core.replica.read(|state| named_decision(state, &action.decision)) {
+        // A decision's record is large, so it is copied only if it may have changed.
+        let changed = |state: &State| {
+            let is_same = state
+                .flag_decisions(&environment, &incident.flag)
+                .any(|decision| decision.name == action.decision && action_of(decision) == *action);
+            if is_same { None } else { named_decision(state, &action.decision) }
+        };
+        if let Some(decision) = core.replica.read(changed) {
             *action = action_of(&decision);
             if incident.flag.is_empty() && decision.status() == DecisionStatus::Applied {
                 featureops_proto::id_of(&decision.flag, Collection::Flags).clone_into(&mut incident.flag);
@@ -212,7 +221,10 @@ pub async fn note_alert(core: &Core, environment: &str, description: String) {
 fn opens_incident(decision: &Decision) -> bool {
     decision.action() == Action::Trip
         || interruptions::opens_incident(decision)
-        || decision.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold)
+        || decision
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.action() > GuardAction::Hold && !interruptions::is_quiet(decision))
 }
 
 /// The number of an open incident about a flag that was opened after a time.

@@ -9,13 +9,14 @@ use featureops_guard::policy::HORIZON;
 use featureops_guard::protect::{self, Assessment};
 use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situation};
 use featureops_guard::totals::Comparison;
+use featureops_guard::versions::Policy;
 use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AutonomyLevel, GuardAction, GuardArm, GuardBaseline, GuardHealth, GuardInputs, GuardRule,
 };
-use featureops_proto::v1::{Decision, GateSums, GuardReading, RolloutBaseline};
+use featureops_proto::v1::{Decision, GateSums, GuardReading, HarmedUsers, RolloutBaseline};
 use featureops_state::guards::series::FROM_SPANS;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
 use featureops_state::learning::HOUR_MS;
@@ -23,11 +24,14 @@ use featureops_state::{State, rollouts};
 
 use super::read::Window;
 use super::reserved::Senders;
-use super::{forecasts, health, incidents};
+use super::services::Surroundings;
+use super::{forecasts, health, incidents, readers};
 use crate::learning::millis;
 
 /// A flag's newest decisions that are looked at.
 const MAX_DECISIONS: usize = 16;
+/// For how long stored counts of harmed users count. Lasting harm renews them once a period.
+const HARMED_USERS_PERIODS: i64 = 3;
 
 /// The distinct users of a flag, or of one variant, in this hour and the last: in its outcomes or its spans, whichever has more.
 fn recent_users(state: &State, series: &[&str]) -> f64 {
@@ -123,9 +127,8 @@ fn explained(state: &State, window: &Window<'_>, plan: &GuardPlan) -> Vec<RangeI
         .collect()
 }
 
-/// The findings of the proposals that were rejected since the flag's change, within the last hour.
-fn rejected(state: &State, plan: &GuardPlan, change_ms: i64) -> Vec<GuardReading> {
-    let since_ms = change_ms.max(state.log_time_ms() - HOUR_MS);
+/// The findings of the proposals that were rejected since a time.
+pub(super) fn rejected_since(state: &State, plan: &GuardPlan, since_ms: i64) -> Vec<GuardReading> {
     let recent = state.flag_decisions(&plan.environment, &plan.flag).take(MAX_DECISIONS);
     let rejected = recent
         .filter(|old| old.status() == Status::Rejected && millis(old.resolve_time.or(old.time)) >= since_ms);
@@ -185,7 +188,7 @@ fn evidence_of(
     let assemble = |senders: Senders| {
         let (mut observed, mut is_current) = window.observe(&plan.flag, rule, shape.all_split, senders);
         // A flag that is read only in jobs has no requests, so its jobs stand for them.
-        if situation.is_latest
+        if situation.policy().judges_jobs_as_requests
             && !(observed.split.has_events(i64::MIN) || observed.other.has_events(i64::MIN))
         {
             for job in window.observe_routes(&plan.flag, rule) {
@@ -232,13 +235,33 @@ pub struct Assessed {
     pub baseline: Option<RolloutBaseline>,
 }
 
-/// Whether `guard/4` decides. A rollout or an experiment that started below its feature level keeps its rules.
-fn is_latest(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> bool {
-    state.feature_level() >= rollouts::COURSE_LEVEL
-        && inputs.stage.as_ref().is_none_or(|stage| stage.course.is_some())
+/// The policy that decides. A rollout or an experiment that started below feature level 7 keeps its rules.
+fn policy(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> Policy {
+    let has_current_records = inputs.stage.as_ref().is_none_or(|stage| stage.course.is_some())
         && state
             .experiment_by_number(plan.experiment)
-            .is_none_or(|own| own.rules_version == state.rules_version())
+            .is_none_or(|experiment| experiment.rules_version == state.rules_version());
+    let mut policy = match state.feature_level() {
+        rollouts::RELEASE_LEVEL.. if has_current_records => Policy::LIVE,
+        rollouts::COURSE_LEVEL.. if has_current_records => Policy::GUARD_4,
+        rollouts::LEVEL.. => Policy::GUARD_3,
+        _ => Policy::GUARD_2,
+    };
+    policy.left_out = super::LEFT_OUT.get().copied();
+    policy
+}
+
+/// The stored counts of harmed users, while they are recent, and about a present guardrail and share.
+fn harmed_users(window: &Window<'_>, plan: &GuardPlan) -> Option<HarmedUsers> {
+    let mut counts = window.core.replica.read(|state| {
+        let stored = state.stored::<HarmedUsers>(&plan.environment, &plan.flag)?;
+        let rule = stored.value.rule.as_ref().filter(|rule| plan.rules.contains(rule))?;
+        let is_recent = window.now_ms - stored.update_ms < HARMED_USERS_PERIODS * window.period_ms;
+        (is_recent && stored.value.from_ms >= state.user_test(plan, rule)?.since_ms).then_some(stored.value)
+    })?;
+    let routes = window.observe_routes(&plan.flag, counts.rule.as_ref()?);
+    featureops_guard::routes::locate(&mut counts, &routes, window.period_ms);
+    Some(counts)
 }
 
 /// Adds what keeps a rollout from going on, apart from its metrics.
@@ -247,9 +270,21 @@ fn add_surroundings(window: &Window<'_>, plan: &GuardPlan, inputs: &mut GuardInp
     else {
         return;
     };
-    let mut services = inputs.scope.iter().flat_map(|scope| &scope.services);
-    let new = services
-        .find_map(|service| Some((service.clone(), window.new_version(service, course.evidence_ms)?)));
+    // Otherwise a service that deploys more often than a stage lasts would keep the rollout from ever ending.
+    let stage_ms = stage.due_ms - course.evidence_ms;
+    let has_time_to_restart =
+        course.evidence_ms <= course.reached_ms || inputs.log_time_ms < course.reached_ms + stage_ms;
+    let may_restart = |service: &&String| {
+        let reads_flag = |state: &State| readers::reads(state, &plan.environment, &plan.flag, service);
+        !Policy::of(inputs).limits_restarts || (has_time_to_restart && window.core.replica.read(reads_flag))
+    };
+    let mut services = inputs.scope.iter().flat_map(|scope| &scope.services).filter(may_restart);
+    let new = services.find_map(|service| {
+        Some((
+            service.clone(),
+            window.new_version(service, course.evidence_ms.max(course.reached_ms - window.period_ms))?,
+        ))
+    });
     let is_due = stage.due_ms <= inputs.log_time_ms;
     let incident = is_due
         .then(|| window.core.replica.read(|state| incidents::open_about(state, plan, course.overruled_ms)));
@@ -274,21 +309,18 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
         let mut decisions = state.flag_decisions(&plan.environment, &plan.flag).filter(is_open);
         inputs.proposal_pending =
             decisions.any(|old| old.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold));
-        inputs.rejected = rejected(state, plan, inputs.change_ms);
+        inputs.rejected = rejected_since(state, plan, inputs.change_ms.max(state.log_time_ms() - HOUR_MS));
         inputs.calibration = forecasts::calibration(state, &plan.environment);
         inputs.stage = state.rollout_stage(&plan.environment, &plan.flag);
         let next = state.guard_next_share(plan);
         let mut situation = situation(state, &window, plan, &shape, inputs.change_ms, next.is_some());
-        (situation.is_rollout, situation.is_latest) =
-            (inputs.stage.is_some(), is_latest(state, plan, &inputs));
+        situation.is_rollout = inputs.stage.is_some();
+        situation.chosen_policy = policy(state, plan, &inputs);
         inputs.stage.iter().flat_map(|stage| &stage.course).for_each(|course| situation.follow(course));
         (shape, situation, next)
     });
-    inputs.version = match (situation.is_legacy, situation.is_latest) {
-        (true, _) => 0,
-        (false, false) => protect::LATEST_VERSION,
-        (false, true) => protect::COURSE_VERSION,
-    };
+    inputs.version = situation.policy().version;
+    inputs.harmed_users = harmed_users(&window, plan);
     let stored = || Some(core.replica.read(|state| state.stored(&plan.environment, &plan.flag))?.value);
     let mut totals = Comparison::new(&inputs, &situation, stored).filter(|_| !rules.is_empty());
     let stored = || Some(core.replica.read(|state| state.stored(&plan.environment, &plan.flag))?.value);
@@ -305,18 +337,26 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>, 
             coverage = Some(evidence.coverage);
         }
         inputs.coverage.extend(coverage);
-        for observed in std::iter::once(observed).chain(read.observe_routes(&plan.flag, rule)) {
+        let has_only_totals = totals.is_some() && situation.served.len() < 2 && rule.bound.is_none();
+        let routes = if has_only_totals {
+            read.observe_route_totals(&plan.flag, rule)
+        } else {
+            read.observe_routes(&plan.flag, rule)
+        };
+        for observed in std::iter::once(observed).chain(routes) {
             gathering.add(&mut inputs, &observed);
             totals.iter_mut().for_each(|totals| totals.add(&observed));
         }
     }
     health::excuse(plan, &mut inputs.coverage);
     let gate = gathering.finish(&mut inputs, &rules);
-    let baseline = totals.and_then(|totals| totals.finish(&mut inputs, &rules, &window));
+    let baseline = totals
+        .and_then(|totals| totals.finish(&mut inputs, &rules, &Surroundings { window, flag: &plan.flag }));
     add_surroundings(&window, plan, &mut inputs);
-    for coverage in
-        inputs.coverage.iter_mut().filter(|own| matches!(own.problem(), Problem::NoData | Problem::Waiting))
-    {
+    // Every rollout waits for its first data, which calls for no action.
+    let needs_hint =
+        |problem| problem == Problem::NoData || (problem == Problem::Waiting && !situation.is_rollout);
+    for coverage in inputs.coverage.iter_mut().filter(|coverage| needs_hint(coverage.problem())) {
         core.replica.read(|state| health::add_hint(state, plan, coverage));
     }
     let shares = |time_ms| core.replica.read(|state| state.guard_shares(plan, time_ms));

@@ -2,6 +2,7 @@
 
 use featureops_core::access::caller;
 use featureops_core::request::named_decision;
+use featureops_guard::versions::Policy;
 use featureops_guard::wording;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::incident::State as Phase;
@@ -19,12 +20,19 @@ const GROSS_POINTS: f64 = 0.05;
 
 /// Whether a decision that moves no traffic still needs a person.
 pub(super) fn opens_incident(decision: &Decision) -> bool {
-    let Some(guard) = decision.guard.as_ref().filter(|_| decision.policy == "guard/4") else { return false };
+    let policy = Policy::named(&decision.policy).filter(|policy| policy.opens_incidents_for_holds);
+    let Some(guard) = policy.and(decision.guard.as_ref()) else { return false };
     let is_gross = guard.findings.first().is_some_and(|own| {
         own.rule.iter().any(|rule| rule.hold_only && wording::is_share(rule))
             && (own.value - own.expected).abs() >= GROSS_POINTS
     });
     guard.turn() == GuardTurn::Overdue || (guard.action() == GuardAction::Hold && is_gross)
+}
+
+/// Whether a decision is a rollout's first step back, which pages nobody. Most follow a burst that passes by itself.
+pub(super) fn is_quiet(decision: &Decision) -> bool {
+    Policy::named(&decision.policy).is_some_and(|policy| policy.steps_back_quietly)
+        && decision.guard.as_ref().is_some_and(|guard| guard.turn() == GuardTurn::StepBack)
 }
 
 fn goes_on(guard: &GuardDecision) -> bool {
@@ -37,7 +45,7 @@ fn end_of<'a>(state: &'a State, action: &IncidentAction) -> Option<&'a Decision>
     let flag = Name::parse(&decision.flag, Collection::Flags).ok()?;
     let ends = |guard: &GuardDecision| match (action.turn(), action.action()) {
         (GuardTurn::StepBack, _) => guard.turn() == GuardTurn::Retry,
-        (GuardTurn::Overdue, _) => guard.advance,
+        (GuardTurn::Overdue, _) => guard.advance || guard.turn() == GuardTurn::Retry,
         (GuardTurn::Unspecified, GuardAction::Hold) => guard.release,
         _ => false,
     };

@@ -1,6 +1,7 @@
 //! Connects the guardrails of `featureops_guard` to the cluster: their data, their owners, their models and incidents.
 
 mod baselines;
+mod day_after;
 #[doc(hidden)]
 pub mod defaults;
 mod diagnosis;
@@ -14,6 +15,8 @@ mod owner;
 #[doc(hidden)]
 pub mod queries;
 mod read;
+#[doc(hidden)]
+pub mod readers;
 mod reserved;
 mod reversals;
 #[doc(hidden)]
@@ -35,6 +38,10 @@ use crate::learning::training::Pool;
 
 /// The principal of the guard's own writes.
 const TASK: &str = "guard";
+
+/// A rule that every guard of this process leaves out. Only the scorecard sets it.
+#[doc(hidden)]
+pub static LEFT_OUT: std::sync::OnceLock<featureops_guard::versions::Special> = std::sync::OnceLock::new();
 
 pub(crate) fn tasks(automation: &Arc<Automation>, enricher: Arc<dyn outcomes::Enricher>) -> [Task; 5] {
     let core = &automation.core;

@@ -14,20 +14,23 @@ use featureops_core::store::{self, AggregateWriter};
 use featureops_guard::policy::{self, HORIZON};
 use featureops_guard::protect;
 use featureops_proto::log::{Entry, OwnerStamp, SubmitDecision, entry};
+use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{
-    AutonomyLevel, Decision, GateSums, GuardBaseline, GuardCoverage, GuardOwner, GuardReading,
-    RolloutBaseline,
+    AutonomyLevel, Decision, GateSums, Guard, GuardBaseline, GuardCoverage, GuardOwner, GuardReading,
+    GuardRule, GuardStage, HarmedUsers, RolloutBaseline,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
 use featureops_state::guards::series::{BY_USER, FORECASTS};
+use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use featureops_state::guards::{GuardPlan, HISTORY, OUTCOMES};
+use featureops_state::rollouts::RELEASE_LEVEL;
 use featureops_state::store::{ABSENT, put_record};
 use tokio::sync::{Mutex, Semaphore};
 use tonic::{Code, Status};
 
 use super::read::Window;
-use super::{TASK, baselines, compute, forecasts, health, incidents, inputs};
+use super::{TASK, baselines, compute, day_after, forecasts, health, incidents, inputs};
 use crate::learning::millis;
 use crate::tasks::placement::owns_flag;
 
@@ -58,6 +61,8 @@ pub struct Seen {
     complete: i64,
     /// The events of the current period.
     events: f64,
+    /// When counts of harmed users were last stored.
+    harmed_users_ms: i64,
     /// Log time of the last judgement.
     judged_ms: i64,
     /// When judging began again after log time had jumped. No data could arrive during the jump.
@@ -84,6 +89,18 @@ fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
     let settings =
         |own: &GuardPlan| (own.flag_version, own.autonomy, own.window_periods, own.active, own.grows);
     settings(old) == settings(new) && old.rules == new.rules && old.progress == new.progress
+}
+
+/// Whether new events can wait until their period is complete. In a rollout the counts of harmed users cover the spans
+/// until then, and its last stage compares only whole periods.
+fn waits_for_period(state: &State, plan: &GuardPlan, stage: Option<&GuardStage>) -> bool {
+    let Some(stage) = stage else { return plan.rules.is_empty() };
+    let is_covered = |rule: &GuardRule| {
+        let is_counted = rule.source() == Source::Telemetry
+            && [REQUEST_ERRORS, REQUEST_DURATION].contains(&rule.metric.as_str());
+        !rule.query.is_empty() || (rule.bound.is_none() && (is_counted || stage.basis_points == 10_000))
+    };
+    state.feature_level() >= RELEASE_LEVEL && plan.rules.iter().all(is_covered)
 }
 
 /// The flag's guardrails whose metric has left its baseline over all traffic.
@@ -129,11 +146,18 @@ fn judge(
     shifts: &Shifts,
     open: &mut forecasts::Open,
     resumed_ms: i64,
+    checks_day_after: bool,
 ) -> Judgement {
     let (window, mut found) =
         (Window::last(core, &plan.environment, baselines::RECENT_PERIODS), Judgement::default());
-    let baselines = scan(&window, plan, shifts, &mut found);
-    let decisions = if !plan.active {
+    // A rollout has a baseline of its own, so only the flag's lasting guardrails need a history.
+    let needs_history = core.replica.read(|state| {
+        state.stored::<Guard>(&plan.environment, &plan.flag).is_some()
+            || state.rollout_stage(&plan.environment, &plan.flag).is_none_or(|stage| stage.course.is_none())
+    });
+    let baselines = if needs_history { scan(&window, plan, shifts, &mut found) } else { Vec::new() };
+    let has_rollout = core.replica.read(|state| state.rollout_stage(&plan.environment, &plan.flag)).is_some();
+    let mut decisions = if !plan.active || (plan.rules.is_empty() && !has_rollout) {
         Vec::new()
     } else if window.is_reserved() {
         let inputs::Assessed { mut inputs, assessment, gate, baseline } =
@@ -159,6 +183,7 @@ fn judge(
     } else {
         policy::decide(inputs::of_splits(core, plan, baselines)).into_iter().collect()
     };
+    decisions.extend(checks_day_after.then(|| day_after::proposal(core, plan)).flatten());
     let flag = Name::format(&plan.environment, Collection::Flags, &plan.flag);
     let is_due = |decision: &Decision| {
         let repeats = |state: &State| {
@@ -223,11 +248,19 @@ impl Owners {
             (seen.judged_ms + 1..=window.now_ms).contains(&(stepped_ms + window.period_ms / 4))
         };
         let stage = self.core.replica.read(|state| state.rollout_stage(&plan.environment, &plan.flag));
-        let is_due = stage.is_some_and(|stage| (seen.judged_ms + 1..=window.now_ms).contains(&stage.due_ms))
+        let harmed_users =
+            self.core.replica.read(|state| state.stored::<HarmedUsers>(&plan.environment, &plan.flag));
+        let harmed_users_ms = harmed_users.map_or(0, |stored| stored.update_ms);
+        let is_due = std::mem::replace(&mut seen.harmed_users_ms, harmed_users_ms) != harmed_users_ms
+            || stage
+                .as_ref()
+                .is_some_and(|stage| (seen.judged_ms + 1..=window.now_ms).contains(&stage.due_ms))
             || !seen.plan.as_deref().is_some_and(|old| is_unchanged(old, plan))
             || seen.complete != complete
             || plan.progress.step_down_ms.values().any(follows);
-        if !is_due && since_ms < (PACE_MS * self.owned.load(Relaxed)) as i64 {
+        let waits_for_period =
+            || self.core.replica.read(|state| waits_for_period(state, plan, stage.as_ref()));
+        if !is_due && (since_ms < (PACE_MS * self.owned.load(Relaxed)) as i64 || waits_for_period()) {
             return false;
         }
         let events = self.core.replica.read(|state| {
@@ -279,11 +312,15 @@ impl Owners {
         if seen.judged_ms != 0 && window.now_ms - seen.judged_ms > (HORIZON * window.period_ms).max(60_000) {
             seen.resumed_ms = window.now_ms;
         }
+        let checks_day_after =
+            seen.complete / day_after::PAUSE_PERIODS != window.complete() / day_after::PAUSE_PERIODS;
         let resumed_ms = seen.resumed_ms;
         let (shared, shifts, mut open) =
             (Arc::clone(&plan), Arc::clone(&self.shifts), std::mem::take(&mut seen.forecasts));
-        let (mut found, open) =
-            compute(core, move |core| (judge(core, &shared, &shifts, &mut open, resumed_ms), open)).await;
+        let (mut found, open) = compute(core, move |core| {
+            (judge(core, &shared, &shifts, &mut open, resumed_ms, checks_day_after), open)
+        })
+        .await;
         drop(worker);
         // Until this judgement has had its effect, the next check makes another.
         (seen.plan, seen.complete, seen.judged_ms, seen.forecasts) =
@@ -313,7 +350,7 @@ impl Watch for Owners {
     type Cache = Seen;
 
     fn flags(&self) -> BTreeSet<FlagKey> {
-        let (mut flags, owns) = (self.core.replica.read(State::guarded_flags), owns_flag(&self.core));
+        let (mut flags, owns) = (self.core.replica.read(State::watched_flags), owns_flag(&self.core));
         flags.retain(|(environment, flag)| self.core.replica.read(|state| owns(state, environment, flag)));
         self.owned.store(flags.len() as u64, Relaxed);
         flags

@@ -86,7 +86,11 @@ fn number(reply: &Value) -> Result<(f64, Option<f64>), NoValue> {
     if field("/status") != "success" {
         return Err(NoValue::Refused);
     }
-    if field("/warnings").as_array().is_some_and(|all| !all.is_empty()) || field("/isPartial") == true {
+    // Thanos lists the engine's hints, such as "might not be a counter", among its warnings.
+    let is_hint = |warning: &Value| warning.as_str().is_some_and(|text| text.starts_with("PromQL info:"));
+    if field("/warnings").as_array().is_some_and(|all| !all.iter().all(is_hint))
+        || field("/isPartial") == true
+    {
         return Err(NoValue::Partial);
     }
     let (pair, is_series) =
@@ -126,15 +130,24 @@ async fn fetch(server: &Prometheus, query: &str, max_age_ms: i64) -> Result<Valu
     serde_json::from_slice(&body).ok().filter(is_read).ok_or(NoValue::Refused)
 }
 
+/// Whether a query only names a series. The timestamp of any other tells no age: Prometheus gives the present, and
+/// VictoriaMetrics rounds that down to five minutes.
+fn is_selector(query: &str) -> bool {
+    let (name, matchers) = query.split_once('{').unwrap_or((query, "}"));
+    let outside_quotes: String = matchers.replace("\\\"", "").split('"').step_by(2).collect();
+    name.trim().chars().all(|character| character.is_alphanumeric() || "_:.".contains(character))
+        && outside_quotes.split_once('}').is_some_and(|(_, rest)| rest.trim().is_empty())
+}
+
 async fn ask(server: &Prometheus, query: &str, max_age_ms: i64) -> Result<f64, NoValue> {
     let (value, time) = number(&fetch(server, query, max_age_ms).await?)?;
-    let Some(time) = time else { return Ok(value) };
+    let Some(time) = time.filter(|_| is_selector(query)) else { return Ok(value) };
     // Older servers ignore `lookback_delta`, and repeat a sample for five minutes. The line break ends any comment.
     let (sampled, _) = number(&fetch(server, &format!("timestamp({query}\n)"), max_age_ms).await?)?;
     if 1e3 * (time - sampled) > max_age_ms as f64 { Err(NoValue::Stale) } else { Ok(value) }
 }
 
-/// Asks the queries of a rollout that is about to start. Returns a warning for each that has no value.
+/// Asks the queries of a rollout that is about to start. Returns a warning for each that has no value, or is beyond its limit.
 ///
 /// # Errors
 /// The server cannot parse one of them.
@@ -160,7 +173,17 @@ pub async fn check(core: &Core, rollout: &Rollout) -> Result<Vec<String>, Status
                 format!("Prometheus cannot parse this query: {cause}"),
             ));
         }
-        let problem = reply.and_then(|own| number(&own)).err();
+        let reading = reply.and_then(|reply| number(&reply));
+        if let (Ok((value, _)), Some(bound)) = (reading, rule.bound)
+            && (if rule.higher_is_better() { value < bound } else { value > bound })
+        {
+            let value = featureops_guard::text::digits(value, 3);
+            warnings.push(format!(
+                "{flag}: the query of {} is {value} already, beyond its limit of {bound}, which holds the rollout; change the limit, or wait.",
+                rule.metric
+            ));
+        }
+        let problem = reading.err();
         let hint = HINTS.into_iter().find(|(kind, _)| Some(*kind) == problem);
         warnings.extend(hint.map(|(_, hint)| {
             format!("{flag}: the query of {} has no value now, which holds the rollout: {hint}.", rule.metric)
@@ -281,5 +304,17 @@ mod tests {
             [Err(NoValue::Partial); 2]
         );
         assert_eq!(with("status", json!("error")), Err(NoValue::Refused));
+        assert_eq!(
+            with("warnings", json!(["PromQL info: metric might not be a counter"])),
+            Ok((1.0, Some(7.0)))
+        );
+    }
+
+    #[test]
+    fn only_a_plain_selector_has_an_age() {
+        assert!(
+            ["up", r#" job:errors{path=~"/(a|b){2}"} "#, r#"{__name__="up"}"#].into_iter().all(is_selector)
+        );
+        assert!(!["sum(up)", r#"a{b="c"} / d{b="c"}"#, "a / b"].into_iter().any(is_selector));
     }
 }

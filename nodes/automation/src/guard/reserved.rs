@@ -42,7 +42,7 @@ fn add_cell(all: &mut BTreeMap<String, Series>, variant: &str, period: i64, cell
     }
 }
 
-fn of_sums(values: &[f64]) -> Cell {
+pub(super) fn of_sums(values: &[f64]) -> Cell {
     let &[n, sum, squares] = values else { return Cell::default() };
     Cell { events: if n > 0.0 { n } else { sum }, clusters: vec![[n, sum]], squares, ..Cell::default() }
 }
@@ -341,6 +341,15 @@ impl Window<'_> {
 
     /// The events of each service and route, if the guardrail is by route.
     pub fn observe_routes(&self, flag: &str, rule: &GuardRule) -> Vec<Observed> {
+        self.read_routes(flag, rule, true)
+    }
+
+    /// The same without groups of users, which only a comparison of variants needs.
+    pub fn observe_route_totals(&self, flag: &str, rule: &GuardRule) -> Vec<Observed> {
+        self.read_routes(flag, rule, false)
+    }
+
+    fn read_routes(&self, flag: &str, rule: &GuardRule, with_users: bool) -> Vec<Observed> {
         let read = |state: &State| {
             let name = series::name(rule, &rule.metric);
             let points = state.aggregates(&ROUTES, &[self.environment, flag, &name], self.since_ms());
@@ -366,7 +375,7 @@ impl Window<'_> {
                     })
                 });
                 let mut cell = Cell { events, clusters: vec![[n, sum]], squares, ..Cell::default() };
-                if knows_users {
+                if knows_users && with_users {
                     divide(&mut cell, groups, period);
                 }
                 let traffic = if class == SPLIT { &mut observed.split } else { &mut observed.other };

@@ -9,21 +9,37 @@ use featureops_proto::v1::rollout_status::Wait;
 use featureops_proto::v1::{GuardAction, GuardInputs, GuardStatus, Rollout, RolloutStatus};
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
-use featureops_text::format::share_text;
+use featureops_text::format::{key_of, share_text};
 
 use super::inputs::Assessed;
 use super::read::Window;
-use super::{health, status};
+use super::{health, incidents, status};
+use crate::learning::millis;
 
 /// What it waits for, the same in words, and until when. The words name no command, because the console shows them too.
 type Waiting = (Wait, String, Option<i64>);
 
 const BY_HAND: &str = "To go on anyway, advance the rollout";
 
-fn for_person(rollout: &Rollout, plan: &GuardPlan) -> Option<String> {
+/// The cause of a rollback, with its decision and its incident.
+fn rollback_cause(state: &State, rollout: &Rollout) -> Option<String> {
+    let (environment, flag) = featureops_state::rollouts::parse_name(&rollout.name).ok()?;
+    let trip = state.flag(environment, flag)?.trip.or(rollout.undone.clone())?;
+    let mut incidents = state.incidents_since(millis(trip.time));
+    let incident = incidents
+        .find(|incident| incident.value.actions.iter().any(|action| action.decision == trip.decision));
+    let records = match (key_of(&trip.decision), incident) {
+        ("", _) => String::new(),
+        (decision, None) => format!(" See decision {decision}."),
+        (decision, Some(incident)) => format!(" See decision {decision} and incident {}.", incident.id),
+    };
+    (!trip.reason.is_empty()).then(|| format!("{}.{records} ", trip.reason))
+}
+
+fn for_person(state: &State, rollout: &Rollout, plan: &GuardPlan) -> Option<String> {
     match rollout.state() {
         Phase::RolledBack => {
-            let cause = rollout.undone.as_ref().map(|own| format!("{}. ", own.reason)).unwrap_or_default();
+            let cause = rollback_cause(state, rollout).unwrap_or_default();
             Some(format!("{cause}After the fix, resume the flag. It starts again from the first stage"))
         }
         Phase::Paused => Some(format!("It is paused ({}). To go on, resume the rollout", rollout.note)),
@@ -94,7 +110,7 @@ fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Ass
         }
         Problem::Unproven => {
             let name = obstacle.rule.as_ref().map(wording::name).unwrap_or_default();
-            let periods = inputs.gate.first().and_then(|check| check.periods_needed);
+            let periods = inputs.gate.first().and_then(|check| gate::periods_left(inputs, check));
             let until_ms =
                 periods.map(|periods| inputs.log_time_ms + periods.ceil() as i64 * inputs.period_ms);
             (
@@ -103,8 +119,12 @@ fn for_guardrails(guard: &GuardStatus, Assessed { inputs, assessment, .. }: &Ass
                 until_ms,
             )
         }
-        Problem::DominantUser | Problem::Undecided => (Wait::Person, problem, None),
-        Problem::NoData | Problem::SampleMismatch => (Wait::Guardrail, problem, None),
+        Problem::DominantUser
+        | Problem::Undecided
+        | Problem::Vanished
+        | Problem::ProbableHarm
+        | Problem::SampleMismatch => (Wait::Person, problem, None),
+        Problem::NoData => (Wait::Guardrail, problem, None),
         _ => (Wait::Evidence, format!("It waits for data: {}", text::problem(obstacle)), None),
     })
 }
@@ -116,18 +136,34 @@ pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
         .rollout(environment, flag)
         .filter(|own| own.end_time.is_none() && (own.state() != Phase::RolledBack || own.undone.is_some()))?;
     let plan = state.guard_plan(environment, flag)?;
-    for_person(&rollout, &plan).or_else(|| {
+    for_person(state, &rollout, &plan).or_else(|| {
         let mut health = health::of_flag(state, &plan)?.value;
         health::name_users(state, (environment, flag), &mut health.problems);
         health::summary(&health)
     })
 }
 
-/// `None` if the rollout has ended.
+/// What the inbox asks a person to look at, about a rollout that is held. Data that have not arrived may still come.
+fn inbox_item(state: &State, rollout: &Rollout, plan: &GuardPlan) -> Option<String> {
+    let overruled_ms = rollout.course.as_ref()?.overruled_ms;
+    if let Some(number) = incidents::open_about(state, plan, overruled_ms) {
+        return Some(format!("See incident {number}"));
+    }
+    let health = health::of_flag(state, plan).filter(|stored| stored.update_ms > overruled_ms)?.value;
+    let problem = health.problems.iter().find(|coverage| coverage.problem() != Problem::NoData)?;
+    Some(format!("The inbox has this about it: {}", text::problem(problem)))
+}
+
+/// `None` if the rollout has ended, unless it has completed and its flag is tripped.
 #[must_use]
 pub fn measure(core: &Core, environment: &str, flag: &str, rollout: &Rollout) -> Option<RolloutStatus> {
+    if rollout.state() == Phase::Completed {
+        let trip = core.replica.read(|state| state.flag(environment, flag))?.trip?;
+        let next_step = format!("The flag is tripped ({}), so everyone gets its safe variant", trip.reason);
+        return Some(RolloutStatus { wait: Wait::Person.into(), next_step, ..RolloutStatus::default() });
+    }
     if rollout.undone.is_some() && rollout.end_time.is_none() {
-        let next_step = for_person(rollout, &GuardPlan::default())?;
+        let next_step = core.replica.read(|state| for_person(state, rollout, &GuardPlan::default()))?;
         return Some(RolloutStatus { wait: Wait::Person.into(), next_step, ..RolloutStatus::default() });
     }
     let (plan, stage, frozen_ms, mut guard) = core.replica.read(|state| {
@@ -143,11 +179,20 @@ pub fn measure(core: &Core, environment: &str, flag: &str, rollout: &Rollout) ->
         let assessed = status::measure_evidence(&Window::last(core, environment, 0), &plan, guard);
         for_guardrails(guard, &assessed)
     });
+    // Whatever has called for a person in the inbox does so here too, so that a pipeline does not wait for it.
+    let guarded = guarded.map(|(wait, text, until_ms)| {
+        match core.replica.read(|state| inbox_item(state, rollout, &plan)) {
+            Some(item) if wait != Wait::Person => (Wait::Person, format!("{text}. {item}"), None),
+            _ => (wait, text, until_ms),
+        }
+    });
     let next = match stage.next_basis_points {
         0 => "It completes when its watch period has passed".to_owned(),
         share => format!("It goes to {} when this stage's time has passed", share_text(share)),
     };
-    let (wait, next_step, until_ms) = for_person(rollout, &plan)
+    let (wait, next_step, until_ms) = core
+        .replica
+        .read(|state| for_person(state, rollout, &plan))
         .map(|text| (Wait::Person, text, None))
         .or(guarded)
         .or(frozen_ms.map(|end_ms| (Wait::Freeze, "It waits for the freeze to end".to_owned(), Some(end_ms))))

@@ -36,7 +36,7 @@ pub(super) struct Routes {
     pub is_reserved: bool,
 }
 
-fn conditions(flag: Flag) -> Option<Vec<Condition>> {
+pub(super) fn conditions(flag: Flag) -> Option<Vec<Condition>> {
     let last =
         flag.rules.iter().rposition(|rule| matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_))))?;
     let conditions: Vec<Condition> =
@@ -57,12 +57,18 @@ fn route(state: &State, environment: &str, flag: &str) -> Option<Route> {
 /// The routes of every environment that has a guarded flag. The state is locked for one flag at a time.
 pub(super) fn read(core: &Core) -> BTreeMap<String, Arc<Routes>> {
     let mut all = BTreeMap::<String, Routes>::new();
-    for (environment, flag) in core.replica.read(State::guarded_flags) {
+    for (environment, flag) in core.replica.read(State::watched_flags) {
         core.replica.read(|state| {
             let Some(route) = route(state, &environment, &flag) else { return };
             let routes = all.entry(environment).or_default();
             let mut rules = state.guard_rules(&route.plan, has_direction);
             rules.extend(route.plan.rules.iter().filter(|rule| rule.metric.ends_with('*')).cloned());
+            rules.extend(
+                state
+                    .day_after_rollout(&route.plan.environment, &flag)
+                    .into_iter()
+                    .flat_map(|(_, rules)| rules),
+            );
             routes.watches.add(state, &route.plan, &rules);
             routes.flags.insert(flag, route);
         });

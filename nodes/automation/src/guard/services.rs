@@ -5,18 +5,20 @@ use std::collections::BTreeMap;
 use featureops_guard::{ALL_TRAFFIC, Bin, Cell, Traffic, quantile_of, totals};
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
+use featureops_state::guards::series::{self, EVALUATIONS};
 use featureops_state::guards::settings::REQUEST_ERRORS;
 use featureops_state::learning::DAY_MS;
-use featureops_state::services::{self, SERVICE_DAYS, SERVICES};
+use featureops_state::services::{self, SERVICE_HISTORY, SERVICES};
 use featureops_state::telemetry::HOURLY;
 
 use super::read::Window;
-use super::reserved::Senders;
+use super::reserved::{Senders, of_sums};
 
 /// A version is new if it began within the last of these periods, and was absent from the others.
 const VERSION_PERIODS: (i64, i64) = (30, 180);
 
-fn add_point(traffic: &mut Traffic, rule: &GuardRule, period: i64, values: &[f64]) {
+/// If it `is_weighted`, a sampled span counts as all the requests that it stands for.
+fn add_point(traffic: &mut Traffic, rule: &GuardRule, period: i64, values: &[f64], is_weighted: bool) {
     let &[spans, all, failed, with_status, refused, sum, squares, ref buckets @ ..] = values else { return };
     let [count, sum, squares] = match rule.metric.as_str() {
         REQUEST_ERRORS if rule.error_statuses.is_empty() => [all, failed, failed],
@@ -24,8 +26,12 @@ fn add_point(traffic: &mut Traffic, rule: &GuardRule, period: i64, values: &[f64
         _ => [all, sum, squares],
     };
     if count > 0.0 {
-        let cell =
-            Cell { events: spans * count / all, clusters: vec![[count, sum]], squares, ..Cell::default() };
+        let cell = Cell {
+            events: if is_weighted { count } else { spans * count / all },
+            clusters: vec![[count, sum]],
+            squares,
+            ..Cell::default()
+        };
         slot(&mut traffic.measured.values, period).add(&cell);
     }
     if quantile_of(rule).is_some() {
@@ -42,33 +48,66 @@ fn slot<T: Default>(all: &mut BTreeMap<String, BTreeMap<i64, T>>, period: i64) -
     all.entry(ALL_TRAFFIC.to_owned()).or_default().entry(period).or_default()
 }
 
-impl totals::Source for Window<'_> {
+/// What a flag's rollout is compared with.
+pub struct Surroundings<'a> {
+    pub window: Window<'a>,
+    pub flag: &'a str,
+}
+
+impl totals::Source for Surroundings<'_> {
     fn recent(&self, rule: &GuardRule, first: i64) -> Traffic {
-        let (window, mut traffic) = (Window { first, ..*self }, Traffic::new(rule));
+        let window = Window { first, ..self.window };
         if rule.service.is_empty() {
             let senders = if rule.trust_browsers { Senders::All } else { Senders::Trusted };
             return window.observe(ALL_TRAFFIC, rule, false, senders).0.other;
         }
-        self.core.replica.read(|state| {
-            for point in state.aggregates(&SERVICES, &[self.environment, &rule.service], window.since_ms()) {
-                add_point(&mut traffic, rule, point.start_ms / self.period_ms, point.values);
+        let mut traffic = Traffic::new(rule);
+        window.core.replica.read(|state| {
+            for point in state.aggregates(&SERVICES, &[window.environment, &rule.service], window.since_ms())
+            {
+                add_point(&mut traffic, rule, point.start_ms / window.period_ms, point.values, false);
             }
         });
         traffic
     }
 
-    fn earlier(&self, rule: &GuardRule) -> Vec<(i64, f64, f64)> {
-        let (kind, series) = match rule.service.as_str() {
-            _ if rule.source() != Source::Telemetry || !rule.per.is_empty() => return Vec::new(),
-            "" => (&HOURLY, vec![self.environment, ALL_TRAFFIC, &rule.metric]),
-            service => (&SERVICE_DAYS, vec![self.environment, service]),
-        };
-        self.core.replica.read(|state| {
-            let points = state.aggregates(kind, &series, self.now_ms - 8 * DAY_MS).into_iter();
+    fn earlier(&self, rule: &GuardRule) -> Option<(Traffic, i64)> {
+        let Window { core, environment, now_ms, .. } = self.window;
+        let mut traffic = Traffic::new(rule);
+        core.replica.read(|state| {
+            if !rule.service.is_empty() {
+                for point in state.aggregates(&SERVICE_HISTORY, &[environment, &rule.service], 0) {
+                    add_point(
+                        &mut traffic,
+                        rule,
+                        point.start_ms / SERVICE_HISTORY.period_ms,
+                        point.values,
+                        true,
+                    );
+                }
+                return Some((traffic, SERVICE_HISTORY.period_ms));
+            }
+            // Of other telemetry, only each hour's sums are kept.
+            let is_plain_mean =
+                rule.per.is_empty() && series::selector(rule).is_empty() && quantile_of(rule).is_none();
+            for point in
+                state.aggregates(&HOURLY, &[environment, ALL_TRAFFIC, &rule.metric], now_ms - 8 * DAY_MS)
+            {
+                *slot(&mut traffic.measured.values, point.start_ms / HOURLY.period_ms) =
+                    of_sums(point.values);
+            }
+            (is_plain_mean && rule.source() == Source::Telemetry).then_some((traffic, HOURLY.period_ms))
+        })
+    }
+
+    fn evaluations(&self, variant: &str, first: i64) -> BTreeMap<i64, f64> {
+        let Window { core, environment, period_ms, .. } = self.window;
+        core.replica.read(|state| {
+            let points =
+                state.aggregates(&EVALUATIONS, &[environment, self.flag, variant], first * period_ms);
             points
-                .filter_map(|own| {
-                    Some((own.start_ms + kind.period_ms / 2, *own.values.first()?, *own.values.get(1)?))
-                })
+                .iter()
+                .filter_map(|point| Some((point.start_ms / period_ms, *point.values.first()?)))
                 .collect()
         })
     }

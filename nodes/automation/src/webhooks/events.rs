@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use featureops_core::{Core, offload, store};
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
+use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AuditRecord, Campaign, Decision, Guard, GuardHealth, GuardTurn, Incident, Webhook, WebhookCursor,
     WebhookEvent, incident, schedule,
@@ -252,7 +253,12 @@ fn of_blind_guard(stored: &Stored<GuardHealth>) -> Option<WebhookEvent> {
     let (flag, first) = (&stored.id, stored.value.problems.first()?);
     let event_type = format!("guardrail.{}", health::state_name(first.problem()));
     let id = format!("guard-{}", record_id(&format!("{event_type} {flag}"), stored.create_ms));
-    let summary = format!("A guardrail does not protect {flag}: {}.", featureops_guard::text::problem(first));
+    let verb = if matches!(first.problem(), Problem::Vanished | Problem::ProbableHarm) {
+        "holds"
+    } else {
+        "does not protect"
+    };
+    let summary = format!("A guardrail {verb} {flag}: {}.", featureops_guard::text::problem(first));
     Some(event(id, &event_type, flag, &record_name::<Guard>(&stored.environment, flag), summary))
 }
 

@@ -9,7 +9,7 @@ use crate::autonomy::level_text;
 use crate::page::{Cell, Page, Tone};
 
 pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
-    page.list_under(heading, readings.iter(), |reading| {
+    page.list_under(heading, featureops_guard::wording::distinct(readings), |reading| {
         let amount = |value: f64| featureops_guard::wording::reading_amount(reading, value);
         [
             ("METRIC", Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default())),

@@ -1,6 +1,6 @@
 //! A rollout, and a list of them, as text.
 
-use featureops_guard::{course, gate, notice, text, wording};
+use featureops_guard::{course, gate, notice, wording};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::rollout::State;
 use featureops_proto::v1::rollout_status::Wait;
@@ -15,6 +15,11 @@ use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, key_of, word_of};
 
 const MAX_TOTALS: usize = 4;
+
+/// From two minutes on, an estimate is given in whole minutes.
+const fn rounded_seconds(ms: i64) -> i64 {
+    if ms < 120_000 { ms / 1_000 } else { (ms + 30_000) / 60_000 * 60 }
+}
 
 pub fn served(rollout: &Rollout) -> String {
     let audience = if rollout.conditions.is_empty() {
@@ -35,7 +40,7 @@ pub fn guardrails(rollout: &Rollout) -> String {
             "{}{} ({})",
             wording::name(rule),
             if rule.by_route { " and of each route" } else { "" },
-            text::limit(rule)
+            wording::limit(rule)
         )
     };
     match rollout.guardrails.iter().map(describe).collect::<Vec<_>>().join("; ") {
@@ -75,6 +80,10 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
     let (flag, state) = (key_of(&rollout.name), state(rollout));
     let is_troubled = rollout.course.as_ref().is_some_and(|own| own.breach.is_some() || own.is_overdue);
     match rollout.state() {
+        State::Requested | State::Rejected => {
+            page.line(Tone::Warn, format!("the rollout of {flag} has not started: {}", rollout.note));
+            return;
+        }
         State::RolledBack if rollout.undone.is_some() => page.line(
             Tone::Bad,
             format!("the rollout of {flag} was undone, and its rule now serves {}", served(rollout)),
@@ -84,10 +93,11 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
             Tone::Bad,
             format!("the rollout of {flag} was rolled back at {}", words::basis_points(rollout.basis_points)),
         ),
+State::Completed if rollout.status.is_some() => page.line(Tone::Bad, format!("the rollout of {flag} has completed, but the flag is tripped")),
         State::Cancelled => page.line(
             Tone::Warn,
             format!(
-                "the rollout of {flag} ended at {}: {}",
+                "the rollout of {flag} ended after it had reached {}: {}. To see what the flag serves now: featureops flag get {flag}",
                 words::basis_points(rollout.basis_points),
                 rollout.note
             ),
@@ -100,12 +110,20 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
     }
     let status = rollout.status.clone().unwrap_or_default();
     let expected = status.expected_time.zip(rollout.stage_time).map(|(end, start)| {
-        format!("{}, after {}", words::time(Some(&end)), span_text((unix_ms(&end) - unix_ms(&start)) / 1_000))
+        format!(
+            "{}, after {}",
+            words::time(Some(&end)),
+            span_text(rounded_seconds(unix_ms(&end) - unix_ms(&start)))
+        )
     });
     let time =
         |time: Option<prost_types::Timestamp>| time.map(|time| words::time(Some(&time))).unwrap_or_default();
     let looks_harmful = status.guard.iter().any(|guard| {
-        guard.gate.iter().any(gate::looks_gross)
+        guard.gate.iter().any(|check| check.probable_harm || gate::looks_gross(check))
+            || guard
+                .coverage
+                .iter()
+                .any(|coverage| coverage.problem() == v1::guard_coverage::Problem::Vanished)
             || guard.readings.iter().any(|own| own.onset_time.is_some())
             || guard.totals.iter().any(|own| own.outcome() != Outcome::Normal)
     });
@@ -131,6 +149,7 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
         ("judgement", ending.to_owned()),
         ("by hand", if rollout.end_time.is_none() { command } else { String::new() }),
         ("stage ends", expected.unwrap_or_default()),
+        ("release", rollout.release.clone()),
         ("stages", stages(&rollout.stages)),
         ("control", rollout.control.clone()),
         ("guardrails", guardrails(rollout)),
@@ -140,10 +159,15 @@ pub fn describe(page: &mut Page, rollout: &Rollout) {
     ]);
     let Some(guard) = status.guard else { return };
     checks(page, &guard.gate);
-    let harmed: Vec<_> = guard.readings.iter().filter(|reading| reading.onset_time.is_some()).collect();
+    let harmed: Vec<_> =
+        wording::distinct(&guard.readings).filter(|reading| reading.onset_time.is_some()).collect();
     harmed.iter().for_each(|reading| page.line(Tone::Bad, wording::finding(reading)));
     let abnormal = guard.totals.iter().filter(|own| own.outcome() != Outcome::Normal);
-    abnormal.take(MAX_TOTALS).for_each(|check| page.line(Tone::Warn, notice::doubt(check)));
+    let mut abnormal: Vec<&v1::TotalsCheck> = abnormal.collect();
+    abnormal.dedup_by(|a, b| {
+        a.reading.as_ref().zip(b.reading.as_ref()).is_some_and(|(a, b)| wording::is_same(a, b))
+    });
+    abnormal.into_iter().take(MAX_TOTALS).for_each(|check| page.line(Tone::Warn, notice::doubt(check)));
     if guard.gate.is_empty() && harmed.is_empty() {
         guardrail::readings(page, "Readings", &guard.readings);
     }

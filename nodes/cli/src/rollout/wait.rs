@@ -8,7 +8,7 @@ use featureops_proto::v1::Rollout;
 use featureops_proto::v1::rollout::State;
 use featureops_proto::v1::rollout_status::Wait;
 
-use super::{fetch, show};
+use super::{StatusArgs, fetch, fetch_release, show};
 use crate::failure::{Exit, Failure};
 use crate::session::{Session, progress};
 
@@ -28,26 +28,36 @@ fn grace(rollout: &Rollout) -> Option<Duration> {
             Some(Duration::ZERO)
         }
         _ if status.wait() != Wait::Person => None,
-        // More traffic often ends these, and the deadline bounds them.
-        "undecided" | "dominant_user" if rollout.course.is_some() => None,
         "stepped_down" => Some(STEP_DOWN_GRACE),
         _ => Some(Duration::ZERO),
     }
 }
 
-pub async fn run(session: &Session, flag: &str, limit_seconds: Option<u32>) -> Result<(), Failure> {
-    let (start, mut rollout) = (Instant::now(), fetch(session, flag).await?);
+pub async fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
+    let flag = &args.flag;
+    let start = Instant::now();
+    let mut rollout = fetch_release(session, args).await?;
     let (mut seen, mut moved, mut share) = (start, start, None);
     let ending = loop {
         moved = if grace(&rollout).is_some() { moved } else { seen };
         match rollout.state() {
+            State::Completed if rollout.status.is_some() => {
+                break Some((Exit::Refused, "has completed, but the flag is tripped"));
+            }
             State::Completed => break None,
+            State::Requested => break Some((Exit::Unknown, "waits for approval")),
+            State::Rejected => break Some((Exit::Refused, "was not approved")),
             State::RolledBack => break Some((Exit::Refused, "was rolled back")),
             State::Cancelled => break Some((Exit::Refused, "was cancelled")),
             _ if grace(&rollout).is_some_and(|grace| moved.elapsed() >= grace) => {
                 break Some((Exit::Unknown, "waits for a person"));
             }
-            _ if limit_seconds.is_some_and(|limit| start.elapsed().as_secs() >= limit.into()) => {
+            _ if grace(&rollout).is_none()
+                && args.until.is_some_and(|percent| rollout.basis_points >= 100 * percent) =>
+            {
+                break None;
+            }
+            _ if args.wait_at_most.is_some_and(|limit| start.elapsed().as_secs() >= limit.into()) => {
                 break Some((Exit::Unknown, "is still running"));
             }
             _ => {}

@@ -81,8 +81,12 @@ async fn running(cx: &Context) -> Result<Markup> {
         v1::ListFlagMatchesRequest { filter: Filter::RollingOut.into(), ..cx.first_page(ITEMS_MAX as i32) };
     let (rollouts, mut items) = (cx.read(request).await?, Vec::new());
     for flag in &rollouts.flags {
-        let rollout =
-            cx.optional(v1::GetRolloutRequest { name: cx.name("rollouts", key_of(&flag.name)) }).await?;
+        let rollout = cx
+            .optional(v1::GetRolloutRequest {
+                name: cx.name("rollouts", key_of(&flag.name)),
+                ..Default::default()
+            })
+            .await?;
         let next = rollout.as_ref().map(flags::rollout::next_step).unwrap_or_default();
         items.push(item(&cx.url_of("flags", &flag.name), key_of(&flag.name), next, flags::status(cx, flag)));
     }

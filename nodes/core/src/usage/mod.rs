@@ -18,6 +18,7 @@ use featureops_actors::supervisor;
 use featureops_cluster::environment::Entropy;
 use featureops_evaluation::{CompiledFlag, Context, Evaluation};
 use featureops_proto::v1::{EvaluationError, LocalEvaluation, Reason};
+use featureops_state::guards::series::EVALUATIONS;
 use featureops_state::learning::{DAY_MS, FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
 use featureops_state::relays::WRONG_TYPES;
 use tokio::sync::Mutex;
@@ -44,7 +45,7 @@ pub struct Usage {
     enabled: AtomicBool,
     counters: Counters,
     pub samples: Samples,
-    writers: Mutex<[AggregateWriter; 7]>,
+    writers: Mutex<[AggregateWriter; 8]>,
 }
 
 impl Usage {
@@ -55,7 +56,17 @@ impl Usage {
             counters: Counters::new(entropy.next_u64()),
             samples: Samples::default(),
             writers: Mutex::new(
-                [&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS, &KEYLESS, &FREQUENT_KEYS, &WRONG_TYPES].map(writer),
+                [
+                    &USAGE,
+                    &UNKNOWN_KEYS,
+                    &TRAFFIC,
+                    &USERS,
+                    &KEYLESS,
+                    &FREQUENT_KEYS,
+                    &WRONG_TYPES,
+                    &EVALUATIONS,
+                ]
+                .map(writer),
             ),
         }
     }
@@ -162,9 +173,15 @@ pub async fn flush(core: &Core) {
     let _ = tokio::time::timeout(FLUSH_TIMEOUT, send(core)).await;
 }
 
+/// The telemetry period, if the flag with these labels has a rollout. Its guard compares its evaluations with its requests.
+fn rollout_period_ms(core: &Core, labels: &[String]) -> Option<i64> {
+    let [environment, flag, _] = labels else { return None };
+    core.replica.read(|state| state.rollout_stage(environment, flag).map(|_| state.telemetry_period_ms()))
+}
+
 async fn send(core: &Core) {
     let mut writers = core.usage.writers.lock().await;
-    let [flags, unknown, traffic, users, keyless, frequent, wrong_types] = &mut *writers;
+    let [flags, unknown, traffic, users, keyless, frequent, wrong_types, evaluations] = &mut *writers;
     let level = core.replica.read(|state| state.feature_level());
     let (unknown_keys, others): (Vec<_>, Vec<_>) =
         core.usage.counters.drain().partition(|(series, _)| *series == Series::Unknown);
@@ -175,6 +192,12 @@ async fn send(core: &Core) {
             Series::Flag => {
                 let environment = count.labels.first().cloned().unwrap_or_default();
                 traffic.add(vec![environment, SINGLE.to_owned()], count.last_ms, &values);
+                if let Some(period_ms) =
+                    rollout_period_ms(core, &count.labels).filter(|_| level >= EVALUATIONS.level)
+                {
+                    let start_ms = count.last_ms - count.last_ms % period_ms;
+                    evaluations.add(count.labels.clone(), start_ms, &[count.requests as f64]);
+                }
                 &mut *flags
             }
             Series::Unknown if level < FREQUENT_KEYS.level => &mut *unknown,
@@ -202,9 +225,18 @@ async fn send(core: &Core) {
 }
 
 pub(crate) async fn keep_flushing(core: Arc<Core>) {
+    let mut sent_ms = core.clock.unix_ms();
     loop {
-        supervisor::sleep(FLUSH_INTERVAL).await;
-        send(&core).await;
+        let period =
+            Duration::from_millis(core.replica.read(|state| state.telemetry_period_ms()).unsigned_abs());
+        let interval = FLUSH_INTERVAL.min(period / 2);
+        // A changed period takes effect within a second.
+        supervisor::sleep(interval.min(Duration::from_secs(1))).await;
+        let now_ms = core.clock.unix_ms();
+        if Duration::from_millis(now_ms.abs_diff(sent_ms)) >= interval {
+            sent_ms = now_ms;
+            send(&core).await;
+        }
     }
 }
 

@@ -639,7 +639,7 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
 
 fn guardrails(rules: &[GuardRule]) -> String {
     let text = |rule: &GuardRule| {
-        format!("{} ({})", featureops_guard::wording::name(rule), featureops_guard::text::limit(rule))
+        format!("{} ({})", featureops_guard::wording::name(rule), featureops_guard::wording::limit(rule))
     };
     rules.iter().map(text).collect::<Vec<_>>().join(", ")
 }

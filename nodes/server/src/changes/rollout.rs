@@ -1,6 +1,6 @@
 //! Fills in a rollout's defaults, and works out the flag at its first stage.
 
-use featureops_automation::guard::{defaults, queries};
+use featureops_automation::guard::{defaults, queries, readers};
 use featureops_core::Core;
 use featureops_core::definition::{self, covers, keep_buckets};
 use featureops_guard::suggest::{refusals, with_defaults};
@@ -149,14 +149,16 @@ pub fn start_command(state: &State, given: &Rollout) -> Result<Command, Status> 
     })
 }
 
-/// Warnings about the queries of a rollout that a command starts.
+/// Warnings about the queries and the spans of a rollout that a command starts.
 ///
 /// # Errors
 /// One of them cannot be parsed.
 pub async fn check_queries(core: &Core, command: &Command) -> Result<Vec<String>, Status> {
     match command {
-        Command::StartRollout(log::StartRollout { rollout: Some(rollout), .. }) => {
-            queries::check(core, rollout).await
+        Command::StartRollout(log::StartRollout { rollout: Some(rollout), flag: Some(flag), .. }) => {
+            let mut warnings = queries::check(core, rollout).await?;
+            warnings.extend(core.replica.read(|state| readers::warning(state, rollout, flag)));
+            Ok(warnings)
         }
         _ => Ok(Vec::new()),
     }
@@ -192,6 +194,12 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
     check_alone(state, (environment, key), &before, given, &guardrails)?;
     let stages = stages(&given.stages, present, is_guarded, state.telemetry_period_ms());
     let Some(first) = stages.first().map(|first| first.basis_points.clamp(1, ALL - 1)) else {
+        if before.trip.is_some() {
+            return refuse(format!(
+                "{key} is tripped, and its rules give {variant} to {} of these users; to release it gradually, turn it off and resume it first",
+                share_text(present)
+            ));
+        }
         return refuse(format!(
             "{} of these users already get {variant} of {key}, so no stage is left",
             share_text(present)
@@ -225,6 +233,7 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
     }
     let rollout = Rollout {
         name: given.name.clone(),
+        release: given.release.clone(),
         attribute: split.attribute.clone(),
         by_time: given.by_time,
         no_default_guardrails: given.no_default_guardrails,

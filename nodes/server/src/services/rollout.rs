@@ -6,11 +6,15 @@ use featureops_api::rpc::rollout_service_server::RolloutService;
 use featureops_core::offload;
 use featureops_core::replication::freshness;
 use featureops_proto::log::{self, entry::Command};
+use featureops_proto::unix_ms;
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::change_request::State as ChangeState;
+use featureops_proto::v1::rollout::State as RolloutState;
 use featureops_proto::v1::{
-    ChangeRolloutRequest, GetRolloutRequest, ListRolloutsRequest, ListRolloutsResponse, Rollout,
-    StartRolloutRequest,
+    ChangeRequest, ChangeRolloutRequest, GetRolloutRequest, ListRolloutsRequest, ListRolloutsResponse,
+    Rollout, StartRolloutRequest,
 };
-use featureops_state::rollouts;
+use featureops_state::{State, rollouts};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
@@ -26,6 +30,54 @@ pub struct Rollouts(pub Arc<Host>);
 
 fn parse(name: &str) -> Result<(&str, &str), Status> {
     rollouts::parse_name(name).map_err(|error| refusal::refused(&error))
+}
+
+fn is_asked_for(rollout: &Rollout, request: &GetRolloutRequest) -> bool {
+    rollout.name == request.name && (request.release.is_empty() || rollout.release == request.release)
+}
+
+/// The rollout that a change would start, in the state of that change. `None` if it has started.
+fn unstarted(change: &ChangeRequest, request: &GetRolloutRequest) -> Option<Rollout> {
+    let rollout = change.operations.iter().find_map(|step| match &step.request {
+        Some(Operation::StartRollout(start)) => {
+            start.rollout.as_ref().filter(|rollout| is_asked_for(rollout, request))
+        }
+        _ => None,
+    })?;
+    let (state, outcome) = match change.state() {
+        ChangeState::Applied | ChangeState::Unspecified => return None,
+        ChangeState::Pending | ChangeState::Scheduled => (RolloutState::Requested, "waits for approval"),
+        ChangeState::Rejected => (RolloutState::Rejected, "was rejected"),
+        ChangeState::Cancelled => (RolloutState::Rejected, "was withdrawn"),
+        ChangeState::Failed => (RolloutState::Rejected, "failed"),
+    };
+    let note = format!("change {} {outcome}", featureops_text::format::key_of(&change.name));
+    Some(Rollout {
+        state: state.into(),
+        author: change.author.clone(),
+        note,
+        status: None,
+        ..rollout.clone()
+    })
+}
+
+/// The newest release that was requested after the last rollout started, unless that one still runs.
+fn newer_request(
+    state: &State,
+    environment: &str,
+    request: &GetRolloutRequest,
+    last: Option<&Rollout>,
+) -> Option<Rollout> {
+    if last.is_some_and(|last| last.end_time.is_none()) {
+        return None;
+    }
+    let started_ms = last.and_then(|last| last.start_time.as_ref()).map(unix_ms);
+    let changes = state
+        .stored_in::<log::ChangeRecord>(environment, "")
+        .filter(|change| Some(change.create_ms) > started_ms);
+    let requests =
+        changes.filter_map(|change| Some((change.create_ms, unstarted(&change.value.request?, request)?)));
+    requests.max_by_key(|(create_ms, _)| *create_ms).map(|(_, rollout)| rollout)
 }
 
 pub fn change_command(request: &ChangeRolloutRequest) -> Command {
@@ -48,11 +100,20 @@ impl RolloutService for Rollouts {
     }
 
     async fn get_rollout(&self, request: Request<GetRolloutRequest>) -> Reply<Rollout> {
-        let name = request.into_inner().name;
+        let request = request.into_inner();
         let measured = offload(&self.0, move |host| {
-            let (environment, flag) = parse(&name)?;
-            let rollout = host.replica.read(|state| state.rollout(environment, flag));
-            let rollout = rollout.ok_or_else(|| refusal::not_found("name", &name))?;
+            let (environment, flag) = parse(&request.name)?;
+            let (last, requested) = host.replica.read(|state| {
+                let last = state.rollout(environment, flag).filter(|rollout| is_asked_for(rollout, &request));
+                let requested = request
+                    .include_requests
+                    .then(|| newer_request(state, environment, &request, last.as_ref()));
+                (last, requested.flatten())
+            });
+            if let Some(requested) = requested {
+                return Ok(requested);
+            }
+            let rollout = last.ok_or_else(|| refusal::not_found("name", &request.name))?;
             Ok(Rollout {
                 status: crate::guard::rollout::measure(host, environment, flag, &rollout),
                 ..rollout

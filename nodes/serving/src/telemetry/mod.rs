@@ -10,17 +10,18 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::{self, Task};
 use featureops_cluster::environment::Entropy;
-use featureops_core::store::AggregateWriter;
+use featureops_core::store::{self, AggregateWriter};
 use featureops_state::State;
+use featureops_state::store::put_record;
 use featureops_state::telemetry::TOTALS;
 use featureops_telemetry::{Collector, DETAILED_KINDS, GUARDED_KINDS, KINDS, Measurement, SERVICE_KINDS};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::host::Host;
 
-const FLUSHES_PER_PERIOD: u64 = 12;
-/// Sums by route are large, so they are sent with one flush in this many.
-const FLUSHES_PER_DETAIL: u64 = 3;
+const FLUSHES_PER_PERIOD: i64 = 12;
+/// Only the sums that guardrails read go with every flush. The others are larger, and go with one in this many.
+const FLUSHES_PER_DETAIL: i64 = 3;
 /// How long a read or a shutdown waits for this node's sums to reach the log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,16 +62,14 @@ pub async fn flush(host: &Host) {
 async fn send(host: &Host, with_details: bool) {
     let mut writers = host.telemetry.writers.lock().await;
     let (collector, mut lost) = (&host.telemetry.collector, 0_usize);
-    let has_details = host.replica.read(State::feature_level) >= featureops_state::rollouts::LEVEL;
-    let details = with_details.then(|| collector.drain_detailed()).filter(|_| has_details);
-    let has_services = host.replica.read(State::feature_level) >= featureops_state::rollouts::COURSE_LEVEL;
-    let services = Some(collector.drain_services()).filter(|_| has_services).unwrap_or_default();
-    let all = collector
-        .drain_guarded()
-        .into_iter()
-        .chain(collector.drain())
-        .chain(services)
-        .chain(details.into_iter().flatten());
+    let mut all = Vec::from(collector.drain_guarded());
+    if with_details {
+        let level = host.replica.read(State::feature_level);
+        let services = collector.drain_services().into_iter().zip(SERVICE_KINDS);
+        let newer = services.chain(collector.drain_detailed().into_iter().zip(DETAILED_KINDS));
+        all.extend(collector.drain());
+        all.extend(newer.map(|(points, kind)| if kind.level <= level { points } else { Vec::new() }));
+    }
     for (writer, points) in writers.iter_mut().zip(all) {
         for point in points {
             let environment = point.labels.first().cloned().unwrap_or_default();
@@ -93,6 +92,28 @@ async fn send(host: &Host, with_details: bool) {
     }
 }
 
+/// Stores the counts of harmed users that call for an action. The flag's owner decides on them.
+async fn report_harmed_users(host: &Host) {
+    let mut findings = host.telemetry.collector.take_harmed_users(host.log_time_ms());
+    if findings.is_empty() {
+        return;
+    }
+    // The sums by route tell the owner where the harm is.
+    send(host, true).await;
+    // A flag has one record, which should end up with the finding that can roll it back.
+    findings.sort_by_key(|finding| !finding.counts.may_be_cold);
+    for finding in findings {
+        let command = put_record(&finding.environment, &finding.flag, &finding.counts, "");
+        if let Err(status) = store::propose(&host.replica, "telemetry", command).await {
+            tracing::warn!(
+                flag = finding.flag,
+                error = status.message(),
+                "harmed users will be reported again"
+            );
+        }
+    }
+}
+
 /// The task that moves the sums into the log.
 #[must_use]
 pub fn task(host: &Arc<Host>) -> Task {
@@ -100,7 +121,8 @@ pub fn task(host: &Arc<Host>) -> Task {
 }
 
 async fn run(host: Arc<Host>) {
-    let (mut waited_ms, mut is_new, mut flushes) = (0, true, 0_u64);
+    let mut last_flush = 0;
+    let mut is_new = true;
     loop {
         // Repeated, because the handler is lost when the data folder is reopened after a disk error.
         host.replica.member().set_relay_handler(relay::handler(&host));
@@ -114,14 +136,15 @@ async fn run(host: Arc<Host>) {
         }
         let period_ms = host.replica.read(State::telemetry_period_ms);
         host.telemetry.collector.advance(host.log_time_ms(), period_ms);
-        let interval_ms = period_ms.unsigned_abs() / FLUSHES_PER_PERIOD;
-        if waited_ms >= interval_ms {
-            send(&host, flushes.is_multiple_of(FLUSHES_PER_DETAIL)).await;
-            (waited_ms, flushes) = (0, flushes + 1);
+        Box::pin(report_harmed_users(&host)).await;
+        let interval_ms = (period_ms / FLUSHES_PER_PERIOD).max(1);
+        // The flushes are numbered so that one with details follows the end of a period, just before guardrails judge it.
+        let flush = host.clock.unix_ms() / interval_ms - 1;
+        if flush != last_flush {
+            send(&host, flush / FLUSHES_PER_DETAIL != last_flush / FLUSHES_PER_DETAIL).await;
+            last_flush = flush;
         }
         // A changed period takes effect within a second.
-        let pause_ms = interval_ms.clamp(250, 1_000);
-        supervisor::sleep(Duration::from_millis(pause_ms)).await;
-        waited_ms += pause_ms;
+        supervisor::sleep(Duration::from_millis(interval_ms.clamp(250, 1_000).unsigned_abs())).await;
     }
 }

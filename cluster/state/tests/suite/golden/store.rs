@@ -135,3 +135,23 @@ fn learning_records_read_and_write_their_golden_bytes() {
     }
     golden.has_nothing_else();
 }
+
+#[test]
+fn harmed_users_read_and_write_their_golden_bytes() {
+    let mut golden = Golden::open("store/harmed");
+    let side = v1::harmed_users::Side { requests: 9, bad_requests: 5, harmed_users: 4, sum: 5.0 };
+    let counts = v1::HarmedUsers {
+        rule: Some(v1::GuardRule::default()),
+        variant: text("on"),
+        share: 0.25,
+        control: Some(side),
+        treated: Some(side),
+        from_ms: 1,
+        until_ms: 2,
+        may_be_cold: true,
+        route: Some(v1::GuardReading::default()),
+    };
+    let command = Some(put_record("production", "a", &counts, ""));
+    golden.keeps("harmed_users", &Entry { command, ..Entry::default() });
+    golden.has_nothing_else();
+}

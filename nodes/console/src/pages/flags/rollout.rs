@@ -92,7 +92,7 @@ pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
 }
 
 pub async fn of_flag(cx: &Context, key: &str) -> Result<v1::Rollout> {
-    cx.read(v1::GetRolloutRequest { name: cx.name("rollouts", key) }).await
+    cx.read(v1::GetRolloutRequest { name: cx.name("rollouts", key), ..Default::default() }).await
 }
 
 /// The stages as a line, with the present one marked.

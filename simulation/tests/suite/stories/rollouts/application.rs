@@ -28,6 +28,8 @@ pub struct Request {
     pub exception: Option<String>,
     /// Whether the span records its evaluations.
     pub names_flags: bool,
+    /// It reads the flag, but its span never ends.
+    pub hangs: bool,
 }
 
 pub struct Application {
@@ -40,6 +42,10 @@ pub struct Application {
     /// Whether the hook reports an evaluation's reason.
     pub sends_reason: bool,
     pub version: u32,
+    /// The services that have another version.
+    pub service_versions: BTreeMap<&'static str, u32>,
+    /// The evaluations of `f` by variant since the last report, if the provider counts them.
+    pub evaluations: Option<BTreeMap<&'static str, u32>>,
     /// The ids of the traces that have an exception.
     pub failed_traces: BTreeSet<String>,
     pub now_ms: u64,
@@ -60,6 +66,10 @@ fn uniform(rng: &mut Dice) -> f64 {
     (rng.bits() >> 11) as f64 / (1_u64 << 53) as f64
 }
 
+pub fn calm(app: &mut Application) {
+    app.serve(60, |_, _| {});
+}
+
 impl Application {
     pub fn new(seed: u64) -> Self {
         Self {
@@ -68,6 +78,8 @@ impl Application {
             others_are_on: false,
             sends_reason: true,
             version: 1,
+            service_versions: BTreeMap::new(),
+            evaluations: None,
             failed_traces: BTreeSet::new(),
             now_ms: 0,
             spans_by_service: BTreeMap::new(),
@@ -110,8 +122,15 @@ impl Application {
                 status: None,
                 exception: None,
                 names_flags: true,
+                hangs: false,
             };
             shape(self, &mut request);
+            if let Some(evaluations) = self.evaluations.as_mut().filter(|_| request.names_flags) {
+                *evaluations.entry(if request.is_on { "on" } else { "off" }).or_default() += 1;
+            }
+            if request.hangs {
+                continue;
+            }
             let span = self.span(&request);
             self.spans_by_service.entry(request.service).or_default().push(span);
         }
@@ -171,9 +190,9 @@ impl Application {
 
     /// Takes the spans since the last export, as one request per service.
     pub fn export(&mut self) -> Vec<ExportTraceServiceRequest> {
-        let export = |(service, spans)| {
-            let attributes =
-                vec![attribute("service.name", service), attribute("service.version", self.version)];
+        let export = |(service, spans): (&str, _)| {
+            let version = self.service_versions.get(service).unwrap_or(&self.version);
+            let attributes = vec![attribute("service.name", service), attribute("service.version", version)];
             let spans = ResourceSpans {
                 resource: Some(Resource { attributes, ..Default::default() }),
                 scope_spans: vec![ScopeSpans { spans, ..Default::default() }],

@@ -1,4 +1,4 @@
-//! Completed means healthy, for generated harm. The guard crate measures the error rates.
+//! Completed means healthy, for generated harm. The benchmark `rollouts` measures the error rates.
 
 use std::sync::Arc;
 

@@ -4,39 +4,52 @@ use featureops_proto::v1::rollout::State;
 use featureops_proto::v1::{decision, incident};
 use featureops_simulation::story::SECOND;
 
-use super::application::Application;
-use super::shop::Shop;
+use super::application::{Application, calm};
+use super::shop::{EXIT_NEEDS_A_PERSON, EXIT_ROLLED_BACK, Shop};
 use crate::stories::assert_says;
 
 const SHORT: &str = "--stages 50:6s,100:15s";
-const EXIT_ROLLED_BACK: u8 = 4;
-const EXIT_NEEDS_A_PERSON: u8 = 7;
-
-fn calm(app: &mut Application) {
-    app.serve(60, |_, _| {});
-}
 
 fn failing_at_full_share(app: &mut Application) {
     app.serve(60, |app, request| request.failed = app.share() == 1.0 && app.happens(0.3));
 }
 
 #[test]
-fn an_outage_steps_back_once() {
+fn a_short_outage_steps_back_and_pages_nobody() {
+    Shop::play(1, |shop| {
+        let webhook = shop.webhook("rollout");
+        shop.traffic(failing_at_full_share);
+        shop.start_rollout(SHORT);
+        shop.wait_until(|| !shop.reductions().is_empty());
+        shop.traffic(calm);
+        assert_eq!(shop.wait_for_rollout(150).exit_code, 0);
+        assert_eq!(webhook.summaries("rollout.stepped_back").len(), 1);
+        assert_eq!(shop.incidents(), []);
+    });
+}
+
+#[test]
+fn a_long_outage_opens_one_incident() {
     Shop::play(1, |shop| {
         let webhook = shop.webhook("rollout,incident");
         shop.traffic(failing_at_full_share);
         shop.start_rollout(SHORT);
         shop.wait_until(|| shop.rollout().basis_points == 10_000);
         shop.wait_until(|| shop.rollout().basis_points == 5_000);
-        shop.traffic(calm);
+        shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.3)));
         assert_says(&shop.run("rollout list"), "stepped back");
+        shop.story.wait(25 * SECOND);
+        assert_eq!(shop.incidents(), []);
+        shop.wait_until(|| !shop.incidents().is_empty());
 
+        shop.traffic(calm);
+        shop.wait_until(|| shop.rollout().basis_points == 10_000);
         let waited = shop.wait_for_rollout(150);
         assert_eq!(waited.exit_code, 0, "{waited:?}");
         assert_says(&shop.rollout().note, "errors of requests");
         let states: Vec<_> = shop.incidents().iter().map(|incident| incident.state()).collect();
         assert_eq!(states, [incident::State::Resolved]);
-        for once in ["rollout.stepped_back", "incident.opened", "rollout.retried", "incident.resolved"] {
+        for once in ["incident.opened", "rollout.retried", "incident.resolved"] {
             assert_eq!(webhook.summaries(once).len(), 1, "{once} in {:?}", webhook.types());
         }
         assert_says(&shop.run("rollout list"), "no rollouts");

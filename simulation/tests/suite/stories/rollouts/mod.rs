@@ -3,6 +3,11 @@
 mod application;
 mod completion;
 mod endpoints;
+mod harmed_users;
 mod incidents;
+mod releases;
+mod routes;
 mod shop;
 mod stages;
+mod surroundings;
+mod vanished;

@@ -1,6 +1,7 @@
 //! The environment `shop`: its application follows the flags, and serves its traffic once a second.
 
 use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,18 +12,21 @@ use prost::Message as _;
 
 use super::application::Application;
 use super::endpoints::Receiver;
-use crate::stories::unwrapped;
+use crate::stories::{assert_says, unwrapped};
 
 const PARENT: &str = "environments/shop";
 /// The traffic before a rollout, which its totals are compared with.
 const WARM_UP: Duration = Duration::from_secs(12);
 const WAIT_LIMIT: Duration = Duration::from_secs(90);
 
+pub const EXIT_ROLLED_BACK: u8 = 4;
+pub const EXIT_NEEDS_A_PERSON: u8 = 7;
+
 type Traffic = Box<dyn FnMut(&mut Application)>;
 
 pub struct Shop<'a> {
     pub story: &'a Story,
-    operator: Person<'a>,
+    pub operator: Person<'a>,
     application: Rc<RefCell<Application>>,
     traffic: Rc<RefCell<Traffic>>,
 }
@@ -43,6 +47,22 @@ fn share_of_last_rule(flag: &v1::Flag) -> f64 {
     }
 }
 
+async fn report_evaluations(node: &Connection, counts: BTreeMap<&str, u32>) {
+    let evaluation = |(variant, count): (&str, u32)| v1::LocalEvaluation {
+        flag: "f".into(),
+        variant: variant.into(),
+        count,
+        ..Default::default()
+    };
+    let request = v1::ReportActivityRequest {
+        environment: "shop".into(),
+        batch_id: format!("{:016}", node.now_ms()),
+        evaluations: counts.into_iter().map(evaluation).collect(),
+        ..Default::default()
+    };
+    node.call(request).await.unwrap();
+}
+
 async fn run_application(
     node: Connection,
     application: Rc<RefCell<Application>>,
@@ -58,6 +78,10 @@ async fn run_application(
         }
         application.borrow_mut().now_ms = node.now_ms().unsigned_abs();
         traffic.borrow_mut()(&mut application.borrow_mut());
+        let counts = application.borrow_mut().evaluations.as_mut().map(std::mem::take);
+        if let Some(counts) = counts {
+            report_evaluations(&node, counts).await;
+        }
         let exports = application.borrow_mut().export();
         for export in exports {
             let request = Request::post("/v1/traces")
@@ -71,8 +95,12 @@ async fn run_application(
 
 impl Shop<'_> {
     pub fn play(seed: u64, steps: impl FnOnce(&Shop<'_>) + Send) {
+        Self::play_with_period("1s", seed, steps);
+    }
+
+    pub fn play_with_period(period: &str, seed: u64, steps: impl FnOnce(&Shop<'_>) + Send) {
         Story::play(seed, |story| {
-            story.operator().run("telemetry configure --period 1s");
+            story.operator().run(&format!("telemetry configure --period {period}"));
             let shop = Shop {
                 story,
                 operator: story.operator().working_in("shop"),
@@ -130,6 +158,21 @@ impl Shop<'_> {
         self.story.wait_until(WAIT_LIMIT, condition);
     }
 
+    #[track_caller]
+    pub fn assert_completes_quietly(&self, seconds: u32) {
+        let waited = self.wait_for_rollout(seconds);
+        assert_eq!(waited.exit_code, 0, "{waited:?}");
+        assert_eq!(self.reductions(), []);
+        assert_eq!(self.incidents(), []);
+    }
+
+    #[track_caller]
+    pub fn assert_needs_a_person(&self, seconds: u32, reason: &str) {
+        let waited = self.wait_for_rollout(seconds);
+        assert_eq!(waited.exit_code, EXIT_NEEDS_A_PERSON, "{waited:?}");
+        assert_says(&unwrapped(&waited.stdout), reason);
+    }
+
     pub fn webhook(&self, events: &str) -> Receiver {
         let receiver = Receiver::start(self.story);
         self.run(&format!("webhook create ops --url {}/ --event {events}", receiver.url));
@@ -141,7 +184,9 @@ impl Shop<'_> {
     }
 
     pub fn rollout(&self) -> v1::Rollout {
-        self.operator.call(v1::GetRolloutRequest { name: format!("{PARENT}/rollouts/f") }).unwrap()
+        self.operator
+            .call(v1::GetRolloutRequest { name: format!("{PARENT}/rollouts/f"), ..Default::default() })
+            .unwrap()
     }
 
     pub fn guard(&self) -> v1::GuardStatus {

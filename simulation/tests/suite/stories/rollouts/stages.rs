@@ -43,11 +43,36 @@ fn thin_traffic_waits_at_a_quarter_and_says_for_how_long() {
 #[test]
 fn a_few_users_wait_for_a_person_at_half() {
     Shop::play(1, |shop| {
-        shop.traffic(|app| app.serve_among(12, 40, healthy));
+        shop.traffic(|app| app.serve_among(7, 40, healthy));
         shop.start_rollout("--stage-time 2s");
         shop.wait_until(|| shop.rollout().status.unwrap().wait() == Wait::Person);
         assert_eq!(shop.rollout().basis_points, 5_000);
         shop.wait_until(|| shop.run("status").contains("rollout status f --environment shop"));
+    });
+}
+
+#[test]
+fn an_account_with_most_of_the_requests_is_reported() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| {
+            app.serve(20, healthy);
+            app.serve_among(1, 60, healthy);
+        });
+        shop.start_rollout("--stage-time 2s");
+        shop.assert_needs_a_person(90, "one user");
+    });
+}
+
+#[test]
+fn a_healthy_start_raises_no_warning() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| app.serve(30, healthy));
+        shop.start_rollout("--stage-time 10s --watch 10s");
+        shop.wait_until(|| {
+            let texts = shop.run("status") + &shop.run("rollout status f");
+            assert!(!texts.contains("does not protect") && !texts.contains("check that"), "{texts}");
+            shop.rollout().state() == State::Completed
+        });
     });
 }
 
@@ -99,7 +124,7 @@ fn it_asks_for_the_reason_that_tells_two_rules_apart() {
         shop.application().sends_reason = false;
         roll_out_to_even_users(shop, |_| 100.0, "on", 300.0);
         shop.story.wait(45 * SECOND);
-        assert_says(&shop.run("rollout status f"), "send feature_flag.result.reason");
+        assert_says(&shop.run("rollout status f"), "or feature_flag.result.reason");
         assert_eq!(shop.reductions(), []);
     });
 }

@@ -1,0 +1,81 @@
+//! A release has one identity and one state, for pipelines, the inbox and alarms.
+
+use axum::http::Request;
+use featureops_proto::v1::rollout::State;
+use featureops_simulation::story::Story;
+use serde_json::json;
+
+use super::application::calm;
+use super::shop::{EXIT_NEEDS_A_PERSON, EXIT_ROLLED_BACK, Shop};
+use crate::stories::assert_says;
+
+const START: &str = "rollout start f --by-time --stages 30:5s,100:5s --reason test";
+
+#[test]
+fn a_pipeline_waits_for_its_own_release() {
+    Story::play(1, |story| {
+        let pipeline = story.operator().invite("pipeline", "--role admin");
+        let reviewer = pipeline.invite("reviewer", "--role approve");
+        pipeline.run("flag create f");
+        let wait = |options| {
+            pipeline.attempt(&format!("rollout status f --wait --wait-at-most 1m {options}")).exit_code
+        };
+        pipeline.run(&format!("{START} --for 'plan = 1' --release build-1"));
+        assert_eq!(wait("--until 30"), 0);
+        assert_says(&pipeline.run("rollout status f"), "is running");
+        assert_eq!(wait("--release build-1"), 0);
+        assert_ne!(wait("--release build-2"), 0);
+
+        pipeline.run("change policy --require-approval");
+        pipeline.run(&format!("{START} --release build-2"));
+        assert_eq!(wait(""), EXIT_NEEDS_A_PERSON);
+        assert_eq!(wait("--release build-1"), 0);
+        let requests = pipeline.json("change list");
+        reviewer.run(&format!("change reject {} --comment later", requests["changes"][0]["name"]));
+        assert_eq!(wait(""), EXIT_ROLLED_BACK);
+        assert_eq!(wait("--release build-2"), EXIT_ROLLED_BACK);
+    });
+}
+
+#[test]
+fn a_hold_with_an_incident_ends_the_wait() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| {
+            app.serve(50, |_, request| request.status = Some(if request.is_on { 401 } else { 200 }))
+        });
+        shop.start_rollout("--stages 40:1h,100");
+        shop.assert_needs_a_person(40, "incident");
+    });
+}
+
+#[test]
+fn an_alarm_undoes_only_the_rollout_if_that_was_asked_for() {
+    Shop::play(1, |shop| {
+        shop.run("flag on f --for 'plan = 1'");
+        shop.run("rollout start f --by-time --stages 60:1h,100 --on-harm undo");
+        let labels = json!({"alertname": "Latency", "environment": "shop", "flag": "f"});
+        let alarm =
+            json!({"version": "4", "status": "firing", "alerts": [{"status": "firing", "labels": labels}]});
+        // Alertmanager repeats an alarm while it fires.
+        for _ in 0..2 {
+            let request = Request::post("/v1/alarms").header("content-type", "application/json");
+            let request = request.body(alarm.to_string().into_bytes()).unwrap();
+            assert_eq!(shop.story.block_on(shop.operator.connection().http(request)).status(), 200);
+            assert_eq!(shop.rollout().state(), State::RolledBack);
+            assert!(shop.run("flag explain f --unit u --attribute plan=1").starts_with("on "));
+        }
+    });
+}
+
+#[test]
+fn the_start_says_what_a_hook_without_reasons_must_add() {
+    Shop::play(1, |shop| {
+        shop.application().sends_reason = false;
+        shop.traffic(calm);
+        assert!(!shop.start_rollout("--dry-run").contains("result.reason"));
+        assert_says(
+            &shop.start_rollout("--for 'plan = 1' --dry-run"),
+            "unless its spans have the attribute plan",
+        );
+    });
+}

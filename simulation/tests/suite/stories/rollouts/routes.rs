@@ -1,0 +1,79 @@
+//! Rare routes and rare events delay a rollout only while they look harmed.
+
+use featureops_proto::v1::decision::Status;
+use featureops_simulation::story::{MINUTE, SECOND};
+
+use super::application::{Application, Request};
+use super::shop::{EXIT_ROLLED_BACK, Shop};
+use crate::stories::assert_says;
+
+fn with_exports(count: usize, shape: fn(&mut Application, &mut Request)) -> impl Fn(&mut Application) {
+    move |app| {
+        app.serve(40, |_, _| {});
+        app.serve(count, |app, request| {
+            request.route = "POST /export";
+            shape(app, request);
+        });
+    }
+}
+
+#[test]
+fn a_rare_route_is_named_and_watched_after_the_completion() {
+    Shop::play(1, |shop| {
+        shop.traffic(with_exports(1, |_, _| {}));
+        shop.start_rollout("--stages 25:15s,50:15s,100:15s");
+        shop.assert_completes_quietly(110);
+        assert_says(&shop.rollout().note, "/export. For a day");
+
+        shop.traffic(|app| app.serve(40, |app, request| request.failed = app.happens(0.5)));
+        shop.story.wait(20 * SECOND);
+        shop.traffic(with_exports(1, |_, _| {}));
+        shop.story.wait(MINUTE);
+        assert_eq!(
+            shop.reductions(),
+            [],
+            "an outage of other routes proposes nothing, and hides nothing later"
+        );
+        shop.traffic(with_exports(1, |app, request| request.failed = app.happens(0.5)));
+        shop.wait_until(|| shop.an_incident_says("/export"));
+        let [proposal] = shop.reductions().try_into().unwrap();
+        assert_eq!(proposal.status(), Status::Proposed);
+        assert!(!shop.is_tripped());
+        shop.assert_decisions_replay();
+        shop.run(&format!("decision approve {}", proposal.name));
+        assert!(shop.is_tripped());
+        let waited = shop.wait_for_rollout(5);
+        assert_eq!(waited.exit_code, EXIT_ROLLED_BACK);
+        assert_says(&waited.stdout, "the flag is tripped");
+    });
+}
+
+/// Waits until the pipeline has failed and the inbox has an item, and checks that the variant never had all users.
+fn assert_keeps_its_control(shop: &Shop<'_>, subject: &str) {
+    shop.start_rollout("--stages 25:15s,50:15s,100:15s");
+    shop.story.wait_until(100 * SECOND, || {
+        assert!(shop.rollout().basis_points <= 5_000);
+        shop.run("status").contains(subject)
+    });
+    assert_ne!(shop.wait_for_rollout(5).exit_code, 0);
+}
+
+#[test]
+fn a_rare_route_beyond_its_limit_keeps_its_control() {
+    Shop::play(1, |shop| {
+        shop.traffic(with_exports(3, |_, request| request.ms = if request.is_on { 405.0 } else { 300.0 }));
+        assert_keeps_its_control(shop, "/export");
+    });
+}
+
+#[test]
+fn a_slow_tail_on_thin_traffic_keeps_its_control() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| {
+            app.serve(25, |app, request| {
+                request.ms = if request.is_on && app.happens(0.025) { 600.0 } else { 100.0 }
+            });
+        });
+        assert_keeps_its_control(shop, "p99");
+    });
+}
