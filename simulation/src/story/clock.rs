@@ -9,6 +9,8 @@ use tokio::time::Instant;
 const STRIDE: Duration = Duration::from_secs(3_600);
 /// After a jump, every overdue timer fires at once. This is long enough for the work that they start.
 const AFTER_STRIDE: Duration = Duration::from_millis(100);
+/// The same after a short jump, which starts less work.
+const AFTER_JUMP: Duration = Duration::from_millis(40);
 /// The end of a skip passes at the node's own pace, so that each task sees what the others have done.
 const SETTLING: Duration = Duration::from_secs(5);
 
@@ -45,4 +47,11 @@ pub async fn skip(span: Duration) {
         tokio::time::advance(remaining.min(STRIDE)).await;
         tokio::time::sleep(AFTER_STRIDE).await;
     }
+}
+
+/// Lets `span` pass in a single jump.
+pub async fn jump(span: Duration) {
+    let settling = AFTER_JUMP.min(span);
+    tokio::time::advance(span - settling).await;
+    tokio::time::sleep(settling).await;
 }

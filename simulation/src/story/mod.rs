@@ -11,7 +11,7 @@ mod connection;
 mod network;
 mod person;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use featureops_cli::internal::{CommandLine, load_console, mount_console};
 use featureops_cluster::Environment;
 use featureops_cluster::storage::memory::MemoryDisk;
 use featureops_server::config::NodeConfig;
+use featureops_server::host::Host;
 use featureops_server::node::Node;
 pub use person::{Output, Person};
 use tempfile::TempDir;
@@ -42,7 +43,8 @@ const STACK_BYTES: usize = 32 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Story {
-    node: Cell<Option<Node>>,
+    node: RefCell<Option<Node>>,
+    config: NodeConfig,
     environment: Environment,
     /// Holds the node's keys.
     machine: Machine,
@@ -58,11 +60,19 @@ pub struct Story {
 impl Story {
     /// Plays a story on a new node with default settings, from 2026-01-01T00:00:00Z. The seed decides its keys and salts.
     pub fn play<T: Send>(seed: u64, steps: impl FnOnce(&Self) -> T + Send) -> T {
+        Self::play_on(NodeConfig::default(), seed, |story| {
+            if let Some(node) = &*story.node.borrow() {
+                story.block_on(node.enable_history()).expect("a new node keeps a history");
+            }
+            steps(story)
+        })
+    }
+
+    /// The same on a node with other settings, which keeps no event history.
+    pub fn play_on<T: Send>(config: NodeConfig, seed: u64, steps: impl FnOnce(&Self) -> T + Send) -> T {
         let play = move || {
-            let story = Self::new(seed);
-            let node = story.start_node();
-            story.block_on(node.enable_history()).expect("a new node keeps a history");
-            story.node.set(Some(node));
+            let story = Self::new(config, seed);
+            story.node.replace(Some(story.start_node()));
             let result = steps(&story);
             story.background.take().iter().for_each(JoinHandle::abort);
             story.stop_node();
@@ -75,7 +85,7 @@ impl Story {
         })
     }
 
-    fn new(seed: u64) -> Self {
+    fn new(config: NodeConfig, seed: u64) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .start_paused(true)
@@ -85,7 +95,8 @@ impl Story {
         let machine = Machine::new(seed, 1);
         let network = Network::new();
         Self {
-            node: Cell::new(None),
+            node: RefCell::new(None),
+            config,
             channel: network.channel(),
             environment: Environment {
                 clock: Arc::new(PausedClock::starting_at(EPOCH_MS)),
@@ -104,7 +115,7 @@ impl Story {
     }
 
     fn start_node(&self) -> Node {
-        let config = NodeConfig { data: self.folder.path().to_owned(), ..NodeConfig::default() };
+        let config = NodeConfig { data: self.folder.path().to_owned(), ..self.config.clone() };
         let console = load_console(&config).expect("the default settings are valid");
         let starting = Node::start_with(self.environment.clone(), config, Arc::new(self.machine.clone()));
         let node = self.block_on(starting).expect("the node should start");
@@ -122,7 +133,12 @@ impl Story {
     pub fn restart_after(&self, downtime: Duration) {
         self.stop_node();
         self.skip(downtime);
-        self.node.set(Some(self.start_node()));
+        self.node.replace(Some(self.start_node()));
+    }
+
+    /// The node's state and flags, for a benchmark that looks at them too often to call the API.
+    pub fn host(&self) -> Arc<Host> {
+        Arc::clone(self.node.borrow().as_ref().expect("the node is running").host())
     }
 
     /// Someone without a token, who may do everything until the first token exists.
@@ -151,6 +167,11 @@ impl Story {
     /// Lets quiet time pass in jumps of an hour. What falls due within a jump happens at its end.
     pub fn skip(&self, span: Duration) {
         self.block_on(clock::skip(span));
+    }
+
+    /// Lets time pass in one jump, at whose end each timer that has fallen due fires once.
+    pub fn jump(&self, span: Duration) {
+        self.block_on(clock::jump(span));
     }
 
     /// Waits until `condition` holds, and fails if that takes longer than `limit`.

@@ -1,0 +1,140 @@
+//! The rollout scorecard: whole rollouts on real nodes and a controlled clock, for generated traffic and public traces.
+//!
+//! `cargo bench -p simulation --bench rollouts -- --help` lists its options. `docs/methods/guardrails.md` has its figures.
+
+#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "a benchmark fails by panicking")]
+
+mod application;
+mod case;
+mod export;
+mod harm;
+mod node;
+mod outcome;
+mod report;
+mod rivals;
+mod speed;
+mod traces;
+mod world;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use clap::{Parser, ValueEnum};
+use featureops_guard::versions::Special;
+
+use crate::case::Case;
+use crate::node::Run;
+use crate::traces::Trace;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
+enum Part {
+    Harmless,
+    /// Its thresholds are fitted to the harmless runs.
+    Speed,
+    Harmful,
+    Real,
+    RealOneHour,
+    RealHarmful,
+}
+
+#[derive(Parser)]
+struct Options {
+    /// The files of public traces. Without any, only generated traffic is played
+    #[arg(value_parser = read_trace)]
+    traces: Vec<Arc<Trace>>,
+    /// The first seed. The thresholds were chosen on seeds below 100,000
+    #[arg(long, env = "SEED", default_value_t = 100_000)]
+    seed: u64,
+    /// The runs for each gate, of which some are on the traces
+    #[arg(long, default_value_t = 300)]
+    runs: u64,
+    /// Only these parts [default: all]
+    #[arg(long, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Only the cases whose description has all these words, such as Bursts,6/min
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Leave out one of the guard's special rules, to see whether it is needed
+    #[arg(long, value_name = "RULE", value_parser = special_rule)]
+    without: Option<Special>,
+    /// Print the decisions of the runs that went wrong. Twice: of all runs
+    #[arg(long, action = clap::ArgAction::Count)]
+    explain: u8,
+    #[arg(long, default_value_t = 2)]
+    threads: usize,
+    /// Cargo passes this.
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+fn read_trace(path: &str) -> Result<Arc<Trace>, String> {
+    Trace::read(Path::new(path)).map(Arc::new).map_err(|error| error.to_string())
+}
+
+fn special_rule(name: &str) -> Result<Special, String> {
+    let found = Special::ALL.iter().find(|rule| format!("{rule:?}") == name);
+    found.copied().ok_or_else(|| format!("the rules are {:?}", Special::ALL))
+}
+
+impl Options {
+    fn cases(&self, part: Part) -> Vec<Case> {
+        let seeds = |runs: u64| self.seed..self.seed + runs;
+        let replayed = |seed| Case::replayed(seed, &self.traces);
+        match part {
+            Part::Harmless => seeds(self.runs * 7 / 10).map(Case::harmless).collect(),
+            Part::Speed => speed::cases(seeds(self.runs.div_ceil(35))),
+            Part::Harmful => seeds(self.runs * 9 / 10).map(Case::harmful).collect(),
+            _ if self.traces.is_empty() => Vec::new(),
+            Part::Real => seeds(self.runs).map(replayed).collect(),
+            Part::RealOneHour => {
+                seeds(self.runs / 5).map(|seed| Case { has_earlier_days: false, ..replayed(seed) }).collect()
+            }
+            Part::RealHarmful => {
+                seeds(self.runs / 10).map(|seed| Case::replayed_with_harm(seed, &self.traces)).collect()
+            }
+        }
+    }
+
+    fn explain(&self, runs: &[Run]) {
+        for run in runs.iter().filter(|run| self.explain + u8::from(run.is_notable()) >= 2) {
+            let note = if run.is_notable() { ", went wrong" } else { "" };
+            println!("{}{note}", run.case.describe());
+            run.outcome.log.iter().for_each(|line| println!("    {line}"));
+        }
+    }
+}
+
+fn main() -> ExitCode {
+    let options = Options::parse();
+    if let Some(rule) = options.without {
+        featureops_server::guard::LEFT_OUT.get_or_init(|| rule);
+    }
+    let mut gated = Vec::new();
+    for &part in
+        Part::value_variants().iter().filter(|part| options.parts.is_empty() || options.parts.contains(part))
+    {
+        let mut cases = options.cases(part);
+        cases.retain(|case| {
+            options.only.iter().all(|wanted| case.describe().split(' ').any(|word| word == wanted))
+        });
+        let runs = node::play_all(cases, options.threads);
+        options.explain(&runs);
+        match part {
+            _ if runs.is_empty() => println!("\n{part:?} was not run, for lack of traces or cases."),
+            Part::Harmless => report::harmless("Harmless, generated", &runs),
+            Part::Speed => speed::report(&runs, &gated),
+            Part::Harmful => report::harmful("Harmful, generated", &runs),
+            Part::Real => report::harmless("Harmless, real, with two days of history", &runs),
+            Part::RealOneHour => report::harmless("Harmless, real, with one hour of history", &runs),
+            Part::RealHarmful => report::harmful("Harmful, real", &runs),
+        }
+        if part != Part::Speed {
+            gated.extend(runs);
+        }
+    }
+    if report::gates(&gated) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

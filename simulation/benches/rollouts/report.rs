@@ -1,0 +1,147 @@
+//! The scorecard's tables, and its gates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::case::{MEDIUM, Meanwhile};
+use crate::node::Run;
+use crate::rivals::canary_stop;
+
+/// A reaction this soon after an outage is put down to it.
+const AFTER_OUTAGE_MINUTES: i64 = 45;
+
+type Property = fn(&Run) -> bool;
+
+/// Not a number if there are no values.
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+impl Run {
+    /// The name of the outage that explains a reaction at this time.
+    fn outage_at(&self, second: i64) -> Option<String> {
+        let Some(replay) = &self.case.replay else {
+            return (self.case.meanwhile == Meanwhile::Outage).then(|| "generated".to_owned());
+        };
+        let minute = replay.start_minute + second / 60;
+        let mut outages = replay.trace.outages.iter();
+        let outage =
+            outages.find(|outage| (outage.start..outage.end + AFTER_OUTAGE_MINUTES).contains(&minute))?;
+        Some(format!("{} in minutes {} to {}", replay.trace.name, outage.start, outage.end))
+    }
+
+    fn completed(&self) -> bool {
+        self.outcome.completed.is_some()
+    }
+
+    fn lost_traffic(&self) -> bool {
+        self.outcome.lost_traffic.is_some()
+    }
+
+    fn stepped_back_without_outage(&self) -> bool {
+        self.outcome.stepped_back.is_some_and(|second| self.outage_at(second).is_none())
+    }
+
+    /// A loss of traffic and a second step back end the run just before their incident opens.
+    fn has_incident_without_outage(&self) -> bool {
+        let outcome = &self.outcome;
+        let opened = outcome.incident.or(outcome.lost_traffic).or(outcome.suspected);
+        opened.is_some_and(|second| self.outage_at(second).is_none())
+    }
+
+    fn is_missed(&self) -> bool {
+        self.completed() && self.outcome.harm_counts.is_some()
+    }
+
+    fn is_silent(&self) -> bool {
+        self.completed() && self.outcome.told.is_none() && self.outcome.told_next_day != Some(true)
+    }
+
+    /// Whether it deserves a look.
+    pub fn is_notable(&self) -> bool {
+        if self.case.harm.is_some() {
+            return self.is_missed();
+        }
+        let is_late = !self.completed() && self.case.rate >= MEDIUM;
+        let has_told = self.outcome.told.is_some() || self.outcome.told_next_day == Some(true);
+        is_late || has_told || self.lost_traffic() || self.stepped_back_without_outage()
+    }
+}
+
+fn table(title: &str, runs: &[Run], columns: &[(&str, Property)]) {
+    let mut rows = BTreeMap::<String, Vec<&Run>>::new();
+    runs.iter().for_each(|run| rows.entry(run.case.traffic_name()).or_default().push(run));
+    let names: String = columns.iter().map(|(name, _)| format!(" {name} |")).collect();
+    println!("\n## {title}\n\n| Traffic | Runs |{names} Median hours to complete |");
+    for (name, runs) in rows {
+        let count = |property: Property| runs.iter().filter(|run| property(run)).count();
+        let cells: String = columns.iter().map(|(_, property)| format!(" {} |", count(*property))).collect();
+        let hours =
+            |run: &&Run| run.outcome.completed.map_or(f64::INFINITY, |second| second as f64 / 3_600.0);
+        println!("| {name} | {} |{cells} {:.1} |", runs.len(), median(runs.iter().map(hours)));
+    }
+}
+
+pub fn harmless(title: &str, runs: &[Run]) {
+    let columns: [(&str, Property); 8] = [
+        ("Lost traffic", Run::lost_traffic),
+        ("Canary rule rolls back", |run| canary_stop(&run.outcome.minutes).is_some()),
+        ("Stepped back", Run::stepped_back_without_outage),
+        ("Incident", Run::has_incident_without_outage),
+        ("In the inbox", |run| run.outcome.told.is_some()),
+        ("Completed", Run::completed),
+        ("Followed the next day", |run| run.outcome.told_next_day.is_some()),
+        ("Proposal the next day", |run| run.outcome.told_next_day == Some(true)),
+    ];
+    table(title, runs, &columns);
+    let outages: Vec<String> =
+        runs.iter().filter_map(|run| run.outage_at(run.outcome.stepped_back?)).collect();
+    println!("\n{} more stepped back in an outage: {:?}", outages.len(), BTreeSet::from_iter(&outages));
+}
+
+pub fn harmful(title: &str, runs: &[Run]) {
+    let columns: [(&str, Property); 6] = [
+        ("Completed with harm that counts", Run::is_missed),
+        ("Completed before it counted", |run| run.completed() && !run.is_missed()),
+        ("Completed, and nobody told within a day", Run::is_silent),
+        ("Lost traffic", Run::lost_traffic),
+        ("Suspect", |run| run.outcome.suspected.is_some()),
+        ("Still held", |run| !(run.completed() || run.lost_traffic() || run.outcome.suspected.is_some())),
+    ];
+    table(title, runs, &columns);
+}
+
+/// Prints each gate that some of the runs bear on, and returns whether all hold.
+pub fn gates(runs: &[Run]) -> bool {
+    let is_harmless: Property = |run| run.case.harm.is_none();
+    let is_real: Property =
+        |run| run.case.harm.is_none() && run.case.replay.is_some() && run.case.has_earlier_days;
+    let is_busy: Property = |run| run.case.harm.is_none() && run.case.rate >= MEDIUM;
+    let awaits_approval: Property = |run| run.case.meanwhile == Meanwhile::UnapprovedRollout;
+    let gates: [(&str, usize, Property, Property); 6] = [
+        ("Harmless rollouts that lost traffic", 2, is_harmless, Run::lost_traffic),
+        ("Steps back on real traces with two days of history", 10, is_real, Run::stepped_back_without_outage),
+        ("Incidents on those", 5, is_real, Run::has_incident_without_outage),
+        ("Harmless rollouts from 100 a minute that did not finish by themselves", 5, is_busy, |run| {
+            !run.completed()
+        }),
+        ("Rollouts that completed with harm that counts", 1, |run| run.case.harm.is_some(), Run::is_missed),
+        ("Pipelines that passed without a release", 0, awaits_approval, |run| run.outcome.has_false_success),
+    ];
+    println!("\n## Gates\n");
+    let mut all_hold = true;
+    for (name, max_percent, is_among, is_counted) in gates {
+        let among = runs.iter().filter(|run| is_among(run)).count();
+        let counted = runs.iter().filter(|run| is_among(run) && is_counted(run)).count();
+        let holds = 100 * counted <= max_percent * among;
+        let verdict = match among {
+            0 => "not run",
+            _ if holds => "holds",
+            _ => "FAILS",
+        };
+        println!("- {name}: {counted} of {among}, at most {max_percent}%: {verdict}");
+        all_hold &= holds;
+    }
+    all_hold
+}
