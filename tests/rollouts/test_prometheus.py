@@ -83,7 +83,8 @@ class Queries(WorldTest):
             self.until("no data", lambda world=world: world.guard()["state"] == "no_data")
             self.assertEqual((world.rollout()["basisPoints"], world.reductions()), (1_000, []))
         shared = self.guarded("shared", 'vector(0.5) + 0 * scalar(max(errors{variant="{{variant}}"}))')
-        self.until("an incident", lambda: "may or may not be the cause" in str(shared.listed("Incident")))
+        self.until("the step back", lambda: "whether the flag is the cause" in str(shared.reductions()))
+        self.until("an incident", lambda: "errors was 0.5" in str(shared.listed("Incident")))
         self.assertNotIn("trip", shared.flag())
         self.values = {"on": 0.2, "off": 0.011}
         self.until("the rollback", lambda: good.rollout()["state"] == "ROLLED_BACK")

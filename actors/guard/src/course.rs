@@ -3,8 +3,8 @@
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{
-    GuardAction, GuardDecision, GuardInputs, GuardReading, GuardRule, GuardStage, GuardTurn, RolloutCourse,
-    TotalsCheck,
+    GuardAction, GuardDecision, GuardEvidence, GuardInputs, GuardReading, GuardRule, GuardStage, GuardTurn,
+    RolloutCourse, TotalsCheck,
 };
 
 use crate::periods::HORIZON;
@@ -125,13 +125,20 @@ pub(crate) fn step_back(inputs: &GuardInputs, shared: &[GuardReading]) -> Option
 }
 
 /// A first step back tells nobody, so a breach that it has not ended must. So must a retry that the deadline passes without.
-fn lasting_breach(inputs: &GuardInputs, stage: &GuardStage, course: &RolloutCourse) -> Option<GuardDecision> {
-    let present = inputs.totals_checks.iter().find(|check| check.outcome() == Outcome::Breached);
+fn lasting_breach(
+    inputs: &GuardInputs,
+    stage: &GuardStage,
+    course: &RolloutCourse,
+    harm: Option<&GuardReading>,
+) -> Option<GuardDecision> {
+    let of_totals = inputs.totals_checks.iter().find(|check| check.outcome() == Outcome::Breached);
+    let of_limit = harm.filter(|reading| reading.evidence() == GuardEvidence::Limit);
+    let present = of_totals.and_then(|check| check.reading.as_ref()).or(of_limit);
     let has_lasted = present.is_some()
         && inputs.log_time_ms - course.breach_ms >= LASTING_BREACH_PERIODS * inputs.period_ms;
     let is_due = has_lasted || (1..=inputs.log_time_ms).contains(&stage.deadline_ms);
     let is_reported = course.is_overdue || is_suspect(course) || !Policy::of(inputs).steps_back_quietly;
-    let findings = present.or(course.breach.as_ref())?.reading.iter().cloned().collect();
+    let findings = vec![present.or(course.breach.as_ref()?.reading.as_ref())?.clone()];
     (is_due && !is_reported).then(|| GuardDecision { findings, ..decision(GuardTurn::Overdue) })
 }
 
@@ -154,7 +161,7 @@ pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<
         if is_normal && has_waited(inputs, course) && !is_suspect(course) {
             return Some(decision(GuardTurn::Retry));
         }
-        return lasting_breach(inputs, stage, course);
+        return lasting_breach(inputs, stage, course, harm);
     }
     if !inputs.new_version.is_empty() {
         return Some(decision(GuardTurn::Restart));

@@ -414,7 +414,7 @@ impl<'a> Comparison<'a> {
         Some(worst == Outcome::Normal && events >= WITNESS_EVENTS)
     }
 
-    /// A limit without a control rolls back only soon after a step, and while no outage could explain it. Otherwise it
+    /// A limit without a control rolls back only soon after growth, and while no outage could explain it. Otherwise it
     /// counts like totals.
     fn attribute_limits(&self, inputs: &mut GuardInputs) {
         for series in inputs.series.iter_mut().filter(|own| own.evidence() == GuardEvidence::Limit) {
@@ -422,8 +422,9 @@ impl<'a> Comparison<'a> {
             if is_crossed && (series.variant == ALL_TRAFFIC || self.share(i64::MAX) == ALL_BASIS_POINTS) {
                 let onset = query::onset(series, &self.frame.policy, self.frame.period_ms)
                     .unwrap_or(self.frame.last - GRACE_PERIODS);
-                series.shared_breach |=
-                    series.caveat == NO_CONTROL || self.excludes_outage(onset) == Some(false);
+                series.shared_breach |= series.caveat == NO_CONTROL
+                    || self.course.breach.is_some()
+                    || self.excludes_outage(onset) == Some(false);
             }
         }
     }

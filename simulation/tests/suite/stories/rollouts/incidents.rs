@@ -5,6 +5,7 @@ use featureops_proto::v1::{decision, incident};
 use featureops_simulation::story::SECOND;
 
 use super::application::{Application, calm};
+use super::endpoints::prometheus;
 use super::shop::{EXIT_NEEDS_A_PERSON, EXIT_ROLLED_BACK, Shop};
 use crate::stories::assert_says;
 
@@ -54,6 +55,22 @@ fn a_long_outage_opens_one_incident() {
         }
         assert_says(&shop.run("rollout list"), "no rollouts");
         assert_says(&shop.run("rollout list --all"), "completed");
+    });
+}
+
+#[test]
+fn a_query_that_stays_beyond_its_limit_after_a_step_back_opens_an_incident() {
+    Shop::play(1, |shop| {
+        let node = shop.operator.connection();
+        let onset_ms = node.now_ms() + 50_000;
+        let url = prometheus(shop.story, move || if node.now_ms() < onset_ms { 0.0 } else { 0.3 });
+        shop.run(&format!("guardrail prometheus {url}"));
+        shop.start_rollout("--stages 10:1h,100 --guardrail errors:max=1%,query=errors");
+        shop.wait_until(|| !shop.reductions().is_empty());
+        shop.story.wait(50 * SECOND);
+        assert!(shop.an_incident_says("errors was 0.3"), "{}", shop.run("decision list"));
+        assert!(!shop.is_tripped());
+        shop.assert_decisions_replay();
     });
 }
 
