@@ -46,7 +46,8 @@ fn unstarted(change: &ChangeRequest, request: &GetRolloutRequest) -> Option<Roll
     })?;
     let (state, outcome) = match change.state() {
         ChangeState::Applied | ChangeState::Unspecified => return None,
-        ChangeState::Pending | ChangeState::Scheduled => (RolloutState::Requested, "waits for approval"),
+        ChangeState::Pending => (RolloutState::Requested, "waits for approval"),
+        ChangeState::Scheduled => (RolloutState::Requested, "waits for its time"),
         ChangeState::Rejected => (RolloutState::Rejected, "was rejected"),
         ChangeState::Cancelled => (RolloutState::Rejected, "was withdrawn"),
         ChangeState::Failed => (RolloutState::Rejected, "failed"),
