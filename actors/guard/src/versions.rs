@@ -13,8 +13,8 @@ pub enum Special {
     BurstSums,
     /// A watch does not end while its worst quarter stands out.
     WorstQuarter,
-    /// A watch does not end while it has many more very slow requests than the baseline.
-    TailGrowth,
+    /// A watch does not end within 15 periods of a doubt that delayed it.
+    RecentDoubts,
     /// Totals may be as bad as the service's usual bursts.
     UsualBursts,
     /// Without user ids, a slower mean is excused while the total has not risen.
@@ -27,7 +27,7 @@ impl Special {
     pub const ALL: &[Self] = &[
         Self::BurstSums,
         Self::WorstQuarter,
-        Self::TailGrowth,
+        Self::RecentDoubts,
         Self::UsualBursts,
         Self::UserMix,
         Self::RaisedValues,

@@ -183,7 +183,7 @@ impl State {
         let rollout = self.in_day_after(self.flag_record(environment, flag)?)?;
         let mut rules = Vec::new();
         self.add_rules(environment, rollout.guardrails.iter(), &mut rules);
-        rules.retain(|rule| rule.by_route && !rule.hold_only && rule.bound.is_none());
+        rules.retain(|rule| rule.by_route && rule.bound.is_none());
         Some((rollout, rules))
     }
 

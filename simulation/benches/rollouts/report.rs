@@ -61,7 +61,7 @@ impl Run {
     /// Whether it deserves a look.
     pub fn is_notable(&self) -> bool {
         if self.case.harm.is_some() {
-            return self.is_missed();
+            return self.is_missed() || self.is_silent();
         }
         let is_late = !self.completed() && self.case.rate >= MEDIUM;
         let has_told = self.outcome.told.is_some() || self.outcome.told_next_day == Some(true);
@@ -119,7 +119,7 @@ pub fn gates(runs: &[Run]) -> bool {
         |run| run.case.harm.is_none() && run.case.replay.is_some() && run.case.has_earlier_days;
     let is_busy: Property = |run| run.case.harm.is_none() && run.case.rate >= MEDIUM;
     let awaits_approval: Property = |run| run.case.meanwhile == Meanwhile::UnapprovedRollout;
-    let gates: [(&str, usize, Property, Property); 6] = [
+    let gates: [(&str, usize, Property, Property); 7] = [
         ("Harmless rollouts that lost traffic", 2, is_harmless, Run::lost_traffic),
         ("Steps back on real traces with two days of history", 10, is_real, Run::stepped_back_without_outage),
         ("Incidents on those", 5, is_real, Run::has_incident_without_outage),
@@ -127,6 +127,7 @@ pub fn gates(runs: &[Run]) -> bool {
             !run.completed()
         }),
         ("Rollouts that completed with harm that counts", 1, |run| run.case.harm.is_some(), Run::is_missed),
+        ("Harmful rollouts that completed and told nobody", 7, |run| run.case.harm.is_some(), Run::is_silent),
         ("Pipelines that passed without a release", 0, awaits_approval, |run| run.outcome.has_false_success),
     ];
     println!("\n## Gates\n");

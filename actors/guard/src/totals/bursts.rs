@@ -7,9 +7,11 @@ use std::ops::RangeInclusive;
 
 use featureops_proto::v1::GuardRule;
 
+use super::reference::{Allowance, Reference};
 use super::tally::{Periods, Tally};
 use crate::compare::{failure_rate, sign};
 use crate::measure::quantile_of;
+use crate::traffic::share_beyond;
 
 /// The periods of a block.
 pub const BLOCK: i64 = 5;
@@ -24,6 +26,7 @@ const HARMED: f64 = 0.25;
 /// The harm that is sought in a rate, and in a mean. A burst may fill only part of a block.
 const BURST_RATE_INCREASE: f64 = 0.08;
 const BURST_FACTOR: f64 = 2.5;
+const GROWN_TAIL: Allowance = Allowance { excluded_factor: 1.0, exceeded_factor: 2.0 };
 /// A mean is compared with the fifth best of twelve blocks, which follows a daily peak.
 const LEVEL_BLOCKS: i64 = 12;
 /// The share by which that level wanders.
@@ -51,17 +54,29 @@ impl Bursts<'_> {
         block
     }
 
-    fn of_rate(&self, block: &Tally) -> f64 {
-        // A thin baseline may be low by chance, or have no failure at all.
-        let failures =
-            self.usual.events * failure_rate(self.rule, self.usual.mean()) + self.failures_together;
-        let usual = ((failures + BASELINE_Z * (failures * self.failures_together).sqrt())
-            / self.usual.events)
-            .min(0.5);
-        let (harmed, rate) =
-            (usual + BURST_RATE_INCREASE, failure_rate(self.rule, block.mean()).clamp(0.0, 1.0));
+    /// For the share of bad events in a block and in the baseline.
+    fn of_share(&self, block: &Tally, share: f64, usual_share: f64, increase: f64) -> f64 {
+        // A thin baseline may be low by chance, or have no bad event at all.
+        let bad = self.usual.events * usual_share + self.failures_together;
+        let usual = ((bad + BASELINE_Z * (bad * self.failures_together).sqrt()) / self.usual.events).min(0.5);
+        let harmed = usual + increase;
         block.events / self.failures_together
-            * (rate * libm::log(harmed / usual) + (1.0 - rate) * libm::log((1.0 - harmed) / (1.0 - usual)))
+            * (share * libm::log(harmed / usual) + (1.0 - share) * libm::log((1.0 - harmed) / (1.0 - usual)))
+    }
+
+    fn of_rate(&self, block: &Tally) -> f64 {
+        let rate = |tally: &Tally| failure_rate(self.rule, tally.mean()).clamp(0.0, 1.0);
+        self.of_share(block, rate(block), rate(self.usual), BURST_RATE_INCREASE)
+    }
+
+    /// Counts the events beyond twice the usual quantile. That bound follows the median, which a daily peak moves as much.
+    fn of_tail(&self, block: &Tally, quantile: f64) -> Option<f64> {
+        let far = Reference::new(self.rule, self.usual.clone(), GROWN_TAIL)?.limit;
+        let scale = (block.histogram.quantile(0.5) / self.usual.histogram.quantile(0.5)).max(1.0);
+        let share = share_beyond(block.histogram.bins(), far * scale, false);
+        let usual_share = share_beyond(self.usual.histogram.bins(), far, false);
+        let increase = (GROWN_TAIL.exceeded_factor * (1.0 - quantile)).min(BURST_RATE_INCREASE);
+        Some(self.of_share(block, share, usual_share, increase)).filter(|ratio| ratio.is_finite())
     }
 
     fn of_mean(&self, block: &Tally, end: i64) -> Option<f64> {
@@ -82,14 +97,15 @@ impl Bursts<'_> {
 
     /// The sum after the blocks that end in these periods.
     pub fn add(&self, sum: f64, periods: RangeInclusive<i64>) -> f64 {
-        let Some((&first, _)) = self.periods.first_key_value().filter(|_| quantile_of(self.rule).is_none())
-        else {
+        let Some((&first, _)) = self.periods.first_key_value() else {
             return sum;
         };
         let ends = (first.max(*periods.start())..=*periods.end()).filter(|end| end % BLOCK == 0);
-        let ratios = ends.filter_map(|end| {
-            let block = self.block(end);
-            if self.is_rate { Some(self.of_rate(&block)) } else { self.of_mean(&block, end) }
+        let ratios = ends.filter_map(|end| match quantile_of(self.rule) {
+            Some(quantile) if super::is_tail(self.rule) => self.of_tail(&self.block(end), quantile),
+            Some(_) => None,
+            None if self.is_rate => Some(self.of_rate(&self.block(end))),
+            None => self.of_mean(&self.block(end), end),
         });
         ratios.fold(sum, |sum, ratio| {
             let evidence = libm::log(1.0 - HARMED + HARMED * libm::exp(ratio));

@@ -134,6 +134,7 @@ impl<'a> Comparison<'a> {
             settled: (situation.last - HORIZON).max(record.until),
             longest: if is_stepped_back { HORIZON } else { HOUR },
             is_due: stage.next_basis_points == 0 && stage.due_ms <= inputs.log_time_ms,
+            due: (stage.due_ms - 1) / period_ms,
             may_be_outage: course.breach.as_ref().is_some_and(|own| !own.of_audience),
         };
         let (variant, basis_points) = (stage.variant.clone(), stage.basis_points);
@@ -358,6 +359,9 @@ impl<'a> Comparison<'a> {
                 .usual_failures(rule)
                 .and_then(|usual| series.check_new(stored, usual, frame))
                 .unwrap_or(check);
+        }
+        if check.outcome() == Outcome::Normal && frame.policy.has(Special::RecentDoubts) {
+            check = series.recent_doubt(stored, self.usual(series), frame).unwrap_or(check);
         }
         let is_excused = |reading: &&mut GuardReading| {
             reading.onset_time.is_some()

@@ -16,10 +16,9 @@ use super::tally::{self, Periods, Tally};
 use super::usual::Usual;
 use super::{HOUR, is_mean};
 use crate::compare::{failure_rate, sign};
-use crate::exact::{self, excess_of_share};
+use crate::exact;
 use crate::measure::quantile_of;
 use crate::periods::{BLIP_PERIODS, GRACE_PERIODS, HORIZON};
-use crate::traffic::share_beyond;
 use crate::versions::{Policy, Special};
 
 /// The spans of last periods that are tested. Quantiles are noisy in short ones.
@@ -43,9 +42,6 @@ const MIN_SILENT_PERIODS: f64 = 6.0;
 const SILENCE_Z: f64 = 3.5;
 /// The worst quarter of an hour's blocks must stand out by these standard errors.
 const WORST_QUARTER_Z: f64 = 3.2;
-/// A tail has grown if a part of it lies beyond a multiple of its usual place.
-const GROWN_PART_OF_TAIL: f64 = 0.3;
-const GROWN_TAIL: Allowance = Allowance { excluded_factor: 1.0, exceeded_factor: 2.0 };
 /// A route without a baseline is harmed from this far above the usual failure rate.
 pub const GROSS_RATE_INCREASE: f64 = 0.05;
 /// A route's failures count from this many, apart from retries.
@@ -127,6 +123,8 @@ pub struct Frame {
     pub longest: i64,
     /// The watch has lasted long enough to end.
     pub is_due: bool,
+    /// The last period of the stage's planned time.
+    pub due: i64,
     /// The rollout is stepped back, because all traffic is worse.
     pub may_be_outage: bool,
 }
@@ -319,9 +317,22 @@ impl Series {
         )
     }
 
+    /// The doubt that delayed the watch in its last 15 periods. Harm near the limit would otherwise complete in its first good minute.
+    pub fn recent_doubt(&self, stored: &Stored, usual: Option<Usual>, frame: &Frame) -> Option<TotalsCheck> {
+        let earlier = (frame.due.max(frame.settled)..frame.last).filter(|_| frame.is_due);
+        let mut check = earlier
+            .filter(|last| (last - frame.due) % BLIP_PERIODS as i64 == 0)
+            .map(|last| self.check(stored, usual, &Frame { last, ..*frame }))
+            .rfind(|check| check.outcome() > Outcome::Normal)?;
+        check.set_outcome(Outcome::Doubtful);
+        Some(check)
+    }
+
     /// A route or a job without a baseline, as one that first runs during the watch. It may fail as often as `usual`, and
     /// only gross harm counts. `None` without that.
     pub fn check_new(&self, stored: &Stored, usual: f64, frame: &Frame) -> Option<TotalsCheck> {
+        // Control's requests enter the baseline only once they have settled.
+        let usual = usual.max(Tally::pooled(self.unharmed.values()).mean());
         let (from, limit) = (frame.first.max(frame.stage + 1), usual + GROSS_RATE_INCREASE);
         let now = if from > frame.stage + 1 {
             self.pooled(from..=frame.last)
@@ -363,18 +374,6 @@ impl Series {
             >= MIN_SILENT_PERIODS.max(SILENCE_Z * (span * presence * (1.0 - presence)).sqrt())
     }
 
-    /// How clearly the last hour has more very slow events than the baseline, though too few to move its quantile. They are
-    /// measured against the median, which a daily peak moves as much as the tail.
-    fn tail_growth(&self, baseline: &Tally, now: &Tally) -> Option<f64> {
-        let q = quantile_of(&self.rule).filter(|_| super::is_tail(&self.rule))?;
-        let far = Reference::new(&self.rule, baseline.clone(), GROWN_TAIL)?.limit;
-        let scale = (now.histogram.quantile(0.5) / baseline.histogram.quantile(0.5)).max(1.0);
-        let share = share_beyond(now.histogram.bins(), far * scale, false);
-        let before = share_beyond(baseline.histogram.bins(), far, false);
-        (share >= (GROWN_PART_OF_TAIL * (1.0 - q)).max(2.0 * before))
-            .then(|| excess_of_share((now.events, share), (baseline.events, before)) / DOUBT_Z)
-    }
-
     /// Harm that comes and goes during a watch. It is diluted in long spans, and may be absent from the short ones.
     fn bursts(&self, stored: &Stored, usual: Option<Usual>, frame: &Frame) -> Option<Finding> {
         let rule = &self.rule;
@@ -390,14 +389,13 @@ impl Series {
         let reference = reference.or_else(|| self.recent_reference(Tally::pooled(rest), usual))?;
         let now = Tally::pooled(worst);
 
-        // The two sensitive tests would never let a service complete that has bursts every day.
+        // The sums would never let a service complete that has bursts every day.
         let has_usual_bursts = usual.is_some_and(|usual| match reference.is_rate() {
             true => sign(rule) * (usual.level - reference.expected) > GROSS_RATE_INCREASE / 2.0,
             false => usual.jump > HALF_AS_MUCH_AGAIN.exceeded_factor,
         });
-        let is_sensitive = |test: Special| {
-            frame.policy.has(test) && !has_usual_bursts && hour.events >= MIN_REFERENCE_EVENTS
-        };
+        let has_sums =
+            frame.policy.has(Special::BurstSums) && !has_usual_bursts && hour.events >= MIN_REFERENCE_EVENTS;
         let doubt =
             if rule.route.is_empty() { bursts::DOUBT_LOG_EVIDENCE } else { bursts::ROUTE_DOUBT_LOG_EVIDENCE };
         let tests = [
@@ -405,8 +403,7 @@ impl Series {
                 .policy
                 .has(Special::WorstQuarter)
                 .then(|| reference.clarity(rule, &now, WORST_QUARTER_Z, self.failures_together)),
-            self.tail_growth(&baseline, &hour).filter(|_| is_sensitive(Special::TailGrowth)),
-            is_sensitive(Special::BurstSums).then(|| {
+            has_sums.then(|| {
                 self.burst_evidence(stored.bursts, &baseline, frame.settled + 1..=frame.last) / doubt
             }),
         ];

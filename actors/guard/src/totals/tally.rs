@@ -67,6 +67,11 @@ impl Tally {
         Self { events, sum: events * value, squares: events * value * value, periods: 1, histogram }
     }
 
+    /// One period of a failure rate.
+    pub fn of_failures(events: f64, failures: f64) -> Self {
+        Self { events, sum: failures, squares: failures, periods: 1, histogram: Histogram::default() }
+    }
+
     pub fn add(&mut self, other: &Self) {
         (self.events, self.periods) = (self.events + other.events, self.periods + other.periods);
         (self.sum, self.squares) = (self.sum + other.sum, self.squares + other.squares);

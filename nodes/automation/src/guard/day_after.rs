@@ -2,7 +2,7 @@
 
 use featureops_core::Core;
 use featureops_guard::protect;
-use featureops_guard::totals::day_after::{WINDOW_PERIODS, harmed_routes};
+use featureops_guard::totals::day_after::{self, WINDOW_PERIODS};
 use featureops_guard::versions::Policy;
 use featureops_proto::v1::{Decision, GuardInputs, GuardStage, OnHarm, RolloutBaseline};
 use featureops_state::guards::GuardPlan;
@@ -14,7 +14,8 @@ use crate::learning::millis;
 /// Rare routes bring little news, so they are judged once in this many periods.
 pub const PAUSE_PERIODS: i64 = 10;
 
-pub fn proposal(core: &Core, plan: &GuardPlan) -> Option<Decision> {
+/// `to_store` receives the rollout's record when the day's sums are due to be stored.
+pub fn proposal(core: &Core, plan: &GuardPlan, to_store: &mut Option<RolloutBaseline>) -> Option<Decision> {
     let (rollout, rules, baseline) = core.replica.read(|state| {
         let (rollout, rules) = state.day_after_rollout(&plan.environment, &plan.flag)?;
         Some((rollout.clone(), rules, state.stored::<RolloutBaseline>(&plan.environment, &plan.flag)?.value))
@@ -22,15 +23,10 @@ pub fn proposal(core: &Core, plan: &GuardPlan) -> Option<Decision> {
     let [.., longest] = WINDOW_PERIODS;
     let mut window = Window::last(core, &plan.environment, longest);
     window.first = window.first.max(millis(rollout.stage_time) / window.period_ms + 1);
-    let harmed = |rule| {
-        harmed_routes(
-            &rollout,
-            &baseline,
-            &window.observe_route_totals(&plan.flag, rule),
-            window.complete(),
-            window.period_ms,
-        )
-    };
+    let guardrails = rules.iter().map(|rule| window.observe_route_totals(&plan.flag, rule));
+    let (totals_checks, record) =
+        day_after::check(&rollout, baseline, guardrails, window.complete(), window.period_ms);
+    *to_store = record;
     let stage = GuardStage {
         variant: rollout.variant.clone(),
         basis_points: rollout.basis_points,
@@ -45,7 +41,7 @@ pub fn proposal(core: &Core, plan: &GuardPlan) -> Option<Decision> {
         arms: plan.arms.clone(),
         stage: Some(stage),
         is_completed: true,
-        totals_checks: rules.iter().flat_map(harmed).collect(),
+        totals_checks,
         rejected: core.replica.read(|state| rejected_since(state, plan, millis(rollout.end_time))),
         ..GuardInputs::default()
     };

@@ -183,7 +183,8 @@ fn judge(
     } else {
         policy::decide(inputs::of_splits(core, plan, baselines)).into_iter().collect()
     };
-    decisions.extend(checks_day_after.then(|| day_after::proposal(core, plan)).flatten());
+    decisions
+        .extend(checks_day_after.then(|| day_after::proposal(core, plan, &mut found.baseline)).flatten());
     let flag = Name::format(&plan.environment, Collection::Flags, &plan.flag);
     let is_due = |decision: &Decision| {
         let repeats = |state: &State| {
