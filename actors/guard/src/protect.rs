@@ -103,7 +103,12 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
     let after_completion =
         inputs.totals_checks.iter().filter(|_| inputs.is_completed).flat_map(|check| &check.reading);
     let caveat = "the rollout has completed, so no control shows that the flag is the cause";
-    all.harms.extend(after_completion.map(|reading| Harm::rollback(reading.clone(), caveat, false)));
+    // Nothing is left to hold, so a guardrail that only holds makes a proposal too.
+    let proposal = |reading: &GuardReading| Harm {
+        action: GuardAction::Rollback,
+        ..Harm::rollback(reading.clone(), caveat, false)
+    };
+    all.harms.extend(after_completion.map(proposal));
     all.harms.extend(inputs.baselines.iter().filter_map(|baseline| against_baseline(inputs, baseline)));
     all.harms.sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
     let mut verdicts: Vec<_> = variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect();

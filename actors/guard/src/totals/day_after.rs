@@ -6,7 +6,7 @@ use featureops_proto::timestamp;
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{GuardEvidence, GuardReading, GuardRule, Rollout, RolloutBaseline, TotalsCheck};
 
-use super::reference::{MIN_REFERENCE_EVENTS, Reference};
+use super::reference::Reference;
 use super::series::{
     BREACH_Z, GROSS, GROSS_RATE_INCREASE, failures_together, is_breach, key, may_be_retries,
 };
@@ -26,6 +26,10 @@ const DAY_RATE_INCREASE: f64 = 0.015;
 const MAX_COUNTED_FAILURE_RATE: f64 = 0.25;
 /// Routes differ, so a smaller rise must also stand out from the route's own thin baseline by this many standard errors.
 const OWN_BASELINE_Z: f64 = 1.0;
+/// The standard errors by which the day's sums must be raised.
+const DAY_Z: f64 = 3.3;
+/// From these standard errors on, a route is known to fail more often than the others.
+const FAILING_ROUTE_Z: f64 = 2.0;
 
 fn baseline(record: &RolloutBaseline, rule: &GuardRule) -> Tally {
     Tally::load(record.series.get(&key(rule, true)).and_then(|series| series.usual.as_ref()))
@@ -35,17 +39,19 @@ fn baseline(record: &RolloutBaseline, rule: &GuardRule) -> Tally {
 fn reference(record: &RolloutBaseline, rule: &GuardRule, increase: f64) -> Option<Reference> {
     let baseline = |rule: &GuardRule| baseline(record, rule);
     let of_route = Reference::new(rule, baseline(rule), GROSS);
-    let reference = if is_failure_rate(rule) {
+    if is_failure_rate(rule) {
         // A rare route's own baseline has too few failures, unless it is known to fail more often than the others.
         let whole = baseline(&GuardRule { service: String::new(), route: String::new(), ..rule.clone() });
-        let failing = of_route.filter(|route| route.expected > whole.mean() + GROSS_RATE_INCREASE / 2.0);
+        let route = baseline(rule);
+        let is_higher =
+            excess_of_share((route.events, route.mean()), (whole.events, whole.mean())) > FAILING_ROUTE_Z;
+        let failing = of_route.filter(|_| is_higher);
         let mut reference = failing.or_else(|| Reference::new(rule, whole, GROSS))?;
-        reference.limit = reference.limit.max(reference.expected + increase);
-        reference
+        reference.limit = reference.limit.max(reference.expected + increase).max(route.mean() + increase);
+        Some(reference)
     } else {
-        of_route?
-    };
-    Some(reference.tolerating(rule, usual_bursts(record, rule, true).map(|usual| usual.level)))
+        of_route
+    }
 }
 
 fn is_failure_rate(rule: &GuardRule) -> bool {
@@ -82,7 +88,9 @@ impl Route<'_> {
 
     /// Gross harm in some last periods.
     fn check_span(&self, record: &RolloutBaseline, span: RangeInclusive<i64>) -> Option<TotalsCheck> {
-        let reference = reference(record, self.rule, GROSS_RATE_INCREASE).filter(|_| !self.rule.hold_only)?;
+        let reference = reference(record, self.rule, GROSS_RATE_INCREASE)
+            .filter(|_| !self.rule.hold_only)?
+            .tolerating(self.rule, usual_bursts(record, self.rule, true).map(|usual| usual.level));
         let now = tally::during(&self.periods, span.clone());
         let check = self.breach(&now, &reference, *self.periods.range(span.clone()).next()?.0);
         // A job may do all its work within a period or two.
@@ -123,10 +131,10 @@ impl Route<'_> {
 
         let before = baseline(record, self.rule);
         let is_gross = reads_route_errors(self.rule) && day.mean() > reference.expected + GROSS_RATE_INCREASE;
-        let has_risen = before.events >= MIN_REFERENCE_EVENTS
+        let has_risen = before.events > 0.0
             && excess_of_share((day.events, day.mean()), (before.events, before.mean())) > OWN_BASELINE_Z;
         let is_clear =
-            reference.clarity(self.rule, &day, BREACH_Z, failures_together(self.rule, all_routes)) > 1.0;
+            reference.clarity(self.rule, &day, DAY_Z, failures_together(self.rule, all_routes)) > 1.0;
         (is_clear && (is_gross || has_risen)).then(|| self.breach(&day, &reference, record.stage + 1))
     }
 }

@@ -48,6 +48,40 @@ fn a_rare_route_is_named_and_watched_after_the_completion() {
     });
 }
 
+#[test]
+fn refusals_of_a_rare_route_add_up_after_the_completion() {
+    Shop::play(1, |shop| {
+        let refusing = |share: f64| {
+            move |app: &mut Application| {
+                app.serve(40, |_, request| request.status = Some(200));
+                app.serve(1, |app, request| {
+                    request.route = "POST /export";
+                    request.status = Some(if app.happens(share) { 403 } else { 200 });
+                });
+            }
+        };
+        shop.traffic(refusing(0.0));
+        shop.start_rollout("--stages 25:15s,50:15s,100:15s");
+        shop.assert_completes_quietly(110);
+        shop.traffic(refusing(0.15));
+        shop.story.wait_until(10 * MINUTE, || !shop.reductions().is_empty());
+        let [proposal] = shop.reductions().try_into().unwrap();
+        assert_eq!(proposal.status(), Status::Proposed);
+        assert_says(&proposal.reason, "/export");
+        shop.assert_decisions_replay();
+    });
+}
+
+#[test]
+fn a_route_that_fails_for_control_too_is_not_taken_for_a_new_one() {
+    Shop::play(1, |shop| {
+        shop.traffic(with_exports(40, |app, request| request.failed = app.happens(0.2)));
+        shop.start_rollout("--stages 25:1m,100");
+        shop.story.wait(20 * SECOND);
+        assert_eq!(shop.reductions(), []);
+    });
+}
+
 /// Waits until the pipeline has failed and the inbox has an item, and checks that the variant never had all users.
 fn assert_keeps_its_control(shop: &Shop<'_>, subject: &str) {
     shop.start_rollout("--stages 25:15s,50:15s,100:15s");
