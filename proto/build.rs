@@ -74,6 +74,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.enable_type_names();
     // Few have these.
     config.boxed(".featureops.v1.Condition.options").boxed(".featureops.v1.Split.hashing");
+    config.boxed(".featureops.v1.Schedule.intent");
     // Shared by the copies of State that snapshots are written from.
     config.bytes([".featureops.log.v1.FlagHistoryRecord.versions"]);
     config.compile_fds(descriptors)?;

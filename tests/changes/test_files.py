@@ -232,6 +232,14 @@ class Files(FilesTest):
         plain = self.node.command(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
         self.assertEqual((plain.returncode, "turns wallet back on" in plain.stderr), (0, True))
 
+    def test_one_file_of_a_folder_turns_no_flag_back_on(self):
+        self.kept({"cart": FLAG})
+        part = self.write("search.json", {"flags": {"search": FLAG}})
+        self.apply(self.folder)
+        self.node.ok("flag off search")
+        self.assertIn("apply the whole folder", self.apply(part, code=5))
+        self.assertTrue(self.node.flag("search")["disabled"])
+
     def test_a_file_turns_a_tripped_flag_off(self):
         on = FLAG | {"defaultVariant": "on"}
         self.apply(self.kept({"coupons": on}))

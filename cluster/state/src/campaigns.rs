@@ -168,6 +168,11 @@ impl State {
         };
         if let Some(trip) = &record.trip {
             Some(format!("the flag is tripped: {}", trip.reason))
+        } else if flag.default_variant() != campaign.champion
+            && !flag.prerequisites.is_empty()
+            && self.feature_level() >= crate::changes::INTENT_LEVEL
+        {
+            Some("the flag has prerequisites, so its champion cannot be its default; remove them and its last rule to go on".to_owned())
         } else if flag.default_variant() != campaign.champion {
             Some("the flag's default variant was changed".to_owned())
         } else if record.autonomy.unwrap_or_else(default_levels).growth() < AutonomyLevel::A4Bounded {

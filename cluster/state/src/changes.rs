@@ -18,7 +18,10 @@ pub const LEVEL: u32 = 5;
 /// The level at which labels void no review, a timed change applies whole, and every way to raise exposure needs approval.
 #[doc(hidden)]
 pub const STRICT_LEVEL: u32 = 6;
-/// The operations of one change, from that level.
+/// The level at which schedules store their intent, imports their project, and members request what they may not do.
+#[doc(hidden)]
+pub const INTENT_LEVEL: u32 = 8;
+/// The operations of one change, from level 6.
 #[doc(hidden)]
 pub const MAX_OPERATIONS: usize = 2_000;
 /// The changes that are kept. From feature level 7, the environments that require approval keep as many of their own.
@@ -261,4 +264,19 @@ pub(crate) fn needs_strict_level(command: &C) -> bool {
 pub(crate) fn scheduled_flag(create: &featureops_proto::log::CreateSchedule) -> Option<&Flag> {
     let Some(schedule::Action::Change(change)) = &create.schedule.as_ref()?.action else { return None };
     change.flag.as_ref()
+}
+
+/// Whether the command holds something that the releases of feature level 7 do not know.
+pub(crate) fn needs_intent_level(command: &C) -> bool {
+    match command {
+        C::CreateSchedule(create) => create.schedule.iter().any(|schedule| schedule.intent.is_some()),
+        C::ImportFlags(import) => import.bases.values().any(|base| !base.project.is_empty()),
+        C::SubmitChange(submit) => submit.record.iter().any(|record| {
+            let files = record.request.iter().flat_map(|request| &request.file);
+            let mut entries = files.flat_map(|file| file.entries.values());
+            record.steps.iter().any(|step| step.rests_on_approval)
+                || entries.any(|entry| !entry.waiting_edit.is_empty())
+        }),
+        _ => false,
+    }
 }

@@ -84,13 +84,16 @@ pub const FEATURE_LEVELS: [(u32, &str); 8] = [
     (
         8,
         "guardrails count harmed users and vanished requests, and know a service's usual bursts; a rollout can have a name, \
-         watches its rare routes for a day after its end, and is undone by an alarm if it asks for that",
+         watches its rare routes for a day after its end, and is undone by an alarm if it asks for that; scheduled changes store \
+         their intent; a ship respects prerequisites; imports know their project; members can request a resume, or a change to a \
+         shared segment; a rejected request can be amended",
     ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 fn needed(kind: &C) -> u32 {
     match kind {
+        _ if changes::needs_intent_level(kind) => changes::INTENT_LEVEL,
         _ if crate::relays::needs_level(kind) => crate::relays::LEVEL,
         _ if crate::teams::needs_level(kind) => crate::teams::LEVEL,
         C::AssignTeam(_) | C::DeleteEnvironment(_) | C::NoteRefusal(_) => crate::teams::LEVEL,

@@ -89,6 +89,7 @@ impl State {
                 time: Some(timestamp(now)),
                 definition,
                 decision: decision.to_owned(),
+                ..FlagVersionRecord::default()
             };
             history.versions.push(record.encode_to_vec().into());
             shorten(history);
@@ -262,4 +263,34 @@ fn shorten(history: &mut FlagHistoryRecord) {
     }
     versions.drain(..gone);
     history.shortened += gone as u64;
+}
+
+impl State {
+    /// Notes in the flag's newest version that this schedule made it.
+    pub(crate) fn credit_schedule(
+        &mut self,
+        flag: &Key,
+        name: &str,
+        schedule: &featureops_proto::log::ScheduleRecord,
+    ) {
+        let is_known = self.feature_level() >= crate::changes::INTENT_LEVEL;
+        let Some(history) = self.histories.get_mut(flag).filter(|_| is_known).map(Arc::make_mut) else {
+            return;
+        };
+        let credit = FlagVersionRecord {
+            schedule: name.to_owned(),
+            description: schedule
+                .definition
+                .iter()
+                .map(|definition| definition.description.as_str())
+                .collect(),
+            approver: schedule.approver.clone(),
+            ..FlagVersionRecord::default()
+        };
+        // Decoding merges the fields of two concatenated messages.
+        if let Some(newest) = history.versions.last_mut() {
+            *newest = [newest.as_ref(), credit.encode_to_vec().as_slice()].concat().into();
+        }
+        shorten(history);
+    }
 }

@@ -46,6 +46,7 @@ mod held_variants;
 pub mod history;
 mod holdout_slots;
 mod identities;
+mod intents;
 mod invariant;
 mod layers;
 pub mod learning;

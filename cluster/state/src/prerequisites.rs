@@ -138,6 +138,9 @@ impl<'a> Written<'a> {
 impl State {
     /// Writes a definition, or archives the flag, and returns whether that affects what it serves.
     pub(crate) fn define(&mut self, key: &Key, definition: Option<Flag>) -> Serves {
+        if let Some(new) = &definition {
+            self.note_edit(key, new);
+        }
         let live = self.flags.get(key).filter(|record| !record.archived);
         let before = live.and_then(|record| record.definition.as_ref());
         let serves = match (before, &definition) {

@@ -30,8 +30,8 @@ pub struct Schedules {
     records: BTreeMap<Key, Arc<ScheduleRecord>>,
     /// Pending schedules by time.
     due: BTreeSet<(i64, Key)>,
-    /// The number of pending schedules by flag.
-    of_flag: BTreeMap<Key, usize>,
+    /// The ids of the pending schedules, by flag.
+    of_flag: BTreeMap<Key, BTreeSet<String>>,
     /// Finished schedules, in order of completion.
     finished: BTreeSet<(u64, Key)>,
     bytes: usize,
@@ -58,7 +58,15 @@ impl Schedules {
 
     /// The number of a flag's pending schedules.
     pub fn pending_of(&self, flag: &Key) -> usize {
-        self.of_flag.get(flag).copied().unwrap_or(0)
+        self.of_flag.get(flag).map_or(0, BTreeSet::len)
+    }
+
+    /// A flag's pending schedules, in the order in which they run.
+    pub fn queue_of(&self, flag: &Key) -> Vec<Arc<ScheduleRecord>> {
+        let ids = self.of_flag.get(flag).into_iter().flatten();
+        let mut queue: Vec<_> = ids.filter_map(|id| self.records.get(&key(&flag.0, id))).cloned().collect();
+        queue.sort_by_key(|record| time_ms(record));
+        queue
     }
 
     /// Encoded bytes of all.
@@ -73,7 +81,7 @@ impl Schedules {
         self.bytes += record.encoded_len();
         if record.state() == Phase::Pending {
             self.due.insert((time_ms(&record), key.clone()));
-            *self.of_flag.entry(flag_of(&record)).or_default() += 1;
+            self.of_flag.entry(flag_of(&record)).or_default().insert(record.schedule.clone());
         } else {
             self.finished.insert((record.finish_position, key.clone()));
         }
@@ -87,9 +95,9 @@ impl Schedules {
         if record.state() == Phase::Pending {
             self.due.remove(&(time_ms(&record), key.clone()));
             let flag = flag_of(&record);
-            if let Some(count) = self.of_flag.get_mut(&flag) {
-                *count -= 1;
-                if *count == 0 {
+            if let Some(ids) = self.of_flag.get_mut(&flag) {
+                ids.remove(&record.schedule);
+                if ids.is_empty() {
                     self.of_flag.remove(&flag);
                 }
             }
@@ -129,7 +137,11 @@ impl Schedules {
         most("schedules that are over", self.finished.len(), MAX_FINISHED)?;
         // Finishing adds a reason, so a full table may exceed the limit by the finished schedules' reasons.
         most("bytes of schedules", self.bytes, MAX_SCHEDULES_BYTES + (MAX_FINISHED + 1) * 4_096)?;
-        most("schedules of a flag", self.of_flag.values().copied().max().unwrap_or(0), MAX_PENDING_OF_FLAG)
+        most(
+            "schedules of a flag",
+            self.of_flag.values().map(BTreeSet::len).max().unwrap_or(0),
+            MAX_PENDING_OF_FLAG,
+        )
     }
 }
 
@@ -141,6 +153,10 @@ pub fn time_ms(record: &ScheduleRecord) -> i64 {
 /// The flag that it changes.
 pub fn flag_of(record: &ScheduleRecord) -> Key {
     key(&record.environment, record.definition.as_ref().map_or("", |d| d.flag.as_str()))
+}
+
+pub fn intent_of(record: &ScheduleRecord) -> Option<&featureops_proto::v1::ScheduleIntent> {
+    record.definition.as_ref()?.intent.as_deref()
 }
 
 /// Changes with its state.
@@ -171,6 +187,13 @@ impl State {
             .take(limit)
             .map(|record| message(record))
             .collect()
+    }
+
+    /// A flag's pending schedules, in the order in which they run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_schedules(&self, environment: &str, flag: &str) -> Vec<Schedule> {
+        self.schedules.queue_of(&key(environment, flag)).iter().map(|record| message(record)).collect()
     }
 
     /// Schedules that may run now, in the order of their times: those whose time has come, outside a freeze window. One that

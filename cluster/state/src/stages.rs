@@ -11,7 +11,7 @@ use crate::State;
 use crate::allocation::BUCKETS;
 use crate::changes::{STRICT_LEVEL, is_end};
 use crate::guards::{GuardPlan, shares};
-use crate::schedules::{flag_of, time_ms};
+use crate::schedules::{flag_of, intent_of, time_ms};
 use crate::state::key;
 
 /// A stage that ran at most this late does not delay the next.
@@ -47,6 +47,9 @@ fn serves(record: &ScheduleRecord) -> bool {
 
 /// Whether a schedule changes who gets what, and leaves the flag on or off as it finds it.
 pub(crate) fn is_launch(record: &ScheduleRecord) -> bool {
+    if let Some(intent) = intent_of(record) {
+        return featureops_proto::internal::targeting::is_launch(intent);
+    }
     let fields = ["rules", "targeting", "default_variant"];
     change_of(record)
         .is_some_and(|change| !writes(change, "disabled") && fields.iter().any(|field| writes(change, field)))
@@ -122,6 +125,9 @@ impl State {
     /// freeze or guardrail, and outlasts its author's rights.
     pub(crate) fn is_withdrawal(&self, record: &ScheduleRecord) -> bool {
         let name = Name::format(&record.environment, Collection::Schedules, &record.schedule);
+        if let Some(intent) = intent_of(record) {
+            return is_end(&name) && !intent.gives_back;
+        }
         let definition = self.flags.get(&flag_of(record)).and_then(|flag| flag.definition.as_ref());
         self.feature_level() >= STRICT_LEVEL
             && is_end(&name)
@@ -138,7 +144,11 @@ impl State {
         else {
             return false;
         };
-        serves(record) && widens(definition, change, plan.control(), self.log_time_ms())
+        if let Some(end) = intent_of(record).filter(|intent| intent.is_end) {
+            return end.gives_back;
+        }
+        let may_widen = intent_of(record).is_none() || is_launch(record);
+        may_widen && serves(record) && widens(definition, change, plan.control(), self.log_time_ms())
     }
 
     /// The largest share that the flag's next stage gives to anything but control, or 0 if it is due after `by_ms`.
@@ -183,6 +193,9 @@ impl State {
     #[must_use]
     pub fn overtaking_schedule(&self, environment: &str, schedule: &str) -> Option<String> {
         let record = self.schedules.get(&key(environment, schedule)).filter(|record| serves(record))?;
+        if intent_of(record).is_some_and(|intent| intent.is_end) {
+            return None;
+        }
         self.ran_meanwhile(record).find(|old| time_ms(old) > time_ms(record)).map(|old| old.schedule.clone())
     }
 }

@@ -189,6 +189,9 @@ impl State {
                 "" => format!(
                     "this affects the flag {flag}, which belongs to no team; ask an admin to give it to yours"
                 ),
+                team if self.may_only_request(&ctx.principal, command) => format!(
+                    "this affects the flag {flag}, which belongs to the team {team}; ask that team with 'featureops change submit'"
+                ),
                 team => {
                     format!("this affects the flag {flag}, which belongs to the team {team}; ask that team")
                 }

@@ -88,7 +88,7 @@ pub struct SubmitArgs {
     /// The change's id [default: generated].
     #[arg(long)]
     id: Option<String>,
-    /// Replace your pending or scheduled change of this id. That voids its approval.
+    /// Replace your pending, scheduled or rejected change of this id. That keeps its comments, and voids its approval.
     #[arg(long, requires = "id")]
     replace: bool,
     #[command(flatten)]
@@ -135,7 +135,10 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
         ChangeCommand::Show { id } => (get(session, &id).await?, None),
         ChangeCommand::Approve(args) => {
             let current = get(session, &args.id).await?;
-            if args.etag.is_none() && current.state() == State::Pending && current.version > 1 {
+            if args.etag.is_none()
+                && current.state() == State::Pending
+                && current.version > 1 + current.approvals.len() as u64
+            {
                 let hint = format!(
                     "read it with 'featureops change show {}', then add --etag {}",
                     args.id, current.etag
@@ -202,6 +205,7 @@ async fn submit(session: &Session, args: &SubmitArgs) -> Result<ChangeRequest, F
         name: args.id.as_ref().map(|id| name(session, id)).unwrap_or_default(),
         reason: args.reason.clone(),
         operations,
+        warnings: recording.take_warnings(),
         apply_time: args.at,
         request_approval: args.request_approval || args.reviewer.is_some(),
         requested_reviewer: args.reviewer.clone().unwrap_or_default(),
@@ -304,7 +308,33 @@ pub fn describe_effect(page: &mut Page, review: &v1::ChangeReview) {
         page.listed_facts(featureops_text::internal::review::plan(own));
         own.result.iter().for_each(|result| results::describe(page, result, None));
     }
+    describe_timeline(page, &review.timeline);
     page.lines(Tone::Warn, &review.warnings);
+}
+
+pub fn describe_timeline(page: &mut Page, timeline: &[v1::TimelineStep]) {
+    for step in timeline {
+        if step.time.is_none() {
+            page.blank();
+            page.line(Tone::Strong, format!("Timeline of {}", step.flag));
+            page.line(Tone::Plain, &step.title);
+        } else {
+            page.line(Tone::Plain, format!("{}: {}", words::time(step.time.as_ref()), step.title));
+        }
+        if !step.failure.is_empty() {
+            page.line(Tone::Warn, format!("  It will fail: {}.", step.failure));
+            continue;
+        }
+        page.lines(
+            Tone::Plain,
+            step.audiences
+                .iter()
+                .map(|served| format!("  {}: {}", served.audience, words::shares(&served.shares))),
+        );
+        if step.omitted_audiences > 0 {
+            page.line(Tone::Plain, format!("  Audiences that are not shown: {}", step.omitted_audiences));
+        }
+    }
 }
 
 fn row(change: &ChangeRequest) -> Vec<Cell> {
@@ -334,6 +364,11 @@ pub fn describe(page: &mut Page, change: &ChangeRequest) {
         ("applies at", change.apply_time.map(|time| words::time(Some(&time))).unwrap_or_default()),
         ("asked to review", change.requested_reviewer.clone()),
         ("reviewer", change.reviewer.as_ref().map(|own| principal_text(Some(own))).unwrap_or_default()),
+        (
+            "approvals",
+            change.approvals.iter().map(|who| principal_text(Some(who))).collect::<Vec<_>>().join(", "),
+        ),
+        ("waits for", featureops_text::internal::review::awaited_teams(change)),
         ("comment", change.comment.clone()),
         ("etag", change.etag.clone()),
     ]);

@@ -299,6 +299,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         );
         page.line(Tone::Plain, format!("resume with: featureops resume {} --reason ...", key_of(&flag.name)));
     }
+    page.lines(Tone::Warn, &flag.waiting_edits);
     page.heading("Variants");
     let rows =
         flag.variants.iter().map(|(name, value)| vec![Cell::new(name), value_text(value).into()]).collect();

@@ -346,6 +346,8 @@ fn report(outcome: Result<(), Failure>, words: &[OsString]) -> Exit {
     match outcome {
         Ok(()) => Exit::Done,
         Err(failure) if failure.quiet => Exit::Done,
+        // The command has reported a finding, and only its exit code is left.
+        Err(failure) if failure.message.is_empty() => failure.exit,
         Err(failure) => {
             let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
             let failure = typed::reword(failure, &words);

@@ -137,7 +137,11 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
 
 async fn list(session: &Session, flag: String, show_finished: bool) -> Result<(), Failure> {
     let filters = v1::ListSchedulesRequest { flag, show_finished, ..Default::default() };
-    let all = read_pages(session, MAX_LISTED, 200, filters).await?;
+    let mut all = read_pages(session, MAX_LISTED, 200, filters.clone()).await?;
+    if !filters.flag.is_empty() {
+        all.timeline =
+            session.read(v1::ListSchedulesRequest { parent: session.parent(), ..filters }).await?.timeline;
+    }
     session.show(&all, |page| {
         let mut sorted: Vec<&v1::Schedule> = all.schedules.iter().collect();
         sorted.sort_by_key(|schedule| schedule.time.map(|time| (time.seconds, time.nanos)));
@@ -153,6 +157,7 @@ async fn list(session: &Session, flag: String, show_finished: bool) -> Result<()
                 ("REASON", Cell::new(stored::detail(&schedule.reason))),
             ]
         });
+        crate::change::describe_timeline(page, &all.timeline);
     })
 }
 
@@ -170,6 +175,9 @@ fn tone(schedule: &v1::Schedule) -> Tone {
 
 /// `set default_variant`, or `archive`.
 fn what(schedule: &v1::Schedule) -> String {
+    if let Some(intent) = &schedule.intent {
+        return featureops_core::targeting::intent::title(intent, &schedule.flag);
+    }
     match &schedule.action {
         Some(Action::Archive(_)) => "archive".to_owned(),
         Some(Action::Change(change)) => match &change.update_mask {

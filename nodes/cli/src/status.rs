@@ -52,6 +52,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::RolledBack | item::Kind::Unspecified => ("rolled back", "flag get"),
         item::Kind::Rollout => ("waits", "rollout status"),
         item::Kind::Experiment => ("waits", "experiment status"),
+        item::Kind::WaitingEdit => ("waits", "flag get"),
         item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),

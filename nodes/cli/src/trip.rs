@@ -87,7 +87,14 @@ pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {
         reason: args.reason,
         ..Default::default()
     };
-    let flag = writer.change(request).await?;
+    let flag = writer.change(request).await.map_err(|failure| match failure.exit {
+        crate::failure::Exit::NotPermitted => failure.note(format!(
+            "to request it: featureops change submit --reason TEXT -- resume {} --reason TEXT",
+            args.key
+        )),
+        _ => failure,
+    })?;
+    flag.waiting_edits.iter().for_each(|edit| crate::session::progress(&format!("warning: {edit}")));
     session.show(&flag, |page| {
         let verb = verb(args.write.dry_run, "resumed", "would resume");
         page.line(Tone::Good, format!("{verb} flag {}, version {}", key_of(&flag.name), flag.flag_version));

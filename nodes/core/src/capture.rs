@@ -9,6 +9,7 @@ use tonic::Status;
 
 tokio::task_local! {
     static CAPTURED: RefCell<Option<Entry>>;
+    static WARNINGS: RefCell<Vec<String>>;
 }
 
 /// # Errors
@@ -35,4 +36,20 @@ pub(crate) fn divert(entry: &Entry) -> Result<(), Status> {
     CAPTURED
         .try_with(|slot| slot.replace(Some(kept())))
         .map_or(Ok(()), |_| Err(Status::cancelled("captured")))
+}
+
+/// As [`capture`], with the warnings that the handler would have answered with.
+#[doc(hidden)]
+pub async fn capture_with_warnings(
+    handler: impl Future<Output = Result<(), Status>>,
+) -> Result<(Entry, Vec<String>), Status> {
+    WARNINGS
+        .scope(RefCell::default(), async { Ok((capture(handler).await?, WARNINGS.with(RefCell::take))) })
+        .await
+}
+
+/// Passes a handler's warnings to the change request that captures its write, if any.
+#[doc(hidden)]
+pub fn warn(warnings: impl IntoIterator<Item = String>) {
+    let _ = WARNINGS.try_with(|all| all.borrow_mut().extend(warnings));
 }

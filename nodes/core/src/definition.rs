@@ -209,6 +209,7 @@ pub fn change(change: ChangeRequest) -> ChangeRequest {
         request_approval,
         requested_reviewer,
         file,
+        warnings,
         ..
     } = change;
     for step in &mut operations {
@@ -224,6 +225,7 @@ pub fn change(change: ChangeRequest) -> ChangeRequest {
         request_approval,
         requested_reviewer,
         file,
+        warnings,
         ..ChangeRequest::default()
     }
 }

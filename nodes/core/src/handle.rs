@@ -302,11 +302,29 @@ impl Core {
                     .and_then(|done| Err(vanished(&done)));
             }
         }
+        // An import's preview is how its warnings are read, so it needs no approval.
+        let unprotect = match &entry.command {
+            Some(entry::Command::ImportFlags(import)) if import.promoted_from.is_empty() => {
+                let environment = featureops_text::format::key_of(&import.parent);
+                let open = featureops_proto::v1::ChangePolicy::default();
+                Some(featureops_state::store::put_record(
+                    environment,
+                    featureops_state::changes::POLICY,
+                    &open,
+                    "",
+                ))
+            }
+            _ => None,
+        };
         // Drop the request id, or a retry would return the stored reply instead of the current result.
         let entry = Entry { request_id: String::new(), ..entry }.encode_to_vec();
         let replica = self.replica.clone();
         let rehearsed = self.beside(move || {
             let mut state = Box::new(replica.copy());
+            if let Some(command) = unprotect {
+                // It is refused only at feature levels without approvals.
+                let _ = state.rehearse_step(&crate::access::caller::system("preview"), &command);
+            }
             let position = state.position().saturating_add(1);
             let applied = state.apply(position, &entry, &mut Vec::new());
             (state, applied)

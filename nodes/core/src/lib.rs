@@ -28,6 +28,8 @@ mod start;
 mod start_error;
 pub mod store;
 pub mod streaming;
+#[doc(hidden)]
+pub mod targeting;
 mod thread_safety;
 pub mod usage;
 

@@ -2,12 +2,15 @@
 //!
 //! Each part of a flag is compared with two digests: of what the file said then, and of what the flag had then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::flag::{FIELDS, clear_maps, copy, definition};
-use featureops_proto::v1::Flag;
+use featureops_evaluation::lint;
+use featureops_proto::internal::flag::{FIELDS, clear_maps, copy, definition, differing};
+use featureops_proto::v1::{Flag, Rule};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::targeting::share::is_partial;
 
 pub const TARGETING: &str = "targeting";
 pub const STATE: &str = "state";
@@ -70,4 +73,26 @@ pub fn keep_safe_value(flag: &mut Flag, live: &Flag) -> bool {
         None => *flag = Flag { origin: flag.origin.clone(), ..definition(live) },
     }
     true
+}
+
+/// Whether two definitions give every user the same variant, however their rules are written.
+#[must_use]
+pub fn serve_alike(one: &Flag, other: &Flag) -> bool {
+    let [one, other] = [one, other].map(|flag| Flag { disabled: false, ..definition(flag) });
+    // Equal shares reach the same users only if they are drawn alike.
+    let draws = |flag: &Flag| {
+        let mut rules: Vec<_> = flag.rules.iter().filter(|rule| is_partial(rule)).cloned().collect();
+        clear_maps(&mut rules);
+        BTreeSet::from_iter(
+            rules.into_iter().map(|rule| Rule { serve: rule.serve, ..Rule::default() }.encode_to_vec()),
+        )
+    };
+    // Users who fail a prerequisite, or whom a split cannot place, get the default.
+    let uses_default = !(one.prerequisites.is_empty() && one.targeting.is_empty() && draws(&one).is_empty());
+    let is_free = |path: &String| {
+        part_of(path) != TARGETING || path == "rules" || (path == "default_variant" && !uses_default)
+    };
+    differing(&one, &other).iter().all(is_free)
+        && draws(&one) == draws(&other)
+        && lint::partition(&one, &other).iter().all(|part| part.before == part.after)
 }

@@ -1,8 +1,11 @@
 //! Carries an edit over to a flag that others have changed since, without undoing what they did.
 
+use std::collections::BTreeMap;
+
 use featureops_proto::v1::{Flag, Rule};
 
 use crate::definition::clear_maps;
+use crate::targeting::share::same_conditions;
 
 /// The fields in which two definitions differ, as the paths of an update mask.
 pub fn changed_fields(before: &Flag, after: &Flag) -> Vec<String> {
@@ -11,6 +14,41 @@ pub fn changed_fields(before: &Flag, after: &Flag) -> Vec<String> {
 
 fn find<'a>(rules: &'a [Rule], id: &str) -> Option<&'a Rule> {
     rules.iter().find(|rule| rule.id == id)
+}
+
+/// Renames the rules of `base` and `edited` to the ids that their audiences' rules have now. Ids alone prove nothing, because
+/// a file or another environment may have numbered other rules alike.
+fn with_current_ids(
+    base: &[Rule],
+    edited: &[Rule],
+    current: &[Rule],
+) -> Result<(Vec<Rule>, Vec<Rule>), String> {
+    let mut ids = BTreeMap::new();
+    for rule in base {
+        let is_same = |other: &&Rule| same_conditions(&other.conditions, &rule.conditions);
+        let namesake = find(current, &rule.id);
+        let id = match namesake.filter(is_same).or_else(|| current.iter().find(is_same)) {
+            Some(same) => same.id.clone(),
+            None if namesake.is_none() => rule.id.clone(),
+            None if edited.contains(rule) => format!("{} (replaced)", rule.id),
+            None => {
+                return Err(format!(
+                    "it changes the rule {}, which is for other users now; make the change again",
+                    rule.id
+                ));
+            }
+        };
+        ids.insert(&rule.id, id);
+    }
+    let renamed = |rule: &Rule| {
+        let id = match ids.get(&rule.id) {
+            Some(id) => id.clone(),
+            None if ids.values().any(|id| *id == rule.id) => format!("{}-new", rule.id),
+            None => rule.id.clone(),
+        };
+        Rule { id, ..rule.clone() }
+    };
+    Ok((base.iter().map(renamed).collect(), edited.iter().map(renamed).collect()))
 }
 
 /// `current` with the difference between `base` and `edited`. Where both changed one part of a rule, `edited` wins.
@@ -23,6 +61,7 @@ pub fn rules(base: &[Rule], edited: &[Rule], current: &[Rule]) -> Result<Vec<Rul
     if merged == base {
         return Ok(edited.to_vec());
     }
+    let (base, edited) = &with_current_ids(base, edited, &merged)?;
     let shared = |own: &[Rule], other: &[Rule]| -> Vec<String> {
         own.iter().filter(|rule| find(other, &rule.id).is_some()).map(|rule| rule.id.clone()).collect()
     };
@@ -102,5 +141,13 @@ mod tests {
             assert_eq!(rules(&list(base), &list(edited), &list(&current)), Ok(list(&merged)), "{merged}");
         }
         assert!(rules(&list(tenth), &list(half), &list(de)).unwrap_err().contains("removed"));
+    }
+
+    #[test]
+    fn an_edit_follows_its_audience_and_not_its_id() {
+        let sale = list("one: zone = 1 -> on");
+        let renumbered = list("one: tier = 2 -> on; two: zone = 1 -> on");
+        assert_eq!(rules(&sale, &[], &renumbered), Ok(list("one: tier = 2 -> on")));
+        assert!(rules(&sale, &[], &list("one: tier = 2 -> on")).unwrap_err().contains("for other users now"));
     }
 }

@@ -1,4 +1,8 @@
-# Copy to .github/workflows/flags.yml. The runner needs the featureops binary, gh, and a route to the server.
+# Copy to .github/workflows/flags.yml. The files in flags/ must say `drift: keep`, or --prune archives every other flag.
+#
+# Every writer of a repository can read its secrets from a branch. So create the environment `flags`, limit it to main, and store
+# FEATUREOPS_EDIT_TOKEN only there. Give it runners of its own: a group `flags-apply` that only this workflow on main may use.
+# Both self-hosted runners need the featureops binary and a route to the server, and the one for plans needs gh.
 name: Flags
 on:
   pull_request:
@@ -6,17 +10,31 @@ on:
   push:
     branches: [main]
     paths: ["flags/**"]
+  # Applies the edits that waited for a rollout or an experiment to end.
+  workflow_dispatch:
 permissions:
   contents: read
 env:
   FEATUREOPS_SERVER: ${{ vars.FEATUREOPS_SERVER }}
 jobs:
+  # A fork gets no secrets and cannot comment, so its files are only linted. FEATUREOPS_IMAGE names your image of featureops.
+  lint:
+    if: github.event_name == 'pull_request' && github.event.pull_request.head.repo.full_name != github.repository
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - name: Lint
+        env:
+          IMAGE: ${{ vars.FEATUREOPS_IMAGE }}
+        run: docker run --rm --volume "$PWD/flags:/flags:ro" "$IMAGE" flag lint --definitions /flags
   plan:
-    if: github.event_name == 'pull_request'
+    if: github.event_name == 'pull_request' && github.event.pull_request.head.repo.full_name == github.repository
     runs-on: self-hosted
     permissions:
       contents: read
       pull-requests: write
+    env:
+      MARKER: "<!-- featureops plan -->"
     steps:
       - uses: actions/checkout@v4
       - name: Plan
@@ -24,24 +42,32 @@ jobs:
           FEATUREOPS_TOKEN: ${{ secrets.FEATUREOPS_VIEW_TOKEN }}
         run: |
           failed=0
+          echo "$MARKER" >comment.md
           for environment in staging production; do
-            status=0
-            featureops --environment "$environment" plan flags >plan.txt 2>&1 || status=$?
-            # 4 means that there is something to apply.
-            [ "$status" = 0 ] || [ "$status" = 4 ] || failed=1
+            featureops --environment "$environment" plan flags --prune --tripped --allow-changes >plan.txt 2>&1 || failed=1
             # An indented block keeps the flags' text from being read as Markdown.
             printf '### Flags in %s\n\n%s\n\n' "$environment" "$(head -c 30000 plan.txt | sed 's/^/    /')"
-          done >comment.md
+          done >>comment.md
           exit "$failed"
       - name: Comment
         if: ${{ !cancelled() }}
         env:
           GH_TOKEN: ${{ github.token }}
           NUMBER: ${{ github.event.number }}
-        run: gh pr comment "$NUMBER" --body-file comment.md --edit-last --create-if-none
+        run: |
+          issues="repos/$GITHUB_REPOSITORY/issues"
+          is_ours='.user.login == "github-actions[bot]" and (.body | startswith(env.MARKER))'
+          id=$(gh api --paginate "$issues/$NUMBER/comments" --jq ".[] | select($is_ours) | .id" | tail -n 1)
+          if [ -n "$id" ]; then
+            gh api --method PATCH "$issues/comments/$id" --field body=@comment.md
+          else
+            gh api "$issues/$NUMBER/comments" --field body=@comment.md
+          fi
   apply:
-    if: github.event_name == 'push'
-    runs-on: self-hosted
+    if: github.event_name != 'pull_request'
+    environment: flags
+    runs-on:
+      group: flags-apply
     concurrency: flags-apply
     steps:
       # The branch and not the commit, so that a repeated or late job applies no older files.
@@ -53,6 +79,9 @@ jobs:
           # With the role edit, and also operate if the files have guardrails.
           FEATUREOPS_TOKEN: ${{ secrets.FEATUREOPS_EDIT_TOKEN }}
         run: |
+          failed=0
+          # A conflict in staging must not stop a switch-off in production.
           for environment in staging production; do
-            featureops --environment "$environment" apply flags --reason "Commit $(git rev-parse --short HEAD)"
+            featureops --environment "$environment" apply flags --prune --tripped --reason "Commit $(git rev-parse --short HEAD)" || failed=1
           done
+          exit "$failed"

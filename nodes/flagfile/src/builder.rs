@@ -92,6 +92,10 @@ pub(crate) struct Builder {
     pub skipped: Vec<Note>,
     /// The keys of flags that are archived in the export.
     pub archived: Vec<String>,
+    /// The project or namespace of the whole export, if it names one.
+    pub project: String,
+    /// By key, for the flags that name their own.
+    pub projects: BTreeMap<String, String>,
     /// Of prerequisites, by key.
     pub variants: BTreeMap<String, Map<String, Value>>,
     keys: BTreeSet<String>,
@@ -151,7 +155,11 @@ impl Builder {
             for (field, value) in lifecycle::of(vendor, source, environment) {
                 entry.entry(field).or_insert(value);
             }
+            if !matches!(self.project.as_str(), "" | "default") {
+                entry.entry("owner").or_insert_with(|| self.project.clone().into());
+            }
         }
+        self.projects.extend(lifecycle::project(source).map(|project| (key.to_owned(), project.to_owned())));
     }
 
     fn check_key(&self, key: &str) -> Result<()> {

@@ -26,6 +26,9 @@ fn name_of(state: &Value) -> &str {
 
 pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> Result<()> {
     choose("environment", [], select)?;
+    // A project keeps its id when it is renamed.
+    let project = root.at("project");
+    out.project = project.get("id").or(project.get("name")).map(plain).unwrap_or_default();
     for state in root.list("feature_states")? {
         let key = name_of(state);
         let only_native = |rule| both(rule, impossible("flags from Flagsmith need feature level 6"));

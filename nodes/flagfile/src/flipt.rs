@@ -32,6 +32,7 @@ fn namespace(document: &Value) -> &str {
 
 pub(crate) fn convert(documents: &[Value], select: Option<&str>, out: &mut Builder) -> Result<()> {
     let chosen = choose("namespace", documents.iter().filter(|d| d.has("flags")).map(namespace), select)?;
+    chosen.clone_into(&mut out.project);
     let all_of = |field| {
         let documents = documents.iter().filter(move |document| namespace(document) == chosen);
         documents

@@ -25,6 +25,8 @@ pub struct Target<'a> {
     pub convert: bool,
     /// Safe variants for flags without one; see [`FlagFile::set_safe_variants`].
     pub safe: &'a [String],
+    /// Takes the place of the project that a vendor's export names.
+    pub project: Option<&'a str>,
 }
 
 #[derive(Debug, Default)]
@@ -168,6 +170,11 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
     }
     let mut document = serde_json::Map::new();
     for own in &out.flags {
+        let project = target
+            .project
+            .or(Some(out.projects.get(&own.key).unwrap_or(&out.project)))
+            .filter(|project| !project.is_empty());
+        import.request.projects.extend(project.map(|project| (own.key.clone(), project.to_owned())));
         let note = |message: String| Note { path: format!("flags.{}", own.key), message };
         match (flags.remove(own.key.as_str()).map_or(Err(String::new()), |(flag, _)| flag), &own.logic) {
             (Ok(flag), _) => {

@@ -67,3 +67,10 @@ fn unleash_purpose(kind: &str) -> &str {
         _ => "",
     }
 }
+
+/// LaunchDarkly names a flag's project only in its address, `/api/v2/flags/PROJECT/KEY`.
+pub(crate) fn project(flag: &Value) -> Option<&str> {
+    let address = flag.at("_links").at("self").text("href");
+    let of_address = || address.strip_prefix("/api/v2/flags/")?.split('/').next();
+    flag.at("project").as_str().or_else(of_address).filter(|project| !project.is_empty())
+}

@@ -95,6 +95,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
             out.describe(&format!("{key}.variant"), Vendor::Unleash, source, environment);
         }
     }
+    export.add_inverse_flags(out);
     Ok(())
 }
 
@@ -140,6 +141,36 @@ impl Export<'_> {
         self.features.get(key).ok_or_else(|| format!("feature '{key}' is not in the file"))
     }
 
+    /// The flag that stands for "the parent is off". A flag that is turned off meets no prerequisite, so a feature with rules of
+    /// its own cannot require the parent's variant `off`.
+    fn inverse_key(&self, child: &Feature<'_>, needed: &Value) -> Option<String> {
+        let key = format!("{}.off", needed.text("feature"));
+        let is_for_everyone = |strategy: &&Value| {
+            strategy.text("name") == "default"
+                && ["constraints", "segments"]
+                    .iter()
+                    .all(|field| entries(strategy.at(field)).next().is_none())
+        };
+        let is_needed = needed.at("enabled") == false && !child.strategies.iter().all(is_for_everyone);
+        (is_needed
+            && self.features.contains_key(needed.text("feature"))
+            && !self.features.contains_key(key.as_str()))
+        .then_some(key)
+    }
+
+    fn add_inverse_flags(&self, out: &mut Builder) {
+        let of_children = self.features.values().flat_map(|child| {
+            child.parents.iter().filter_map(|needed| Some((self.inverse_key(child, needed)?, needed)))
+        });
+        for (key, needed) in BTreeMap::from_iter(of_children) {
+            let about =
+                json!({"description": format!("On for the users who do not get {}", needed.text("feature"))});
+            out.add(&key, &about, |out| {
+                Ok(Flag::boolean(first_match([(self.parent(needed, out)?, on_off(true))], on_off(false))))
+            });
+        }
+    }
+
     /// Who gets the feature while it is switched on.
     fn active(&self, key: &str, out: &mut Builder) -> Result<Value> {
         let feature = self.find(key)?;
@@ -148,7 +179,13 @@ impl Export<'_> {
         }
         let strategies: Result<Vec<_>> =
             feature.strategies.iter().map(|s| self.strategy(key, s, out)).collect();
-        let parents = each(feature.parents, |parent| self.parent(parent, out))?;
+        let parents = each(feature.parents, |needed| {
+            let direct = self.parent(needed, out)?;
+            Ok(match self.inverse_key(feature, needed) {
+                Some(inverse) => both(forms::requires(&inverse, &[on_off(true)]), direct),
+                None => direct,
+            })
+        })?;
         Ok(all([all(parents), any([feature.strategies.is_empty().into(), any(strategies?)])]))
     }
 

@@ -13,7 +13,10 @@ use crate::failure::Failure;
 const MAX_OPERATIONS: usize = 64;
 
 #[derive(Debug, Clone, Default)]
-pub struct Recording(Arc<Mutex<Vec<AskStep>>>);
+pub struct Recording {
+    steps: Arc<Mutex<Vec<AskStep>>>,
+    warnings: Arc<Mutex<Vec<String>>>,
+}
 
 impl Recording {
     pub(crate) fn add(&self, request: &dyn Any) -> Result<(), Failure> {
@@ -27,7 +30,7 @@ impl Recording {
         if dry_run {
             return Err(Failure::usage("put --dry-run before the --; it applies to the whole change"));
         }
-        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
         if steps.len() == MAX_OPERATIONS {
             let message =
                 format!("a change holds at most {MAX_OPERATIONS} writes; submit it in several parts");
@@ -37,9 +40,21 @@ impl Recording {
         Ok(())
     }
 
+    /// Keeps a command's warnings for the request's author and its reviewer.
+    #[doc(hidden)]
+    pub fn warn(&self, warnings: impl IntoIterator<Item = String>) {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).extend(warnings);
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     #[must_use]
     pub fn take(&self) -> Vec<AskStep> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.steps.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

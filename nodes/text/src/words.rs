@@ -227,7 +227,7 @@ pub fn flag(flag: &Flag) -> String {
     } else {
         "off, serving the default in code"
     };
-    lines.add("State", if flag.disabled { off } else { "on" });
+    lines.add("State", if flag.disabled { off } else { "serving by its rules" });
     for (user, variant) in &flag.forced {
         lines.add(&format!("Override for {user}"), variant);
     }

@@ -231,7 +231,7 @@ mod tests {
         let files = prost_types::FileDescriptorSet::decode(crate::COMPACT_DESCRIPTORS).unwrap().file;
         let flag = files.iter().flat_map(|file| &file.message_type).find(|own| own.name() == "Flag").unwrap();
         let output = "name imported flag_version etag archived create_time update_time trip allocation autonomy warnings \
-                      origin held_variants dependent_flags rollout_basis_points rollout_undone team";
+                      origin held_variants dependent_flags rollout_basis_points rollout_undone team waiting_edits";
         let names = flag.field.iter().map(|field| field.name());
         let mut writable: Vec<&str> =
             names.filter(|name| !output.split(' ').any(|own| own == *name)).collect();

@@ -1,6 +1,6 @@
 //! Records what a flags file said, together with the change that applies it.
 
-use featureops_proto::log::{DeleteRecord, PutRecord, Refusal};
+use featureops_proto::log::{DeleteRecord, PutRecord, Refusal, WaitingEdits};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{AppliedFile, ChangeRequest};
 use prost::Message as _;
@@ -16,6 +16,13 @@ impl Resource for AppliedFile {
     const LEVEL: u32 = crate::teams::LEVEL;
     const MAX_RECORDS: usize = 1_000;
     const MAX_BYTES: usize = 3 << 20;
+}
+
+impl Resource for WaitingEdits {
+    const COLLECTION: &'static str = "waiting-edits";
+    const LEVEL: u32 = crate::changes::INTENT_LEVEL;
+    const MAX_RECORDS: usize = AppliedFile::MAX_RECORDS;
+    const MAX_BYTES: usize = AppliedFile::MAX_BYTES;
 }
 
 impl State {
@@ -40,14 +47,37 @@ impl State {
                 false => all.entries.insert(path.clone(), entry.clone()),
             };
         }
+        self.record_waiting_edits(author, environment, &file.id, &all)?;
         let name = record_name::<AppliedFile>(environment, &file.id);
         self.put_record(author, &PutRecord { name, value: all.encode_to_vec(), etag: String::new() })
             .map(drop)
     }
 
+    fn record_waiting_edits(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        id: &str,
+        file: &AppliedFile,
+    ) -> Result<(), Refusal> {
+        let entries = file.entries.iter().filter(|(_, entry)| !entry.waiting_edit.is_empty());
+        let by_flag = entries.filter_map(|(path, entry)| {
+            Some((path.strip_prefix("flags.")?.to_owned(), entry.waiting_edit.clone()))
+        });
+        let value = WaitingEdits { by_flag: by_flag.collect() }.encode_to_vec();
+        let name = record_name::<WaitingEdits>(environment, id);
+        if !value.is_empty() {
+            self.put_record(ctx, &PutRecord { name, value, etag: String::new() })?;
+        } else if self.stored::<WaitingEdits>(environment, id).is_some() {
+            self.delete_record(ctx, &DeleteRecord { name, etag: String::new() })?;
+        }
+        Ok(())
+    }
+
     pub(super) fn forget_files(&mut self, ctx: &Context, environment: &str) -> Result<(), Refusal> {
         let ids: Vec<String> = self.stored_in::<AppliedFile>(environment, "").map(|own| own.id).collect();
         for id in ids {
+            self.record_waiting_edits(ctx, environment, &id, &AppliedFile::default())?;
             let name = record_name::<AppliedFile>(environment, &id);
             self.delete_record(ctx, &DeleteRecord { name, etag: String::new() })?;
         }

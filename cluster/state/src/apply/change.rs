@@ -25,11 +25,12 @@ use featureops_proto::v1::{ChangeComments, ChangeRequest, Principal, Schedule, T
 use featureops_proto::{Collection, ErrorCode, Name, timestamp, unix_ms};
 use prost::Message as _;
 
+use super::team_approval::rests_on_approval;
 use super::{
     Context, Outcome, described, invalid, limit_reached, not_found, not_permitted, refuse, wrong_state,
 };
 use crate::State;
-use crate::changes::{KEPT, STRICT_LEVEL, part};
+use crate::changes::{INTENT_LEVEL, KEPT, STRICT_LEVEL, part};
 use crate::concerns::changed_flags;
 use crate::effect::Effect;
 use crate::flags::check_etag;
@@ -92,6 +93,9 @@ impl State {
             owner: None,
         };
         self.check_level(command, described(command).0)?;
+        if self.may_only_request(author, command) {
+            return self.execute_unchecked(&ctx, command, &mut Vec::new()).map(drop);
+        }
         self.execute(&ctx, command, &mut Vec::new()).map(drop)
     }
 
@@ -128,7 +132,13 @@ impl State {
         }
         let entries =
             record.steps.iter().map(|step| decode(step, environment)).collect::<Result<Vec<_>, _>>()?;
+        let rejected = earlier
+            .iter()
+            .flat_map(|record| &record.request)
+            .find(|request| request.state() == Phase::Rejected);
         let needs_approval = given.request_approval
+            || rejected.is_some()
+            || rests_on_approval(&record)
             || given.apply_time.is_some() && self.requires_approval(environment)
             || entries
                 .iter()
@@ -140,7 +150,7 @@ impl State {
             );
             return invalid("change.reason", "", message);
         }
-        if needs_approval && earlier.is_none() {
+        if needs_approval && (earlier.is_none() || rejected.is_some()) {
             self.check_room_to_wait(ctx, environment)?;
         }
         let request = ChangeRequest {
@@ -148,6 +158,12 @@ impl State {
             author: Some(ctx.principal.clone()),
             create_time: Some(timestamp(ctx.now_ms)),
             needs_approval,
+            request_approval: given.request_approval || rejected.is_some(),
+            awaited_teams: if rests_on_approval(&record) {
+                self.awaited_teams(&record, &given)
+            } else {
+                Vec::new()
+            },
             ..given.clone()
         };
         record.schedules.clear();
@@ -155,6 +171,9 @@ impl State {
             let (mut record, mut request) = (record.clone(), request.clone());
             state.cancel_schedules(ctx, earlier.as_ref(), effects)?;
             state.make_room_for_change(ctx, environment)?;
+            if let Some(rejected) = rejected {
+                state.keep_rejection(ctx, (environment, id), rejected);
+            }
             let touched = if needs_approval {
                 Vec::new()
             } else {
@@ -213,7 +232,12 @@ impl State {
             return refuse(ErrorCode::AlreadyExists, "change.name", id, "is taken; choose another id");
         }
         check_etag(etag, &stored.etag)?;
-        let earlier = self.open_change(&stored)?;
+        let earlier = match stored.value.request.clone() {
+            Some(request) if request.state() == Phase::Rejected && self.feature_level() >= INTENT_LEVEL => {
+                request
+            }
+            _ => self.open_change(&stored)?,
+        };
         if !earlier.author.is_some_and(|author| is_same(&author, &ctx.principal)) {
             return not_permitted("", "", "only its author can edit a change; submit one of your own");
         }
@@ -254,6 +278,8 @@ impl State {
                 .chain(stored.value.steps.iter().map(|step| step.flag.as_str()));
             flags.all(|flag| self.may(&ctx.principal, role, &key(environment, flag)))
         };
+        let asks_teams = rests_on_approval(&stored.value) && c.verdict() != Verdict::Cancel;
+        let may_approve = asks_teams || has_role(Role::Approve);
         let problem = match c.verdict() {
             Verdict::Cancel if is_own => None,
             _ if !ctx.is_human() => Some("only a person can review someone's change"),
@@ -263,10 +289,10 @@ impl State {
                 Some("this change is already approved; cancel it instead")
             }
             _ if is_own => Some("you cannot review your own change; ask another person"),
-            _ if !has_role(Role::Approve) && self.is_limited(&ctx.principal) => Some(
+            _ if !may_approve && self.is_limited(&ctx.principal) => Some(
                 "you need the approve role for everything that it changes, and as a member you have it only for your teams' flags",
             ),
-            _ if !has_role(Role::Approve) => Some("you need the approve role for everything that it changes"),
+            _ if !may_approve => Some("you need the approve role for everything that it changes"),
             Verdict::Approve if c.etag.is_empty() => Some("send the etag of the version that you reviewed"),
             Verdict::Unspecified => Some("approve, reject or cancel it"),
             _ => None,
@@ -274,8 +300,26 @@ impl State {
         if let Some(problem) = problem {
             return not_permitted("", "", problem);
         }
-        if !is_own {
+        if asks_teams {
+            self.check_speaks_for_team(&ctx.principal, &stored.value, &request)?;
+        } else if !is_own {
             self.check_reviewer(ctx, environment, &stored.value, c.verdict())?;
+        }
+        if asks_teams && c.verdict() == Verdict::Approve {
+            if request.approvals.contains(&ctx.principal)
+                && !self.awaited_teams(&stored.value, &request).is_empty()
+            {
+                return wrong_state(
+                    "",
+                    "",
+                    "you have approved this change already; it waits for another team",
+                );
+            }
+            request.approvals.push(ctx.principal.clone());
+            request.awaited_teams = self.awaited_teams(&stored.value, &request);
+            if !request.awaited_teams.is_empty() {
+                return self.store_change(ctx, stored.value, request, Vec::new());
+            }
         }
         (request.reviewer, request.review_time) = (Some(ctx.principal.clone()), Some(timestamp(ctx.now_ms)));
         request.comment.clone_from(&c.comment);
@@ -359,7 +403,8 @@ impl State {
         for (at, step) in record.steps.iter().enumerate() {
             let flag = key(environment, &step.flag);
             let may_request = |role| {
-                role == Role::Edit && request.needs_approval && self.may_request(&author.principal, &flag)
+                (role == Role::Edit && request.needs_approval && self.may_request(&author.principal, &flag))
+                    || (step.rests_on_approval && self.may(&author.principal, Role::Member, &flag))
             };
             if !step.roles().any(|role| self.may(&author.principal, role, &flag) || may_request(role)) {
                 let message = format!("{} no longer has the right to make this change", author.principal.id);
@@ -383,28 +428,36 @@ impl State {
             }
             // A step with a time of its own ends the change.
             let end = step.schedule.as_ref().and_then(|schedule| schedule.time);
-            let Some(time) = end.or(time) else {
+            let Some(due) = end.or(time) else {
                 let is_pinned =
                     record.pins.contains_key(&Name::format(environment, Collection::Flags, &step.flag));
                 if let Some(command) = entry.command.as_mut().filter(|_| is_pinned) {
                     self.over_new_labels(environment, step, command);
                 }
-                commands.extend(entry.command.map(|command| (command, entry.title)));
+                commands.extend(entry.command.map(|command| (command, entry.title, step)));
                 continue;
             };
             let id = format!("change-{}-{at}{}", ctx.position, if end.is_some() { "-end" } else { "" });
             let name = Name::format(environment, Collection::Schedules, id);
             record.schedules.push(name.clone());
-            let schedule =
-                Some(Schedule { name, time: Some(time), ..step.schedule.clone().unwrap_or_default() });
-            commands.push((C::CreateSchedule(CreateSchedule { schedule }), String::new()));
+            let mut schedule =
+                Schedule { name, time: Some(due), ..step.schedule.clone().unwrap_or_default() };
+            if let Some(intent) = schedule.intent.as_mut().filter(|intent| intent.is_end && time.is_some()) {
+                intent.flag_version = 0;
+            }
+            commands.push((
+                C::CreateSchedule(CreateSchedule { schedule: Some(schedule) }),
+                String::new(),
+                step,
+            ));
         }
         let approver =
             request.reviewer.as_ref().map(|by| format!(", approved by {}", by.id)).unwrap_or_default();
         let mut touched = Vec::new();
-        for (command, title) in &commands {
+        for (command, title, step) in &commands {
             let (mut about, first_effect) = (self.about(&author, command, title.clone()), effects.len());
-            let outcome = self.execute(&author, command, effects)?;
+            let execute = if step.rests_on_approval { Self::execute_unchecked } else { Self::execute };
+            let outcome = execute(self, &author, command, effects)?;
             about.flags.extend(changed_flags(effects.get(first_effect..).unwrap_or_default()));
             let (action, resource) = described(command);
             let (named, detail) =
@@ -501,7 +554,8 @@ impl State {
             request.file.iter_mut().for_each(|file| file.entries.clear());
         }
         // The review records what was done, and the flag's history holds its definitions.
-        if !matches!(request.state(), Phase::Pending | Phase::Scheduled) {
+        let may_be_amended = request.state() == Phase::Rejected && self.feature_level() >= INTENT_LEVEL;
+        if !(may_be_amended || matches!(request.state(), Phase::Pending | Phase::Scheduled)) {
             // A pipeline must still find a release that was never started.
             let keeps_releases =
                 request.state() != Phase::Applied && self.feature_level() >= crate::rollouts::RELEASE_LEVEL;

@@ -2,7 +2,7 @@
 
 use featureops_proto::log::{PutRecord, Refusal, ReviewChange};
 use featureops_proto::timestamp;
-use featureops_proto::v1::{ChangeComment, ChangeComments};
+use featureops_proto::v1::{ChangeComment, ChangeComments, ChangeRequest};
 use prost::Message as _;
 
 use super::{Context, Outcome, done, invalid, limit_reached};
@@ -19,6 +19,14 @@ impl Resource for ChangeComments {
 }
 
 impl State {
+    /// An amended request has no reviewer yet, so the reason for its rejection becomes a comment.
+    pub(super) fn keep_rejection(&mut self, ctx: &Context, id: (&str, &str), rejected: &ChangeRequest) {
+        let reviewer = Context { principal: rejected.reviewer.clone().unwrap_or_default(), ..ctx.clone() };
+        let comment = format!("Rejected an earlier version. {}", rejected.comment);
+        // If the comments are full, the audit log still has it.
+        let _ = self.comment_on_change(&reviewer, id, &ReviewChange { comment, ..ReviewChange::default() });
+    }
+
     pub(super) fn comment_on_change(
         &mut self,
         ctx: &Context,

@@ -150,7 +150,17 @@ impl State {
                     let message = "the flag was changed since; set its default variant by hand";
                     return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
                 }
+                // A flag with prerequisites got a rule in place of a new default.
+                let may_have_rule = self.feature_level() >= crate::changes::INTENT_LEVEL;
+                let earlier =
+                    self.history(flag).newest_first().filter_map(|version| version.definition).nth(1);
                 if let Some(definition) = self.flag_mut(flag).and_then(|f| f.definition.as_mut()) {
+                    if let Some(earlier) =
+                        earlier.filter(|_| may_have_rule && !definition.prerequisites.is_empty())
+                    {
+                        definition.rules = earlier.rules;
+                        definition.targeting = earlier.targeting;
+                    }
                     definition.default_variant = inverse.default_variant;
                 }
                 if let Some(definition) = self.experiment_mut(experiment).and_then(|e| e.definition.as_mut())

@@ -23,6 +23,7 @@ use crate::metrics::{late_limit_ms, window_minutes};
 use crate::oversight::default_levels;
 use crate::ramps;
 use crate::state::{Key, MAX_ROUTES, Route, key};
+use featureops_proto::internal::targeting::serve_rest;
 
 /// Experiments that count a metric, ended ones whose window is open among them.
 const MAX_ENDED_ROUTES: usize = 512;
@@ -333,7 +334,22 @@ impl State {
         Ok(self.experiment_done(number, effects))
     }
 
-    /// Ends the experiment and frees its flag, which serves `serve` by default from then on, if given.
+    /// The definition that gives an experiment's users a variant. Notes what its holdouts keep.
+    fn prepare_ship(&mut self, number: u32, flag: &Key, variant: &str) -> Option<featureops_proto::v1::Flag> {
+        let mut shipped = self.flags.get(flag)?.definition.clone()?;
+        let earlier_rules = shipped.rules.len();
+        if self.feature_level() >= crate::changes::INTENT_LEVEL {
+            serve_rest(&mut shipped, variant, self.highest_rule_number(&flag.0, &flag.1));
+        } else {
+            shipped.default_variant = Some(variant.to_owned());
+        }
+        let added: Vec<String> =
+            shipped.rules.iter().skip(earlier_rules).map(|rule| rule.id.clone()).collect();
+        self.hold_variants(number, flag, shipped.default_variant(), &added);
+        Some(shipped)
+    }
+
+    /// Ends the experiment and frees its flag. Its users get `serve` from then on, if given.
     pub(super) fn end_experiment(
         &mut self,
         ctx: &Context,
@@ -343,9 +359,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) {
         let now = ctx.now_ms;
-        if let Some(variant) = serve {
-            self.hold_variants(number, flag, variant, &[]);
-        }
+        let shipped = serve.and_then(|variant| self.prepare_ship(number, flag, variant));
         let Some(record) = self.experiment_mut(number) else { return };
         record.state = Phase::Stopped as i32;
         record.end_ms = now;
@@ -386,10 +400,10 @@ impl State {
             stored.experiment = 0;
             holds = true;
         }
-        if let Some(variant) = serve
-            && let Some(definition) = self.flag_mut(flag).and_then(|f| f.definition.as_mut())
+        if let Some(shipped) = shipped
+            && let Some(record) = self.flag_mut(flag)
         {
-            definition.default_variant = Some(variant.to_owned());
+            record.definition = Some(shipped);
         }
         let change = if serve.is_some() { Change::Set } else { Change::Other("stop") };
         if holds || serve.is_some() {

@@ -49,6 +49,7 @@ mod segment;
 mod skip;
 mod stream;
 mod team;
+mod team_approval;
 mod tick;
 mod token;
 mod trip;

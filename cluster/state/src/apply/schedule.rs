@@ -146,7 +146,7 @@ impl State {
             }
         }
         check_description(&given.description, "schedule.description")?;
-        let bytes = given.encoded_len();
+        let bytes = Schedule { intent: None, ..given.clone() }.encoded_len();
         if bytes > MAX_SCHEDULE_BYTES {
             return bad("change", format!("{bytes} bytes"), "at most 524288 bytes; name fewer fields");
         }
@@ -155,6 +155,7 @@ impl State {
             time: given.time,
             action: given.action.clone(),
             description: given.description.clone(),
+            intent: given.intent.clone(),
             ..Schedule::default()
         })
     }
@@ -272,7 +273,19 @@ impl State {
         };
         match written {
             Ok(outcome) => {
-                let detail = format!("by {}: {}", c.name, outcome.detail);
+                self.credit_schedule(&flag_of(&record), &c.name, &record);
+                self.revise_intents(&flag_of(&record), &c.revised);
+                let detail = match &record.approver {
+                    _ if change_of(&record.schedule).is_none()
+                        || self.feature_level() < crate::changes::INTENT_LEVEL =>
+                    {
+                        format!("by {}: {}", c.name, outcome.detail)
+                    }
+                    Some(approver) => {
+                        format!("as scheduled, approved by {}: {}", approver.id, outcome.detail)
+                    }
+                    None => format!("as scheduled: {}", outcome.detail),
+                };
                 let title = record.definition.as_ref().map(|own| own.description.clone()).unwrap_or_default();
                 let about = About { title, ..About::default() };
                 self.record_about(&author, (action, flag), about, detail, String::new(), effects);
@@ -299,7 +312,8 @@ impl State {
     fn hindrance(&self, record: &ScheduleRecord, c: &ExecuteSchedule) -> Option<&'static str> {
         let schedule = record.definition.as_ref().filter(|_| record.was_on)?;
         let Some(Action::Change(change)) = &schedule.action else { return None };
-        if crate::changes::hides_default(change, c.flag.as_ref().filter(|flag| !flag.disabled)?) {
+        let written = c.flag.as_ref().filter(|flag| !flag.disabled)?;
+        if schedule.intent.is_none() && crate::changes::hides_default(change, written) {
             return Some(HIDDEN_BY_RULE);
         }
         let live = self.flags.get(&key(&record.environment, &schedule.flag))?;

@@ -39,6 +39,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ExperimentGuard>(),
     RecordKind::of::<featureops_proto::v1::GateSums>(),
     RecordKind::of::<featureops_proto::v1::RolloutBaseline>(),
+    RecordKind::of::<featureops_proto::log::WaitingEdits>(),
     RecordKind::of::<featureops_proto::v1::RelayStatus>(),
     RecordKind::of::<featureops_proto::v1::ReplacedRows>(),
     RecordKind::of::<featureops_proto::log::ErasedUser>(),

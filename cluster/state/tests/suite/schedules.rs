@@ -51,6 +51,7 @@ fn execution(d: &Driver, id: &str) -> entry::Command {
         flag: Some(Flag { default_variant, ..held }),
         failure: String::new(),
         together: Vec::new(),
+        revised: Default::default(),
     })
 }
 

@@ -301,8 +301,8 @@ impl Obstacles {
             (Cause::Trip, _) => is_winner(self.flag.safe_variant()),
             (Cause::Disabled, _) => 0.0,
             (Cause::Overrides, _) => among(&mut self.flag.forced.values().map(String::as_str)),
-            // An unmet prerequisite serves the default.
-            (Cause::Prerequisite(_), _) => f64::from(!self.is_model(winner)),
+            // An unmet prerequisite serves the default, which a ship then leaves as it is.
+            (Cause::Prerequisite(_), _) => is_winner(self.flag.default_variant()),
             (Cause::Rule(rule), _) => rule_share(rule, winner, self.now_ms),
             (Cause::Targeting, Reach::Sampled(served)) => {
                 among(&mut served.iter().map(|variant| variant.as_deref().unwrap_or_default()))

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
 use featureops_core::access::caller;
-use featureops_core::definition::changed;
 use featureops_core::replication::replica::Replica;
+use featureops_core::targeting::timeline::{Outcome, Timeline};
 use featureops_proto::log::{ExecuteSchedule, entry, reply};
 use featureops_proto::v1::Schedule;
 use featureops_proto::v1::schedule::Action;
@@ -80,7 +80,7 @@ async fn execute(replica: &Replica, schedule: &Schedule, rest: &[&Schedule]) {
     }
 }
 
-/// The schedule's fields over the flag as it stands, compiled as a write's are; or why that cannot be.
+/// What the schedule makes of the flag as it stands, or why it fails.
 fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
     let name = schedule.name.clone();
     let failed =
@@ -88,10 +88,13 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
     let Ok(parsed) = Name::parse(&schedule.name, Collection::Schedules) else {
         return failed("its name is malformed".to_owned());
     };
-    let (held, environment) = replica.read(|state| {
-        (state.flag(parsed.environment, &schedule.flag), state.environment(parsed.environment))
+    let (timeline, environment) = replica.read(|state| {
+        (Timeline::of(state, parsed.environment, &schedule.flag), state.environment(parsed.environment))
     });
-    let Some(held) = held else { return failed(format!("flag {} no longer exists", schedule.flag)) };
+    let Some(timeline) = timeline else { return failed(format!("flag {} no longer exists", schedule.flag)) };
+    let held = &timeline.flag;
+    // A schedule that ran just before may have revised this one.
+    let schedule = timeline.pending.iter().find(|pending| pending.name == name).unwrap_or(schedule);
     let etag = held.etag.clone();
     let environment_etag = environment.etag.clone();
     // Also a failure rests on the flag and the environment as they stand.
@@ -102,24 +105,24 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
         ..ExecuteSchedule::default()
     };
     // What the state machine refuses of an archived flag it says itself.
-    let Some(Action::Change(change)) = schedule.action.as_ref().filter(|_| !held.archived) else {
+    if held.archived || !matches!(schedule.action, Some(Action::Change(_))) {
         return empty();
-    };
+    }
     if let Some(later) = replica.read(|state| state.overtaking_schedule(parsed.environment, parsed.id)) {
         return ExecuteSchedule {
             failure: format!("the later schedule {later} ran while this one waited"),
             ..empty()
         };
     }
-    if let Some(reason) = crate::tasks::precondition::violation(schedule, &held) {
+    if let Some(reason) = crate::tasks::precondition::violation(schedule, held) {
         return ExecuteSchedule { failure: reason.to_owned(), ..empty() };
     }
-    let flag = match changed(held, change) {
-        Ok(flag) => flag,
-        Err(status) => return ExecuteSchedule { failure: status.message().to_owned(), ..empty() },
+    let Outcome { flag, revised, .. } = match timeline.outcome(schedule) {
+        Ok(outcome) => outcome,
+        Err(failure) => return ExecuteSchedule { failure, ..empty() },
     };
     match featureops_evaluation::check(&flag, &environment) {
-        Ok(()) => ExecuteSchedule { flag: Some(flag), ..empty() },
+        Ok(()) => ExecuteSchedule { flag: Some(flag), revised, ..empty() },
         Err(error) => ExecuteSchedule { failure: error.to_string(), ..empty() },
     }
 }

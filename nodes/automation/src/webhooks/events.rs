@@ -49,8 +49,14 @@ pub const TYPES: [&str; 22] = [
 /// Further types, from feature level 5 on.
 pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mismatch"];
 /// The same for change requests.
-pub const CHANGE_TYPES: &[&str] =
-    &["change.requested", "change.applied", "change.scheduled", "change.rejected", "change.cancelled"];
+pub const CHANGE_TYPES: &[&str] = &[
+    "change.requested",
+    "change.applied",
+    "change.scheduled",
+    "change.rejected",
+    "change.cancelled",
+    "change.commented",
+];
 /// Further types, from feature level 6 on.
 #[doc(hidden)]
 pub const ROLLOUT_TYPES: &[&str] = &[
@@ -187,6 +193,12 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
             let summary =
                 format!("Scheduled change {id} of {} {result}. {}", schedule.flag, schedule.description);
             (event_type, schedule.flag, summary)
+        }
+        "change.comment" => {
+            let change =
+                state.stored::<featureops_proto::log::ChangeRecord>(environment, id)?.value.request?;
+            let flag = change.flags.into_iter().next().unwrap_or_default();
+            ("change.commented", flag, format!("{by} commented on change {id}: {detail}"))
         }
         action if action.starts_with("change.") => {
             // The detail starts with the state that this entry led to, which may have changed since.

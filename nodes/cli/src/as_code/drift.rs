@@ -117,6 +117,22 @@ impl<'a> Drift<'a> {
         });
     }
 
+    /// Records the edits that wait, by flag, and forgets those that no longer do.
+    pub fn note_waiting_edits(&mut self, held: &BTreeMap<String, String>) {
+        let edit_of = |path: &str| {
+            path.strip_prefix("flags.").and_then(|key| held.get(key)).cloned().unwrap_or_default()
+        };
+        for (path, known) in self.base.iter().filter(|(path, known)| known.waiting_edit != edit_of(path)) {
+            self.record
+                .entries
+                .entry(path.clone())
+                .or_insert_with(|| Entry { differs: false, ..known.clone() });
+        }
+        for (path, entry) in &mut self.record.entries {
+            entry.waiting_edit = edit_of(path);
+        }
+    }
+
     /// Only a flag that is new in the file comes back.
     fn stays_archived(&mut self, key: &str, is_known: bool) -> bool {
         let changed = if is_known || self.base.is_empty() { Changed::Here } else { Changed::File };
@@ -155,6 +171,7 @@ impl<'a> Drift<'a> {
                 Changed::Both if part == STATE && live.disabled && was_off && before != UNKNOWN => {
                     Changed::File
                 }
+                Changed::Both if part == TARGETING && merge::serve_alike(flag, live) => Changed::File,
                 changed => changed,
             };
             let changed = self.chosen(key, changed, is_seen);
@@ -217,7 +234,7 @@ impl<'a> Drift<'a> {
         let entry = Entry {
             parts: [(WHOLE.to_owned(), said)].into(),
             differs: changed == Some(Changed::Here),
-            stored: 0,
+            ..Entry::default()
         };
         if changed == Some(Changed::File) {
             self.record.entries.insert(path, entry);

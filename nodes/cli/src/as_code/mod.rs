@@ -41,9 +41,18 @@ pub struct ExportArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The exit code is 4 if applying the file would change anything, and 5 for a conflict."
+    after_help = "The exit code is 4 if applying the file would change anything or be refused, and 5 for a conflict."
 )]
 pub struct PlanArgs {
+    #[command(flatten)]
+    file: FileArgs,
+    /// Exit with 0 also if there is something to apply, so that only a refused plan fails.
+    #[arg(long)]
+    allow_changes: bool,
+}
+
+#[derive(Debug, Args)]
+struct FileArgs {
     /// A file as `export` writes it, or a folder of them; `-` reads standard input.
     file: PathBuf,
     /// Also archive the flags and delete the segments that the file lacks. With `drift: keep`, only those that it once had.
@@ -55,6 +64,9 @@ pub struct PlanArgs {
     /// With `drift: keep`: take the file's side in every conflict, or all that it says of these entries.
     #[arg(long, value_name = "KEY,...", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     overwrite: Option<Vec<String>>,
+    /// Also write the rules of tripped flags, so that a fix is in place before the resume. They stay tripped.
+    #[arg(long)]
+    tripped: bool,
 }
 
 #[derive(Debug, Args)]
@@ -64,7 +76,7 @@ With -o json, `state` is applied, waiting, unchanged or conflict."
 )]
 pub struct ApplyArgs {
     #[command(flatten)]
-    plan: PlanArgs,
+    plan: FileArgs,
     /// Why, for the audit log and for whoever approves it.
     #[arg(long, default_value = "Apply the flags file")]
     reason: String,
@@ -141,13 +153,12 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
 
 pub async fn plan(session: &Session, args: PlanArgs) -> Result<(), Failure> {
     let preview = WriteArgs { dry_run: true, request: RequestArgs { request_id: None } };
-    match Box::pin(request::submit(session, &args, "Plan".to_owned(), &preview)).await? {
-        true => Err(Failure::new(
-            Exit::Refused,
-            format!("{} differs from the file", session.settings.environment),
-        )),
-        false => Ok(()),
+    let has_changes = Box::pin(request::submit(session, &args.file, "Plan".to_owned(), &preview)).await?;
+    if has_changes && !args.allow_changes {
+        progress(&format!("{} differs from the file", session.settings.environment));
+        return Err(Failure::new(Exit::Refused, ""));
     }
+    Ok(())
 }
 
 pub async fn apply(session: &Session, args: ApplyArgs) -> Result<(), Failure> {

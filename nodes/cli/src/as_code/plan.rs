@@ -24,6 +24,8 @@ pub struct Plan<'a> {
     pub operations: Vec<(Place, Operation)>,
     /// Differences that stay, and why.
     pub notes: Vec<String>,
+    /// By flag: the file's edit that waits for the end of a trip, a rollout or an experiment.
+    pub held: BTreeMap<String, String>,
     /// The flags that are off, and that it turns on.
     pub turned_on: Vec<String>,
     /// For a file with `drift: keep`.
@@ -261,6 +263,7 @@ impl<'a> Plan<'a> {
                         self.push(("flags", key), Operation::EditFlag(request));
                         continue;
                     }
+                    self.held.insert(key.clone(), featureops_text::title::of_edit(Some(present), &settled));
                     let next = if self.drift.is_some() { "apply" } else { "export" };
                     self.notes.push(format!(
                         "flag {key} {reason}, so the file cannot change its {}; {next} again once that has ended",

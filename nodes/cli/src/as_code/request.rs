@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use super::drift::{Choice, Drift};
 use super::plan::Plan;
 use super::source::Source;
-use super::{PlanArgs, change_of, preview};
+use super::{FileArgs, change_of, preview};
 use crate::change;
 use crate::failure::{Exit, Failure};
 use crate::listing::{MAX_LISTED, read_pages};
@@ -22,7 +22,7 @@ use crate::session::{Session, WriteArgs, progress};
 const RECORD_LEVEL: u32 = 7;
 
 /// Refuses to create an environment by a slip of the hand, where no released file depends on that.
-fn check_environment(source: &Source, args: &PlanArgs, caller: &v1::Caller, id: &str) -> Result<(), Failure> {
+fn check_environment(source: &Source, args: &FileArgs, caller: &v1::Caller, id: &str) -> Result<(), Failure> {
     let exists =
         caller.environments.iter().any(|own| own == id) || id == featureops_proto::internal::PRODUCTION;
     if exists || caller.environments.len() >= 100 || source.environments.contains(id) {
@@ -39,10 +39,20 @@ fn check_environment(source: &Source, args: &PlanArgs, caller: &v1::Caller, id: 
     Ok(())
 }
 
+/// Whether a file lies in a folder that reads as one set of flags with `drift: keep`.
+fn is_part_of_folder(file: &std::path::Path) -> bool {
+    let folder = file
+        .canonicalize()
+        .ok()
+        .filter(|path| path.is_file())
+        .and_then(|path| Some(path.parent()?.to_owned()));
+    folder.is_some_and(|folder| Source::open(&folder).is_ok_and(|source| source.keeps_drift))
+}
+
 async fn make_plan<'a>(
     session: &'a Session,
     source: &'a Source,
-    args: &'a PlanArgs,
+    args: &'a FileArgs,
 ) -> Result<(Plan<'a>, v1::Caller), Failure> {
     let id = &session.settings.environment;
     let file = source.read(id)?;
@@ -67,8 +77,30 @@ async fn make_plan<'a>(
         return Err(Failure::new(Exit::Conflict, message)
             .note("give these files a name of their own, as in 'name: payments'; if they are the same files, add --keep"));
     }
-    let (segments, live) = (file.segments.clone(), super::fetch(session).await?);
-    let plan = Plan::new(session, file, &live, (args.prune, drift)).await?;
+    let segments = file.segments.clone();
+    let mut live = super::fetch(session).await?;
+    for (key, flag) in live.flags.iter_mut().filter(|_| args.tripped) {
+        let safe =
+            |flag: &v1::Flag| (flag.safe_variant.clone(), flag.variants.get(flag.safe_variant()).cloned());
+        if file.flags.get(key).is_some_and(|wanted| safe(wanted) == safe(flag)) {
+            flag.trip = None;
+        }
+    }
+    let mut plan = Plan::new(session, file, &live, (args.prune, drift)).await?;
+    if let Some(drift) =
+        plan.drift.as_mut().filter(|_| caller.feature_level >= featureops_state::changes::INTENT_LEVEL)
+    {
+        drift.note_waiting_edits(&plan.held);
+    }
+    if let Some(key) = plan.turned_on.first().filter(|_| !source.keeps_drift && is_part_of_folder(&args.file))
+    {
+        let message = format!(
+            "this would turn {key} back on, because only another file of its folder says 'drift: keep'"
+        );
+        return Err(
+            Failure::new(Exit::Conflict, message).note("apply the whole folder, or move this file out of it")
+        );
+    }
     if let Some((segment, flag)) = plan.missing_list(&segments, &live) {
         let message =
             format!("{}: it uses the segment {segment}, whose list {id} lacks", source.place("flags", &flag));
@@ -151,7 +183,7 @@ async fn send(
 /// Submits the plan, or only previews it, and shows it. Returns whether that changes anything.
 pub async fn submit(
     session: &Session,
-    args: &PlanArgs,
+    args: &FileArgs,
     reason: String,
     write: &WriteArgs,
 ) -> Result<bool, Failure> {
@@ -170,7 +202,7 @@ pub async fn submit(
     let has_record =
         file.as_ref().is_some_and(|own| !own.entries.is_empty()) && conflicts.is_empty() && !write.dry_run;
     let operations = plan.operations.iter().take(count).map(|(_, operation)| operation.clone());
-    let request = ChangeRequest { reason, file, ..change_of(operations) };
+    let request = ChangeRequest { reason, file, warnings: plan.notes.clone(), ..change_of(operations) };
     let mut outdated = if source.keeps_drift { waiting(session, &source.name).await? } else { Vec::new() };
     let current = outdated.iter().position(|own| conflicts.is_empty() && is_current(own, &request));
     let mut change = current.map(|at| outdated.remove(at));
@@ -199,11 +231,15 @@ pub async fn submit(
         .and_then(|text| serde_json::from_str::<Json>(&text).ok());
     let report = json!({
         "operations": count, "change": written, "notes": plan.notes,
-        "state": state, "drift": kept, "conflicts": conflicts, "withdrawn": withdrawn,
+        "state": state, "drift": kept, "conflicts": conflicts, "withdrawn": withdrawn, "held": plan.held,
     });
     session.show_value(&report, |page| {
         match &change {
             Some(change) => describe(page, change, count, state),
+            None if conflicts.is_empty() && !plan.held.is_empty() => page.line(
+                Tone::Warn,
+                format!("nothing to apply to {} yet; an edit waits", session.settings.environment),
+            ),
             None if conflicts.is_empty() => {
                 page.line(Tone::Good, format!("nothing to apply to {}", session.settings.environment))
             }
@@ -214,7 +250,11 @@ pub async fn submit(
             page.line(Tone::Warn, format!("{verb} change {id}, which waited but is out of date"))
         });
         kept.iter().for_each(|line| page.line(Tone::Warn, format!("drift: {line}")));
-        plan.notes.iter().for_each(|note| page.line(Tone::Warn, note));
+        let shown = change
+            .as_ref()
+            .and_then(|change| change.review.as_ref())
+            .map_or(&[][..], |review| &review.warnings);
+        page.lines(Tone::Warn, plan.notes.iter().filter(|note| !shown.contains(note)));
     })?;
     if !conflicts.is_empty() {
         let message =

@@ -36,13 +36,16 @@ pub struct ImportArgs {
     /// The environment, namespace, flag set or Kubernetes resource to take, if the file has several.
     #[arg(long, value_name = "NAME")]
     select: Option<String>,
+    /// The project that the file is from, for a vendor's export that does not name it.
+    #[arg(long, value_name = "NAME")]
+    project: Option<String>,
     /// Give flags without a safe variant the first of these that they have; `default` also means their default variant.
     #[arg(long, value_name = "VARIANT,...", value_delimiter = ',')]
     safe: Vec<String>,
     /// Import nothing if any flag cannot be converted.
     #[arg(long)]
     strict: bool,
-    /// Archive flags that are not in the file, unless they are tripped or used by an experiment.
+    /// Archive flags that are not in the file, unless they are tripped, used by an experiment or from another project.
     #[arg(long)]
     prune: bool,
     /// Turn JsonLogic into rules where they can say the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets.
@@ -98,6 +101,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         convert: args.convert,
         safe: &args.safe,
         live: &[],
+        project: args.project.as_deref(),
     };
     // A fault in the file shows without a server.
     read(&args, &text, &target)?;
@@ -140,6 +144,9 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         let flags = if count == 1 { "flag" } else { "flags" };
         format!("{count} {flags} cannot trip without a safe variant ({names}); add --safe off,default")
     });
+    if let Some(recording) = session.client.recording() {
+        recording.warn(grouped(&done.warnings, skipped).into_iter().chain(hint.clone()));
+    }
     if let Some(hint) = hint.as_ref().filter(|_| !matches!(session.settings.output, Output::Table)) {
         progress(hint);
     }

@@ -30,6 +30,7 @@ async fn read(cx: &Context) -> Result<Import> {
         live: &live,
         takes_rules: cx.caller.feature_level >= 6,
         convert: false,
+        project: None,
         safe: &cx.form.list("safe"),
     };
     let file = prepare(cx.form.raw("document"), select.as_deref(), &target).map_err(problem)?;
@@ -85,6 +86,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "save"
         && let Ok(import) = read(cx).await
         && let Ok(done) = Change::new(cx, [Operation::ImportFlags(import.request)])?
+            .with_warnings(import.notes)
             .confirmed(cx, "flags", "Flags imported")
             .await?
     {

@@ -27,6 +27,7 @@ fn badge(item: &Item) -> Markup {
         Kind::Change => (Tone::Warning, "Awaiting approval"),
         Kind::Proposal | Kind::Campaign => (Tone::Info, "Proposed"),
         Kind::RejectedChange => (Tone::Neutral, "Rejected"),
+        Kind::WaitingEdit => (Tone::Warning, "Not applied"),
         Kind::FailedChange => (Tone::Bad, "Failed"),
         Kind::Removal => (Tone::Good, "Finished"),
     };
@@ -142,6 +143,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         | Kind::RejectedChange
         | Kind::Experiment
         | Kind::FailedChange
+        | Kind::WaitingEdit
         | Kind::Removal
         | Kind::Unspecified => {
             return Ok(None);

@@ -175,7 +175,15 @@ impl Context {
 
     /// A form that is submitted without leaving the page. Enter presses the button `first`.
     pub fn editor(&self, first: &str, content: Markup) -> Markup {
-        html! { div.editor { (self.post(html! { (hidden("editing", "1")) button hidden name="action" value=(first) formnovalidate {} (content) })) } }
+        html! { div.editor { (self.post(html! {
+            (hidden("editing", "1"))
+            button hidden name="action" value=(first) formnovalidate {}
+            @if let Some(id) = self.form.get("amend") {
+                (hidden("amend", id))
+                p.banner.info { span { "Saving replaces " a href=(self.url_of("changes", id)) { "your request" } ". Its time and reason stay unless you enter others." } }
+            }
+            (content)
+        })) } }
     }
 
     /// Whether the request carries an editor's fields.

@@ -164,6 +164,16 @@ pub fn prose(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { (chip(part)) } @else { (part) } } }
 }
 
+/// A person's text, with its web addresses as links.
+pub fn linked(text: &str) -> Markup {
+    html! { @for word in text.split_inclusive(char::is_whitespace) {
+        @let address = word.trim_end().trim_end_matches(['.', ',', ';', ')']);
+        @if address.starts_with("https://") || address.starts_with("http://") {
+            a href=(address) rel="noreferrer noopener" { (address) } (word.strip_prefix(address).unwrap_or_default())
+        } @else { (word) }
+    } }
+}
+
 pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
     html! { ul.bullets { @for line in lines { li { (prose(line)) } } } }
 }

@@ -12,9 +12,9 @@ use featureops_text::format::share_text;
 use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 
 use super::catalog::{Values, plain_text};
-pub use crate::changes::share::{ALL, share};
-use crate::changes::share::{is_partial, same_conditions, serves};
-use crate::changes::{edit, exclusion};
+pub use featureops_core::targeting::share::{ALL, share};
+use featureops_core::targeting::share::{is_partial, same_conditions, serves};
+use featureops_core::targeting::{edit, exclusion};
 
 pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, String> {
     edit::apply(&flag.name, Some(flag), edit)
@@ -177,7 +177,7 @@ impl Target {
         let parts = self
             .audiences
             .iter()
-            .flat_map(|conditions| crate::changes::share::parts(&flag.rules, conditions));
+            .flat_map(|conditions| featureops_core::targeting::share::parts(&flag.rules, conditions));
         let shares: std::collections::BTreeSet<_> =
             parts.map(|part| self.share_of(flag, &part, now)).collect();
         shares.first().copied().filter(|share| shares.len() == 1 && *share > 0)
@@ -203,7 +203,7 @@ impl Target {
         }
     }
 
-    pub fn apply(&self, flag: &Flag, basis_points: u32) -> Result<Flag, String> {
+    pub fn edits(&self, flag: &Flag, basis_points: u32) -> Vec<Edit> {
         let mut edits = Vec::new();
         for (at, conditions) in self.audiences.iter().enumerate() {
             edits.push(match self.turns_off {
@@ -226,7 +226,12 @@ impl Target {
                 );
             }
         }
-        let served = edits.iter().try_fold(flag.clone(), |flag, edit| edited(&flag, edit))?;
+        edits
+    }
+
+    pub fn apply(&self, flag: &Flag, basis_points: u32) -> Result<Flag, String> {
+        let served =
+            self.edits(flag, basis_points).iter().try_fold(flag.clone(), |flag, edit| edited(&flag, edit))?;
         self.exceptions.iter().try_fold(served, |flag, conditions| {
             let off = edited(&flag, &Edit::TurnOff(Audience { conditions: conditions.clone() }))?;
             let takes_it = lint::partition(&flag, &off).iter().any(|own| own.before != own.after);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use featureops_api::rpc::experiment_service_server::ExperimentService as _;
 use featureops_api::rpc::impact_service_server::ImpactService as _;
 use featureops_core::definition;
+use featureops_evaluation::lint;
 use featureops_proto::internal::flag::serving;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::experiment::{Policy, State as Phase};
@@ -14,10 +15,10 @@ use featureops_proto::v1::{self, AutonomyLevel, ChangeReview, Experiment, Experi
 use featureops_state::State;
 use featureops_text::format::key_of;
 
-use super::share::ALL;
 use crate::caller::Caller;
 use crate::services::experiment::Experiments;
 use crate::services::impact::Impacts;
+use featureops_core::targeting::share::ALL;
 
 const MAX_IMPACTS: usize = 3;
 const MAX_EXPERIMENTS: usize = 8;
@@ -61,6 +62,21 @@ fn experiment_of(environment: &str, state: &State, command: &Command) -> Option<
     }
 }
 
+/// Whether variants have other names, and every audience keeps its values.
+fn is_rename(old: &Flag, new: &Flag) -> bool {
+    let is_same = |part: &lint::Part| {
+        let is_kept = |(name, share): (&String, &f64)| {
+            part.after.iter().any(|(new_name, new_share)| {
+                new_share == share && new.variants.get(new_name) == old.variants.get(name)
+            })
+        };
+        !part.before.is_empty() && part.before.iter().all(is_kept)
+    };
+    old.variants.keys().ne(new.variants.keys())
+        && old.prerequisites == new.prerequisites
+        && lint::partition(old, new).iter().all(is_same)
+}
+
 /// Adds what the state tells. Returns the definitions whose impact is to be predicted.
 pub fn add(
     review: &mut ChangeReview,
@@ -90,9 +106,7 @@ pub fn add(
     let (mut drafts, mut dependents) = (Vec::new(), BTreeSet::new());
     for new in flags.iter().take(MAX_FLAGS).filter_map(|key| after.flag(environment, key)) {
         let key = key_of(&new.name);
-        review
-            .statuses
-            .insert(key.to_owned(), featureops_evaluation::lint::status(&new, after.log_time_ms()));
+        review.statuses.insert(key.to_owned(), lint::status(&new, after.log_time_ms()));
         let Some(old) = before.flag(environment, key) else { continue };
         let is_edited = serving(&old) != serving(&new);
         if is_edited || (&old.trip, &old.allocation) != (&new.trip, &new.allocation) {
@@ -101,7 +115,13 @@ pub fn add(
         // A prediction compares two definitions under today's trip and allocation.
         let is_comparable =
             old.trip.is_none() && old.allocation == new.allocation && !old.archived && !new.archived;
-        if is_edited && is_comparable && drafts.len() < MAX_IMPACTS {
+        // Today's users cannot be evaluated against a segment that this change creates.
+        let has_segments = after
+            .segments_asked(environment, [&new])
+            .iter()
+            .all(|segment| before.segment(environment, segment).is_some());
+        if is_edited && is_comparable && has_segments && !is_rename(&old, &new) && drafts.len() < MAX_IMPACTS
+        {
             let end = after.at_rollout_end(environment, key).filter(|_| old.rollout_basis_points.is_none());
             drafts.push(definition::without_log(end.unwrap_or(new)));
         }

@@ -1,6 +1,9 @@
 //! The node's part in merging a flags file: digests of the resources whose defaults it fills in, or whose users it hides.
 
+use std::collections::BTreeMap;
+
 use featureops_core::definition;
+use featureops_proto::log::WaitingEdits;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{AppliedFile, AskStep, Guard};
 use featureops_state::State;
@@ -81,4 +84,18 @@ pub const fn is_definition(operation: &Operation) -> bool {
             | Operation::SetGuard(_)
             | Operation::SetEnvironment(_)
     )
+}
+
+/// By flag, a sentence for each edit of a flags file that has not been applied to it.
+pub fn waiting_edits(state: &State, environment: &str) -> BTreeMap<String, Vec<String>> {
+    let mut all = BTreeMap::<String, Vec<String>>::new();
+    for waiting in state.stored_in::<WaitingEdits>(environment, "") {
+        for (flag, edit) in waiting.value.by_flag {
+            let sentence = format!(
+                "The flags file has an edit of {flag} that waits: {edit}. Apply the file again to make it."
+            );
+            all.entry(flag).or_default().push(sentence);
+        }
+    }
+    all
 }

@@ -1,43 +1,43 @@
 //! Turns a change request's operations into the record that the state machine stores and applies.
 
-pub mod edit;
 mod evidence;
-pub mod exclusion;
+mod expand;
 pub mod file;
 pub mod operation;
 mod review;
 pub mod rollout;
-pub mod share;
+pub mod timeline;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use featureops_core::capture::capture;
+use featureops_core::capture::capture_with_warnings;
+use featureops_core::targeting::intent;
 use featureops_core::{definition, rebase};
 use featureops_proto::log::entry::Command;
-use featureops_proto::log::{ChangeRecord, Entry, change_record};
+use featureops_proto::log::{ChangeRecord, Entry, ResumeFlag, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    CancelScheduleRequest, CreateScheduleRequest, Flag, Principal, SetFlagRequest, principal,
+    AskStep, ChangeRequest, Flag, Principal, Schedule, ScheduledChange, SetFlagRequest, schedule,
 };
-use featureops_proto::v1::{ChangeRequest, Schedule, ScheduledChange, schedule};
-use featureops_proto::{Collection, Name, timestamp, unix_ms};
+use featureops_proto::{timestamp, unix_ms};
 use featureops_state::State;
-use featureops_state::changes::{MAX_OPERATIONS, STRICT_LEVEL};
+use featureops_state::changes::{INTENT_LEVEL, MAX_OPERATIONS, STRICT_LEVEL};
 use featureops_text::format::key_of;
 use prost::Message as _;
 use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
 
+use self::expand::{Expanded, expand};
 use crate::access::grant::check;
 use crate::access::rules;
 use crate::caller::Caller;
 use crate::refusal;
 use crate::services::required;
 
-/// Half of the operations that any feature level allows.
-const MAX_CANCELLED: usize = 32;
+/// Bound what a request's commands add to its review.
+const MAX_WARNINGS: usize = 200;
+const MAX_WARNING_CHARS: usize = 1_500;
 
 /// The key of the one flag that an operation is about, or nothing.
 fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
@@ -74,8 +74,42 @@ pub fn resources(change: &ChangeRequest) -> Vec<String> {
     names
 }
 
-/// Checks that the caller may make the operation, and returns its step without the command.
-fn authorize(caller: &Caller, operation: &Operation) -> Result<change_record::Step, Status> {
+/// The flag of the experiment that a request drafts, if an operation is about that draft, or creates a metric or a segment for it.
+fn flag_of_draft(state: &State, name: &str, all: &[AskStep]) -> Option<String> {
+    let mut drafts = all.iter().filter_map(|step| match &step.request {
+        Some(Operation::CreateExperiment(create)) => create.experiment.as_ref(),
+        _ => None,
+    });
+    let ["environments", environment, collection, id] = Vec::from_iter(name.split('/'))[..] else {
+        return None;
+    };
+    let draft = drafts.find(|draft| match collection {
+        "experiments" | "experiment-guards" => {
+            key_of(&draft.name) == id && state.experiment(environment, id).is_none()
+        }
+        "segments" => draft.audience == id && state.segment(environment, id).is_none(),
+        "metrics" => {
+            let guarded = draft.guardrails.iter().map(|guardrail| &guardrail.metric);
+            let mut metrics = draft.secondary_metrics.iter().chain([&draft.primary_metric]).chain(guarded);
+            metrics.any(|metric| metric == id) && state.metric(environment, id).is_none()
+        }
+        _ => false,
+    });
+    draft.map(|draft| draft.flag.clone())
+}
+
+/// A metric or a segment has a flag only if it is new and made for that flag's experiment. It then takes the right to draft one.
+fn check_right(caller: &Caller, operation: &Operation, flag: &str) -> Result<(), Status> {
+    match operation {
+        Operation::SetMetric(_) | Operation::SetSegment(_) if !flag.is_empty() => {
+            caller.may_call("ExperimentService/CreateExperiment")
+        }
+        _ => caller.may_call(operation::target(operation).map_or("", |(method, _)| method)),
+    }
+}
+
+/// Checks that the caller may make or request the operation, and returns its step without the command. `all` are its request's.
+fn authorize(caller: &Caller, operation: &Operation, all: &[AskStep]) -> Result<change_record::Step, Status> {
     let invalid = |problem: &str| refusal::invalid("change.operations", "", problem);
     let Some((method, name)) =
         operation::target(operation).filter(|_| !matches!(operation, Operation::TripFlag(_)))
@@ -85,13 +119,25 @@ fn authorize(caller: &Caller, operation: &Operation) -> Result<change_record::St
     if name.split('/').nth(1) != Some(&caller.environment) {
         return Err(invalid(&format!("must all be in {}", caller.environment)));
     }
-    let flag = caller.host.replica.read(|state| flag_of(state, operation, name));
+    let flag = caller.host.replica.read(|state| {
+        let is_scoped = caller.grant().is_some_and(|grant| !grant.flag_prefix().is_empty());
+        let of_draft = is_scoped
+            .then(|| flag_of_draft(state, name, all))
+            .flatten()
+            .filter(|_| !matches!(operation, Operation::CreateExperiment(_)));
+        of_draft.unwrap_or_else(|| flag_of(state, operation, name))
+    });
     let roles = rules::of(&format!("/featureops.v1.{method}")).map_or(&[][..], |rule| rule.roles);
     let id = (caller.environment.clone(), flag.clone());
-    let may_request = roles.contains(&Role::Edit)
-        && caller.host.replica.read(|state| state.may_request(&caller.principal, &id));
+    let may_request = caller.host.replica.read(|state| match operation {
+        Operation::ResumeFlag(_) => {
+            let resume = Command::ResumeFlag(ResumeFlag { name: name.to_owned(), ..Default::default() });
+            state.may_only_request(&caller.principal, &resume)
+        }
+        _ => roles.contains(&Role::Edit) && state.may_request(&caller.principal, &id),
+    });
     if !(may_request || caller.is_viewer && file::is_definition(operation)) {
-        caller.may_call(method)?;
+        check_right(caller, operation, &flag)?;
     }
     if let Operation::PromoteFlags(promote) = operation {
         check(caller.grant(), &promote.from, "")?;
@@ -176,130 +222,6 @@ pub fn check_rights_last(
     Err(refusal::invalid(field, "", fix))
 }
 
-/// An operation that has a handler, with the schedule that takes its place if it ends the change.
-struct Expanded {
-    operation: Operation,
-    end: Option<Schedule>,
-}
-
-/// Turns the small edits of each flag into one write, and their end into a schedule.
-fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<Expanded>, Status> {
-    let (mut all, mut edited) = (Vec::new(), BTreeMap::<&str, (usize, Flag, Option<Timestamp>)>::new());
-    for step in &change.operations {
-        let operation = required(step.request.as_ref(), "change.operations.request")?;
-        let Operation::EditFlag(request) = operation else {
-            all.push(Expanded { operation: operation.clone(), end: None });
-            continue;
-        };
-        authorize(caller, operation)?;
-        crate::services::name(&request.name, Collection::Flags, "change.operations.name")?;
-        let (at, held) = match edited.remove(request.name.as_str()) {
-            Some((at, flag, end)) if end == request.end_time => (at, Some(flag)),
-            Some(_) => {
-                return Err(refusal::invalid("end_time", "", "must be the same for all edits of one flag"));
-            }
-            None => {
-                all.push(Expanded { operation: operation.clone(), end: None });
-                (all.len() - 1, state.flag(&caller.environment, key_of(&request.name)))
-            }
-        };
-        let mut flag = edit::apply(
-            &request.name,
-            held.as_ref(),
-            required(request.edit.as_ref(), "change.operations.edit")?,
-        )?;
-        if let Some(Edit::LiftExclusion(audience)) = &request.edit {
-            let history = state.flag_history(&caller.environment, key_of(&request.name));
-            let past = history.iter().flat_map(|own| own.newest_first()).filter_map(|own| own.definition);
-            exclusion::restore_rule(&mut flag, &past.collect::<Vec<_>>(), &audience.conditions);
-        }
-        let is_switch_off =
-            matches!(&request.edit, Some(Edit::TurnOff(audience)) if audience.conditions.is_empty());
-        if is_switch_off && change.apply_time.is_none() {
-            all.extend(overtaken(caller, state, &flag));
-        }
-        edited.insert(&request.name, (at, flag, request.end_time));
-    }
-    for (name, (at, flag, end)) in edited {
-        let base = state.flag(&caller.environment, key_of(name)).map(definition::flag);
-        let flag = definition::flag(flag);
-        let paths = base.as_ref().map(|base| rebase::changed_fields(base, &flag)).unwrap_or_default();
-        if let Some(time) = end {
-            all.push(ending(state, (base.as_ref(), &flag), &paths, time, change)?);
-        }
-        let set = SetFlagRequest {
-            flag: Some(flag),
-            update_mask: Some(FieldMask { paths }),
-            ..SetFlagRequest::default()
-        };
-        all.get_mut(at).into_iter().for_each(|own| own.operation = Operation::SetFlag(set.clone()));
-    }
-    Ok(all)
-}
-
-/// Cancels the schedules that would turn a flag on again after it is turned off, and the launches that would reach nobody.
-fn overtaken(caller: &Caller, state: &State, flag: &Flag) -> impl Iterator<Item = Expanded> {
-    let enables = |schedule: &Schedule| {
-        let Some(schedule::Action::Change(change)) = &schedule.action else { return false };
-        let unrebased = ScheduledChange { base: None, ..change.clone() };
-        let turns_on = || definition::changed(flag.clone(), &unrebased).is_ok_and(|after| !after.disabled);
-        flag.disabled && (state.is_launch(&schedule.name) || turns_on())
-    };
-    // An agent may cancel only its own. The review names the others.
-    let may_cancel = |schedule: &Schedule| {
-        caller.principal.kind() == principal::Kind::Human
-            || schedule.author.as_ref().is_some_and(|author| author.id == caller.principal.id)
-    };
-    let pending = state.schedules(&caller.environment, "", usize::MAX, key_of(&flag.name), false);
-    pending.into_iter().filter(move |own| enables(own) && may_cancel(own)).take(MAX_CANCELLED).map(|own| {
-        let request = CancelScheduleRequest { name: own.name, ..Default::default() };
-        Expanded { operation: Operation::CancelSchedule(request), end: None }
-    })
-}
-
-/// The schedule that takes an edit back.
-fn ending(
-    state: &State,
-    (base, flag): (Option<&Flag>, &Flag),
-    paths: &[String],
-    time: Timestamp,
-    change: &ChangeRequest,
-) -> Result<Expanded, Status> {
-    let start_ms = change.apply_time.as_ref().map_or(state.log_time_ms(), unix_ms);
-    let base = match base {
-        _ if state.feature_level() < STRICT_LEVEL => {
-            Err("needs feature level 6; see 'featureops upgrade plan'")
-        }
-        _ if unix_ms(&time) <= start_ms => Err("must be after the change's start"),
-        Some(base) if !paths.is_empty() => Ok(base),
-        _ => Err(
-            "has nothing to take back, because the edit changes nothing; schedule the opposite edit with --at",
-        ),
-    };
-    let base = base.map_err(|problem| refusal::invalid("end_time", "", problem))?;
-    let undo = ScheduledChange {
-        flag: Some(base.clone()),
-        update_mask: Some(FieldMask { paths: paths.to_vec() }),
-        base: (base.rules != flag.rules).then(|| Flag { rules: flag.rules.clone(), ..Flag::default() }),
-    };
-    let key = key_of(&flag.name);
-    let end = Schedule {
-        flag: key.to_owned(),
-        time: Some(time),
-        action: Some(schedule::Action::Change(undo)),
-        description: format!("Take back the change {}", key_of(&change.name)),
-        ..Schedule::default()
-    };
-    let name = Name::format(
-        flag.name.split('/').nth(1).unwrap_or_default(),
-        Collection::Schedules,
-        format!("end-{}-{key:.64}", state.position()),
-    );
-    let request =
-        CreateScheduleRequest { schedule: Some(Schedule { name, ..end.clone() }), ..Default::default() };
-    Ok(Expanded { operation: Operation::CreateSchedule(request), end: Some(end) })
-}
-
 fn uses_shared_rules(set: &SetFlagRequest) -> bool {
     set.update_mask.is_none() && set.flag.as_ref().is_some_and(|flag| flag.targeting.contains("$ref"))
 }
@@ -321,13 +243,17 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
     }
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
-    let (mut record, mut environment, mut warnings) = (ChangeRecord::default(), None, Vec::new());
+    let mut record = ChangeRecord::default();
+    let mut environment = None;
+    let mut warnings = std::mem::take(&mut given.warnings);
+    if state.feature_level() >= INTENT_LEVEL {
+        given.warnings = bounded(warnings.clone());
+    }
     check_rights_last(&state, &caller.principal, given.apply_time.as_ref(), "change.apply_time")?;
-    for Expanded { operation, end } in &expand(caller, &state, &given)? {
-        let mut step = authorize(caller, operation)?;
+    for Expanded { operation, intent, end } in &expand(caller, &state, &given)? {
+        let mut step = authorize(caller, operation, &given.operations)?;
         // Whoever edits only elsewhere can but ask.
-        given.request_approval |=
-            operation::target(operation).is_some_and(|(method, _)| caller.may_call(method).is_err());
+        given.request_approval |= check_right(caller, operation, &step.flag).is_err();
         if given.apply_time.is_some() && end.is_none() && record.steps.iter().any(|own| own.flag == step.flag)
         {
             return Err(refusal::invalid(
@@ -351,7 +277,12 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
                 let set = featureops_proto::log::SetFlag { flag: Some(flag), etag: set.etag.clone() };
                 Entry { command: Some(Command::SetFlag(set)), ..Entry::default() }
             }
-            _ => capture(operation::call(caller, operation, String::new(), true)).await?,
+            _ => {
+                let (entry, more) =
+                    capture_with_warnings(operation::call(caller, operation, String::new(), true)).await?;
+                warnings.extend(more);
+                entry
+            }
         };
         // Handlers read the environment as it is now, and not as an earlier operation leaves it.
         match (&mut entry.command, operation) {
@@ -364,9 +295,15 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
             _ => {}
         }
         step.entry = entry.encode_to_vec();
+        step.rests_on_approval =
+            entry.command.iter().any(|command| state.may_only_request(&caller.principal, command));
+        given.request_approval |= step.rests_on_approval;
         step.schedule = match end {
-            Some(end) => Some(end.clone()),
-            None => given.apply_time.map(|_| as_schedule(caller, operation, &step.flag)).transpose()?,
+            None if given.apply_time.is_some() => Some(Schedule {
+                intent: intent.clone().map(Box::new),
+                ..as_schedule(caller, operation, &step.flag)?
+            }),
+            _ => end.clone(),
         };
         match (operation, operation::target(operation)) {
             (Operation::SetFlag(_), _) => {
@@ -386,10 +323,20 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
     let (mut record, drafts) =
         caller.host.beside(move || reviewed(&owned, &state, record, request)).await??;
     if let Some(review) = record.request.as_mut().and_then(|request| request.review.as_mut()) {
-        review.warnings.extend(warnings);
+        review.warnings.extend(bounded(warnings));
         Box::pin(evidence::add_readings(caller, review, drafts)).await;
     }
     Ok(record)
+}
+
+fn bounded(mut warnings: Vec<String>) -> Vec<String> {
+    if warnings.len() > MAX_WARNINGS {
+        let omitted = warnings.split_off(MAX_WARNINGS - 1).len();
+        warnings.push(format!(
+            "{omitted} more warnings are left out. The command shows them all with --dry-run."
+        ));
+    }
+    warnings.iter().map(|warning| warning.chars().take(MAX_WARNING_CHARS).collect()).collect()
 }
 
 /// The state after the steps, and their commands.
@@ -438,9 +385,8 @@ fn reviewed(
     request.needs_approval = request.request_approval
         || request.apply_time.is_some() && before.requires_approval(&caller.environment)
         || commands.iter().any(|command| before.needs_approval_for(&caller.principal, command));
-    let is_end = |step: &&change_record::Step| step.schedule.as_ref().is_some_and(|own| own.time.is_some());
-    let ends: Vec<Schedule> =
-        record.steps.iter().filter(is_end).filter_map(|step| step.schedule.clone()).collect();
+    let unsaved: Vec<Schedule> = record.steps.iter().filter_map(|step| step.schedule.clone()).collect();
+    let (ends, starts): (Vec<_>, Vec<_>) = unsaved.iter().partition(|schedule| schedule.time.is_some());
     // They come last.
     let (commands, _) = commands.split_at(commands.len().saturating_sub(ends.len()));
     let mut review = review::of(caller, (before, &after), commands, &request);
@@ -448,24 +394,30 @@ fn reviewed(
     if commands.is_empty() {
         "Record the flags file, and change nothing.".clone_into(&mut review.summary);
     }
-    for end in &ends {
-        review.summary += &format!(
-            " It is taken back for {} on {}.",
-            end.flag,
-            featureops_text::words::time(end.time.as_ref())
-        );
+    // A later start is named by its intent, because other steps may come before it.
+    let title = |start: &&Schedule| Some(intent::title(start.intent.as_ref()?, &start.flag));
+    if let Some(titles) =
+        starts.iter().map(title).collect::<Option<Vec<_>>>().filter(|titles| !titles.is_empty())
+    {
+        review.summary = timeline::capitalized(titles.join(", then ")) + ".";
     }
+    if !ends.is_empty() {
+        review.summary.pop();
+        review.summary += ", for a limited time.";
+    }
+    timeline::add_to(&mut review, &caller.environment, (before, &after), &request, &unsaved);
     let drafts = evidence::add(&mut review, &caller.environment, (before, &after), commands, &request.flags);
     for schedule in
         record.steps.iter_mut().filter_map(|step| step.schedule.as_mut()).filter(|own| own.time.is_none())
     {
-        schedule.description = review::schedule_description(&review, &request.reason);
+        schedule.description =
+            review::schedule_description(&review, &request.reason, schedule.intent.is_some());
     }
     // A team also hears of a change to a segment or a metric that its flag uses.
     let affected = commands.iter().flat_map(|command| before.flags_of_command(command));
     let owned = affected.filter(|flag| before.team_of(flag).is_some_and(|team| !team.is_empty()));
     request.flags = Vec::from_iter(BTreeSet::from_iter(owned.take(review::MAX_FLAGS).chain(request.flags)));
-    if request.needs_approval {
+    if request.needs_approval && record.steps.iter().all(|step| !step.rests_on_approval) {
         review.warnings.extend(review::lacking_approver(caller, before, &request.flags));
     }
     request.review = Some(review);

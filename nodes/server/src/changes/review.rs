@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_core::targeting::share::serves;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
-use featureops_proto::unix_ms;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
@@ -57,8 +57,20 @@ pub fn of(
         Command::CreateSchedule(_) | Command::StartExperiment(_) | Command::ChangeCampaign(_) => after,
         _ => before,
     };
-    let mut actions: Vec<String> =
-        commands.iter().map(|command| action(environment, seen_by(command), command)).collect();
+    let starts_experiment = commands.iter().any(|command| matches!(command, Command::StartExperiment(_)));
+    // The review shows a started experiment's plan and metrics, so its title leaves out how they were made.
+    let is_preparation = |command: &&Command| match command {
+        Command::CreateExperiment(_) => true,
+        Command::SetMetric(set) => {
+            set.metric.iter().all(|metric| before.metric(environment, key_of(&metric.name)).is_none())
+        }
+        _ => false,
+    };
+    let mut actions: Vec<String> = commands
+        .iter()
+        .filter(|command| !(starts_experiment && is_preparation(command)))
+        .map(|command| action(environment, seen_by(command), command))
+        .collect();
     actions.dedup();
     review.summary = actions.join(", then ").replace(char::is_control, " ") + ".";
     if let Some(first) = review.summary.get_mut(..1) {
@@ -131,6 +143,12 @@ pub fn of(
         } else {
             add_audiences(&mut review, key, &old, &new);
         }
+        if old.trip.is_some() && new.trip.is_none() {
+            review
+                .warnings
+                .extend(super::file::waiting_edits(before, environment).remove(key).unwrap_or_default());
+        }
+        review.warnings.extend(late_exclusions(&old, &new));
         review.warnings.extend(side_effects(&old, &new));
         review.warnings.extend(featureops_text::internal::review::idle_prerequisites(&old, &new));
         review.warnings.extend(inverse_prerequisites(environment, after, &new));
@@ -140,7 +158,7 @@ pub fn of(
         review.warnings.extend(
             commands.iter().flat_map(|command| differing_segments(environment, before, command, &new)),
         );
-        review.warnings.extend(conflicts(environment, (before, after), (&old, &new), change));
+        review.warnings.extend(conflicts(environment, before, (&old, &new), change));
     }
     if shown < change.flags.len() {
         review.warnings.push(format!(
@@ -250,6 +268,27 @@ fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
     warnings
 }
 
+/// The first rule that matches decides, so a new exclusion spares the users of the rules ahead of it.
+fn late_exclusions(old: &Flag, new: &Flag) -> Option<String> {
+    let off = off_variant(new).filter(|_| !old.archived)?;
+    let is_new = |rule: &Rule| old.rules.iter().all(|known| known.conditions != rule.conditions);
+    let at = new.rules.iter().rposition(|rule| {
+        !rule.conditions.is_empty() && serves(rule, off) && is_new(rule) && !rule.id.starts_with("outside-")
+    })?;
+    let mut first = new.clone();
+    let exclusion = first.rules.remove(at);
+    let differs = |other: &Flag| lint::partition(new, other).iter().any(|part| part.before != part.after);
+    let excludes_anybody = differs(&first);
+    first.rules.insert(0, exclusion.clone());
+    (!excludes_anybody && differs(&first)).then(|| {
+        format!(
+            "{}: the rule {} excludes nobody, because earlier rules serve its users. Move it to the top.",
+            key_of(&new.name),
+            exclusion.id
+        )
+    })
+}
+
 /// A kill switch needs no approval, so a flag that requires another one's safe variant can reach everyone by itself.
 fn inverse_prerequisites<'a>(
     environment: &'a str,
@@ -286,8 +325,8 @@ fn differing_segments(environment: &str, state: &State, command: &Command, flag:
 }
 
 /// What a pending schedule shows on its flag.
-pub fn schedule_description(review: &ChangeReview, reason: &str) -> String {
-    let changed = review.audiences.iter().filter(|own| own.before != own.after);
+pub fn schedule_description(review: &ChangeReview, reason: &str, has_intent: bool) -> String {
+    let changed = review.audiences.iter().filter(|audience| !has_intent && audience.before != audience.after);
     let mut parts: Vec<String> =
         changed.map(|own| format!("{}: {}", own.audience, words::shares(&own.after))).collect();
     if parts.is_empty() {
@@ -376,10 +415,10 @@ fn lints(environment: &str, before: (&State, &Flag), after: (&State, &Flag)) -> 
     new.into_iter().filter(move |finding| !old.contains(finding))
 }
 
-/// What the flag's state, usage and schedules mean for the change.
+/// What the flag's state and usage mean for the change.
 fn conflicts(
     environment: &str,
-    (state, after): (&State, &State),
+    state: &State,
     (old, new): (&Flag, &Flag),
     change: &ChangeRequest,
 ) -> Vec<String> {
@@ -403,7 +442,7 @@ fn conflicts(
             ));
         }
     }
-    // Turning on what is on changes nothing now, but a scheduled change may still undo it.
+    // Turning on what is on changes nothing, but its author must still learn of a trip.
     let is_switched = change
         .operations
         .iter()
@@ -422,40 +461,6 @@ fn conflicts(
             .as_ref()
             .map(|_| format!("{key} is tripped, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")),
     );
-    let stays = |own: &Schedule| {
-        after
-            .schedule(environment, key_of(&own.name))
-            .is_some_and(|own| own.state() == schedule::State::Pending)
-    };
-    for pending in state.schedules(environment, "", usize::MAX, key, false).into_iter().filter(stays) {
-        let is_later = pending.time.as_ref().map(unix_ms) > change.apply_time.as_ref().map(unix_ms);
-        let effect = match pending.action {
-            _ if new.disabled && state.is_launch(&pending.name) => {
-                "It fails unless the flag is on again by then"
-            }
-            Some(schedule::Action::Change(own))
-                if is_later && featureops_state::changes::hides_default(&own, new) =>
-            {
-                "It sets only the default, which this rule for everyone hides, so it will change nobody. Cancel it, and schedule it again"
-            }
-            Some(schedule::Action::Change(_)) if is_later => {
-                "Where both change the same rule or setting, that one wins"
-            }
-            Some(schedule::Action::Change(_)) => {
-                "Where both change the same rule or setting, this change wins"
-            }
-            _ => "It archives the flag",
-        };
-        warnings.push(format!(
-            "{key} has a scheduled change on {}{}. {effect}.",
-            words::time(pending.time.as_ref()),
-            if pending.description.is_empty() {
-                String::new()
-            } else {
-                format!(" ({})", pending.description)
-            }
-        ));
-    }
     warnings
 }
 
@@ -668,6 +673,9 @@ fn describe_schedule(state: &State, environment: &str, schedule: Option<&Schedul
         return format!("archive the flag {key} on {time}");
     };
     let mut old = state.flag(environment, key).unwrap_or_default();
+    if let Some(intent) = &schedule.intent {
+        return format!("{} on {time}", featureops_core::targeting::intent::title(intent, key));
+    }
     change.base.iter().for_each(|base| old.rules.clone_from(&base.rules));
     let Ok(new) = featureops_core::definition::changed(old.clone(), change) else {
         return format!("change the flag {key} on {time} in a way that cannot be shown");

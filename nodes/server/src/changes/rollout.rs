@@ -19,9 +19,9 @@ use featureops_state::{State, rollouts};
 use featureops_text::format::share_text;
 use tonic::Status;
 
-use super::edit::{self, refuse};
-use super::share::{ALL, same_conditions};
 use crate::refusal;
+use featureops_core::targeting::edit::{self, refuse};
+use featureops_core::targeting::share::{ALL, same_conditions};
 
 /// The telemetry periods of a stage, and of one that only time can vouch for: the last, or any without guardrails.
 const STAGE_PERIODS: (i64, i64) = (15, 60);
@@ -206,6 +206,7 @@ fn complete(state: &State, (environment, key): (&str, &str), given: &Rollout) ->
         ));
     };
     let mut flag = definition::flag(at(first)?);
+    edit::number_new_rules(&before, &mut flag, state.highest_rule_number(environment, key));
     let rule = flag.rules.iter_mut().find(|rule| same_conditions(&rule.conditions, &given.conditions));
     let Some((id, conditions, Some(Serve::Split(split)))) =
         rule.map(|rule| (rule.id.clone(), rule.conditions.clone(), &mut rule.serve))

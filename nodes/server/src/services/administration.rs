@@ -77,7 +77,12 @@ impl AdministrationService for Administration {
         let reason = text(&request.reason, "reason")?;
         let command = entry::Command::ResumeFlag(log::ResumeFlag { name: request.name, reason });
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
-        self.0.write(write, named_flag).await.map(Response::new)
+        self.0
+            .write(write, |state, done| {
+                Some(super::flag::with_dependents(state, from.grant.as_deref(), named_flag(state, done)?))
+            })
+            .await
+            .map(Response::new)
     }
 
     async fn raise_alarm(&self, request: Request<RaiseAlarmRequest>) -> Reply<RaiseAlarmResponse> {

@@ -87,6 +87,20 @@ impl Changes {
             .ok_or_else(|| refusal::not_found("name", name))
     }
 
+    /// Nodes of earlier releases would drop a stored review's timeline.
+    fn storable(&self, mut record: ChangeRecord) -> ChangeRecord {
+        let is_known = self.0.replica.read(State::feature_level) >= featureops_state::changes::INTENT_LEVEL;
+        let review = record.request.as_mut().and_then(|request| request.review.as_mut());
+        if let Some(review) = review.filter(|_| !is_known) {
+            let timeline = std::mem::take(&mut review.timeline);
+            let steps = timeline.iter().filter(|step| step.time.is_some());
+            review.warnings.extend(steps.map(|step| {
+                format!("On {}: {}.", featureops_text::words::time(step.time.as_ref()), step.title)
+            }));
+        }
+        record
+    }
+
     async fn write(
         &self,
         from: &Sent,
@@ -143,7 +157,10 @@ impl ChangeService for Changes {
                 grant.into_iter().for_each(|grant| self.0.note_refusal(grant, SUBMIT_PATH, &names, status));
             })?
         };
-        let command = Command::SubmitChange(log::SubmitChange { record: Some(record), etag: request.etag });
+        let command = Command::SubmitChange(log::SubmitChange {
+            record: Some(self.storable(record)),
+            etag: request.etag,
+        });
         self.write(&from, (&request.request_id, request.validate_only), command).await
     }
 
@@ -169,7 +186,7 @@ impl ChangeService for Changes {
         }
         let etag = if request.etag.is_empty() { stored.etag } else { request.etag };
         let command = Command::SubmitChange(log::SubmitChange {
-            record: Some(changes::prepare(&caller, change).await?),
+            record: Some(self.storable(changes::prepare(&caller, change).await?)),
             etag,
         });
         self.write(&from, (&request.request_id, request.validate_only), command).await
@@ -180,6 +197,7 @@ impl ChangeService for Changes {
         super::report(&self.0, move |host| {
             let mut state = host.replica.copy();
             let mut change = with_comments(&state, stored.clone());
+            changes::timeline::update(&mut change, &state, &stored.environment, &stored.value);
             if change.state() == change_request::State::Pending
                 && let Some(refused) = state.change_conflict(stored.value)
             {

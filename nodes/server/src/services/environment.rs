@@ -41,6 +41,7 @@ use featureops_api::rpc::environment_service_server::EnvironmentService;
 
 /// The longest name of a product. Each imported flag stores it.
 const SOURCE_BYTES_MAX: usize = 32;
+const PROJECT_BYTES_MAX: usize = 1_024;
 
 /// The key of a flagd document's shared rules, which is not a valid rule name.
 const EVALUATORS: &str = "$evaluators";
@@ -221,6 +222,13 @@ impl Environments {
             let message = format!("must have at most {SOURCE_BYTES_MAX} bytes");
             return Err(refusal::invalid("source", &request.source, message));
         }
+        if let Some(project) = request.projects.values().find(|project| project.len() > PROJECT_BYTES_MAX) {
+            return Err(refusal::invalid(
+                "projects",
+                project,
+                format!("must have at most {PROJECT_BYTES_MAX} bytes"),
+            ));
+        }
         let (present, definitions) =
             self.0.replica.read(|state| (state.environment(id), state.definitions(id)));
         let (given, into, replica) = (request.clone(), id.to_owned(), self.0.replica.clone());
@@ -252,7 +260,11 @@ impl Environments {
             self.0.replica.read(|state| merge.name_missing(state, id, &request.archived));
         }
         let bases = merge.bases(&read.flags);
+        let pruned = request.prune.then(|| self.0.replica.read(|state| merge.pruned(state, id))).flatten();
         read.warnings.splice(..0, merge.warnings);
+        featureops_core::capture::warn(
+            read.warnings.iter().map(|warning| format!("{}: {}.", warning.path, warning.message)),
+        );
         let (environment, against) = self.keeps_compiling(id, definition(read.environment), replaced).await?;
         // The document was read with the environment and its flags as they were.
         let against =
@@ -261,10 +273,10 @@ impl Environments {
             parent: request.parent.clone(),
             environment: Some(environment),
             flags: read.flags,
-            prune: request.prune,
+            prune: request.prune && pruned.is_none(),
             imported_segments,
             bases,
-            archive,
+            archive: pruned.unwrap_or(archive),
             ..log::ImportFlags::default()
         };
         if prost::Message::encoded_len(&import) > featureops_state::MAX_IMPORT_BYTES {
@@ -435,13 +447,20 @@ fn taken_in(
         flag.origin = given.origin;
     }
     let source = if level >= featureops_state::relays::LEVEL { request.source.as_str() } else { "" };
-    let mut merge = Merge::new(request.conflicts(), source.to_owned());
+    let projects = if level >= featureops_state::changes::INTENT_LEVEL {
+        request.projects.clone()
+    } else {
+        BTreeMap::new()
+    };
+    let mut merge = Merge::new(request.conflicts(), source.to_owned(), projects);
     if is_file && level >= featureops_state::changes::STRICT_LEVEL {
         let (state, mut said) = (replica.copy(), said.into_iter());
+        merge.compare_keys(&state, environment, &read.flags);
         read.flags.retain_mut(|flag| merge.flag(&state, environment, flag, said.next().unwrap_or_default()));
     }
     if read.environment.evaluators != present.evaluators || read.environment.metadata != present.metadata {
-        let others = staying(replica, environment, &read.flags, prune);
+        let prunes_all = prune && replica.read(|state| merge.pruned(state, environment)).is_none();
+        let others = staying(replica, environment, &read.flags, prunes_all);
         warnings.extend(flagd::confine(&mut read, present, &others));
     }
     (read.warnings, read.more) = (warnings, more);

@@ -32,13 +32,20 @@ pub fn named_flag(state: &State, done: &Done) -> Option<Flag> {
     state.flag(name.environment, name.id)
 }
 
-/// Adds the dependent flags that the caller may see.
+/// Adds the dependent flags that the caller may see, and the edits of files that wait.
 pub fn with_dependents(state: &State, grant: Option<&Grant>, flag: Flag) -> Flag {
     let prefix = grant.map_or("", Grant::flag_prefix);
     let all =
         Name::parse(&flag.name, Collection::Flags).map(|name| state.resting_on(name.environment, name.id));
     let visible = all.into_iter().flatten().filter(|key| key.starts_with(prefix));
-    Flag { dependent_flags: visible.take(MAX_DEPENDENTS).collect(), ..flag }
+    let waiting = Name::parse(&flag.name, Collection::Flags)
+        .ok()
+        .and_then(|name| crate::changes::file::waiting_edits(state, name.environment).remove(name.id));
+    Flag {
+        waiting_edits: waiting.unwrap_or_default(),
+        dependent_flags: visible.take(MAX_DEPENDENTS).collect(),
+        ..flag
+    }
 }
 
 #[tonic::async_trait]

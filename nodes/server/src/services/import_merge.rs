@@ -6,9 +6,9 @@
 //! | no | yes | it stays |
 //! | yes | yes | a conflict if it is the targeting; otherwise it stays |
 //!
-//! A flag that came from another product is not the file's flag, so any difference in what it serves is a conflict.
+//! A flag that came from another product or project is not the file's flag, so any difference in what it serves is a conflict.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::merge::{self, Changed, STATE, TARGETING, digests, part_of};
 use featureops_evaluation::UnitKey;
@@ -22,6 +22,10 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 const BOTH_CHANGED: &str = "changed both here and in the file since the last import";
+/// With the key of one of its flags, it names a project whose export does not.
+const UNNAMED_PROJECT: &str = "that has ";
+/// In these products, two projects cannot have the same key, and a flag can move between them.
+const UNIQUE_KEY_SOURCES: [&str; 2] = ["Unleash", "GrowthBook"];
 
 /// Leaves out the digests that [`expanded`] can restore, so that a large import still fits in one entry of the log.
 pub(super) fn compact(bases: &mut BTreeMap<String, ImportBase>) {
@@ -55,6 +59,12 @@ pub(super) struct Merge {
     conflicts: Conflicts,
     /// The product that exported the file, if known.
     source: String,
+    /// The project of each of its flags there, if known.
+    projects: BTreeMap<String, String>,
+    /// The projects of earlier imports that have most of their flags in common with the file.
+    similar_projects: BTreeSet<String>,
+    /// Stands in for the name of a project that the file does not give.
+    inferred_project: String,
     /// By key. `here` lacks the parts that agree with the file, until [`Self::bases`].
     bases: BTreeMap<String, ImportBase>,
     pub warnings: Vec<ImportWarning>,
@@ -63,14 +73,66 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    pub fn new(conflicts: Conflicts, source: String) -> Self {
-        Self { conflicts, source, bases: BTreeMap::new(), warnings: Vec::new(), conflicting: Vec::new() }
+    pub fn new(conflicts: Conflicts, source: String, projects: BTreeMap<String, String>) -> Self {
+        Self {
+            conflicts,
+            source,
+            projects,
+            similar_projects: BTreeSet::new(),
+            inferred_project: String::new(),
+            bases: BTreeMap::new(),
+            warnings: Vec::new(),
+            conflicting: Vec::new(),
+        }
     }
 
-    /// The product that a flag came from, if that is known and is not the file's.
+    /// Recognizes the file's project by its keys, in case the file or an earlier import does not name one.
+    pub fn compare_keys(&mut self, state: &State, environment: &str, flags: &[Flag]) {
+        let keys: BTreeSet<&str> = flags.iter().map(|flag| key_of(&flag.name)).collect();
+        let mut earlier = BTreeMap::<&String, BTreeSet<&str>>::new();
+        for record in state.environment_flags(environment) {
+            if let Some(base) = record.import_base.as_ref().filter(|base| base.source == self.source) {
+                earlier.entry(&base.project).or_default().insert(&record.flag);
+            }
+        }
+        let new_key = keys.iter().find(|key| earlier.values().all(|known| !known.contains(*key)));
+        earlier.retain(|_, known| 2 * known.intersection(&keys).count() > known.len().min(keys.len()));
+        self.similar_projects = earlier.into_keys().cloned().collect();
+        if state.feature_level() >= featureops_state::changes::INTENT_LEVEL && !self.source.is_empty() {
+            let new_name = || new_key.map(|key| format!("{UNNAMED_PROJECT}{key}"));
+            self.inferred_project =
+                self.similar_projects.first().cloned().or_else(new_name).unwrap_or_default();
+        }
+    }
+
+    /// The product or project that a flag came from, if that is not the file's.
     fn other_source(&self, state: &State, environment: &str, key: &str) -> Option<String> {
-        let source = state.import_base(environment, key)?.source;
-        (!source.is_empty() && !self.source.is_empty() && source != self.source).then_some(source)
+        let ImportBase { source, project, .. } = state.import_base(environment, key)?;
+        if source.is_empty() || self.source.is_empty() {
+            return None;
+        }
+        if source != self.source {
+            return Some(source);
+        }
+        let has_unique_keys = UNIQUE_KEY_SOURCES.contains(&source.as_str());
+        let is_unnamed =
+            project.is_empty() || project.starts_with(UNNAMED_PROJECT) || self.projects.is_empty();
+        let is_same = match self.projects.get(key) {
+            _ if is_unnamed => self.similar_projects.contains(&project) || has_unique_keys,
+            Some(of_file) => *of_file == project || has_unique_keys,
+            None => self.projects.values().any(|of_file| *of_file == project),
+        };
+        let name = if project.is_empty() { "of an earlier import" } else { &project };
+        (!is_same).then(|| format!("the {source} project {name}"))
+    }
+
+    /// The flags that `--prune` archives, if it must spare those of other projects.
+    pub fn pruned(&self, state: &State, environment: &str) -> Option<Vec<String>> {
+        let live = state.environment_flags(environment).filter(|record| !record.archived);
+        let (spared, pruned): (Vec<_>, Vec<_>) = live
+            .map(|record| record.flag.clone())
+            .partition(|key| self.other_source(state, environment, key).is_some());
+        (!spared.is_empty()).then_some(pruned)
     }
 
     fn warn(&mut self, path: String, what: &str) {
@@ -89,9 +151,12 @@ impl Merge {
         let (path, live) = (format!("flags.{key}"), state.flag(environment, &key));
         let base = base_of(state, environment, &key).filter(|_| self.conflicts != Conflicts::Overwrite);
         let other = self.other_source(state, environment, &key);
-        let earlier = || state.import_base(environment, &key).unwrap_or_default().source;
-        let source = if self.source.is_empty() { earlier() } else { self.source.clone() };
-        let mut next = ImportBase { file, source, ..ImportBase::default() };
+        let earlier = state.import_base(environment, &key).unwrap_or_default();
+        let source = if self.source.is_empty() { &earlier.source } else { &self.source }.clone();
+        let stays = other.is_none() && source == earlier.source;
+        let project =
+            self.projects.get(&key).unwrap_or(if stays { &earlier.project } else { &self.inferred_project });
+        let mut next = ImportBase { file, source, project: project.clone(), ..ImportBase::default() };
         if let Some(live) = &live {
             if let Some(other) = other.filter(|_| !live.archived && self.conflicts != Conflicts::Overwrite) {
                 let (ours, theirs) = (digests(live), digests(flag));
@@ -114,6 +179,7 @@ impl Merge {
             }
             let (ours, theirs, empty) = (digests(live), digests(flag), digests(&Flag::default()));
             let is_made_here = base.is_none() && !live.archived && self.conflicts != Conflicts::Overwrite;
+            let is_alike = ours.get(TARGETING) != theirs.get(TARGETING) && merge::serve_alike(flag, live);
             let (mut kept, mut replaced) = (Vec::new(), Vec::new());
             for (field, kind) in FIELDS {
                 let part = part_of(field);
@@ -131,7 +197,7 @@ impl Merge {
                 let differs = ours.get(part) != theirs.get(part);
                 match known.and_then(changed).filter(|(_, changed)| differs && *changed != Changed::File) {
                     Some((here, changed)) => {
-                        let is_conflict = part == TARGETING && changed == Changed::Both;
+                        let is_conflict = part == TARGETING && changed == Changed::Both && !is_alike;
                         let named = format!("{path} ({BOTH_CHANGED})");
                         if is_conflict
                             && self.conflicts == Conflicts::Unspecified

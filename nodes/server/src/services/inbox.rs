@@ -112,7 +112,18 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 stored.value.create_time,
             );
         }
+        let mut waiting_edits = crate::changes::file::waiting_edits(state, environment);
         for record in state.environment_flags(environment).filter(|own| own.flag.starts_with(prefix)) {
+            if let Some(edits) = waiting_edits.remove(&record.flag).filter(|_| !record.archived) {
+                let name = Name::format(environment, Collection::Flags, &record.flag);
+                add(
+                    Kind::WaitingEdit,
+                    name,
+                    format!("An edit of {} is not applied", record.flag),
+                    edits.join(" "),
+                    None,
+                );
+            }
             if let Some(why) = crate::guard::rollout::stalled(state, environment, &record.flag) {
                 let name = featureops_state::rollouts::name(environment, &record.flag);
                 add(

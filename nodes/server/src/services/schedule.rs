@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 pub use featureops_core::definition::changed;
+use featureops_core::targeting::timeline::Timeline;
 use featureops_proto::log::{self, Refusal, entry, reply};
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
@@ -15,6 +16,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::access::caller;
+use crate::changes::timeline::{BEFORE_STEPS, describe};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::flag::definition;
@@ -52,10 +54,10 @@ impl ScheduleService for Schedules {
             let float_variants = written.float_variants && is_known;
             change.flag = Some(Flag { name: flag, float_variants, ..definition(written) });
             // A plan's stages and ends write only the rules that they are about.
-            change.base.take_if(|_| {
-                !featureops_text::format::key_of(&schedule.name)
-                    .starts_with(featureops_automation::tasks::precondition::SCHEDULE_PREFIX)
-            });
+            let is_of_plan = featureops_text::format::key_of(&schedule.name)
+                .starts_with(featureops_automation::tasks::precondition::SCHEDULE_PREFIX);
+            change.base.take_if(|_| !is_of_plan);
+            schedule.intent.take_if(|_| !is_of_plan);
             change.base = change.base.take().map(|base| Flag { rules: base.rules, ..Flag::default() });
         }
         let command = entry::Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) });
@@ -80,7 +82,17 @@ impl ScheduleService for Schedules {
         let (mut schedules, next_page_token) =
             page.read(read, |schedule| id_of(&schedule.name, Collection::Schedules).to_owned());
         schedules.retain(|schedule| super::sees(&extensions, &schedule.flag));
-        Ok(Response::new(ListSchedulesResponse { schedules, next_page_token }))
+        let mut timeline = Vec::new();
+        if !(request.flag.is_empty() || schedules.is_empty()) && request.page_token.is_empty() {
+            let steps = self
+                .0
+                .replica
+                .read(|state| Timeline::of(state, environment, &request.flag))
+                .into_iter()
+                .flatten();
+            timeline = self.0.beside(move || describe(&Vec::from_iter(steps), BEFORE_STEPS)).await?;
+        }
+        Ok(Response::new(ListSchedulesResponse { schedules, next_page_token, timeline }))
     }
 
     async fn cancel_schedule(&self, request: Request<CancelScheduleRequest>) -> Reply<Schedule> {

@@ -120,6 +120,17 @@ pub fn idle_prerequisites(before: &Flag, after: &Flag) -> Option<String> {
     ))
 }
 
+/// Whose approval a pending request still needs, if each team must give its own.
+#[must_use]
+pub fn awaited_teams(change: &featureops_proto::v1::ChangeRequest) -> String {
+    let is_pending = change.state() == featureops_proto::v1::change_request::State::Pending;
+    let name = |team: &String| match team.as_str() {
+        "" => "an approver for the flags without a team".to_owned(),
+        team => format!("the team {team}"),
+    };
+    change.awaited_teams.iter().filter(|_| is_pending).map(name).collect::<Vec<_>>().join(" and ")
+}
+
 /// Lets a flag's first prerequisites take effect. Users who fail one get the default, so a flag that is on by its default
 /// gets a last rule for that instead. Returns whether it has changed the flag.
 pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
@@ -132,18 +143,8 @@ pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
     }) else {
         return false;
     };
-    if after.rules.iter().all(|rule| !rule.conditions.is_empty()) {
-        let id = (1..)
-            .map(|number| format!("rule-{number}"))
-            .find(|id| after.rules.iter().all(|own| own.id != *id));
-        let serve = Some(featureops_proto::v1::rule::Serve::Variant(on));
-        after.rules.push(featureops_proto::v1::Rule {
-            id: id.unwrap_or_default(),
-            serve,
-            ..Default::default()
-        });
-    }
     after.default_variant = Some(off);
+    featureops_proto::internal::targeting::serve_rest(after, &on, 0);
     true
 }
 

@@ -109,24 +109,16 @@ fn a_timed_change_applies_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_share_that_hides_a_scheduled_end_says_so() {
+fn a_share_that_hides_a_scheduled_default_says_so() {
     Story::play(1, |story| {
         let operator = story.operator();
         operator.run("flag create sale");
-        operator.run("flag create plain");
-        operator.run("flag on plain --until +5h --reason test");
-        let change = operator.json("flag on sale --until +8h --reason test");
-        let edit = operator.attempt("flag on sale --share 40%");
-        assert_says(&(edit.stdout + &edit.stderr), "it will change nobody");
+        operator.run("change submit --id raw --reason test --at +8h -- flag set sale --update --default on");
+        assert_says(&operator.run("flag on sale --share 40%"), "which a rule for everyone hides");
 
         story.skip(9 * HOUR);
-        let status = operator.run("status");
-        assert_says(&status, "change of sale did not take full effect");
-        assert!(!status.contains("of plain"), "{status}");
-        assert_says(
-            &operator.run(&format!("change show {}", change["name"])),
-            "a rule for everyone hides that",
-        );
+        assert_says(&operator.run("status"), "change of sale did not take full effect");
+        assert_says(&operator.run("change show raw"), "a rule for everyone hides that");
     });
 }
 

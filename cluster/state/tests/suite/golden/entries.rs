@@ -504,6 +504,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 environment_etag: text("n1"),
                 failure: text("no such variant"),
                 together: Vec::new(),
+                revised: Default::default(),
             }),
         ),
         (

@@ -123,6 +123,7 @@ fn run_schedules(driver: &mut Driver, minutes: i64) -> Vec<(i64, u32)> {
                 flag,
                 failure,
                 together: Vec::new(),
+                revised: Default::default(),
             };
             if done(driver.command_as(system(), Command::ExecuteSchedule(execution))).took_effect {
                 changes.push((minute, shares(driver).get(1).copied().unwrap_or(0)));

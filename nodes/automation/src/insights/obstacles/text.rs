@@ -68,7 +68,12 @@ pub(super) fn shipping(all: &Obstacles, winner: &str, share: Option<f64>, others
         });
         format!("; this leaves out an unknown number taken by {unknown}")
     };
+    let has_audience =
+        others.iter().any(|one| matches!(&one.cause, Cause::Rule(rule) if rule.id.starts_with("outside-")));
     let who = match share {
+        _ if has_audience && share.is_none_or(|share| share > 0.995) => {
+            "only the experiment's audience gets".to_owned()
+        }
         None => "not everyone may get".to_owned(),
         Some(0.0) if is_exact => "no user gets".to_owned(),
         Some(..0.01) => "almost no user gets".to_owned(),

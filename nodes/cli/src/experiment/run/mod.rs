@@ -259,6 +259,7 @@ impl Plan<'_> {
             .map(|own| v1::SetSegmentRequest { segment: Some(own), ..Default::default() });
         let before =
             stop.map(Operation::StopExperiment).into_iter().chain(segment.map(Operation::SetSegment));
+        recording.warn(self.catalog.warnings());
         before.chain(operations).try_for_each(|operation| recording.push(operation, dry_run))
     }
 

@@ -1,7 +1,9 @@
 //! The list of change requests, and one with its review.
 
+pub mod amend;
 mod evidence;
 pub mod submit;
+pub mod timeline;
 
 use v1::change_request::State;
 
@@ -76,9 +78,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
         div.columns.with-aside {
             div.stack { (card("What changes", submit::review(cx, &change))) (comments(cx, &change)) }
             (card("About", html! { dl.facts {
-                (fact("Reason", &change.reason))
+                (fact("Reason", ui::linked(&change.reason)))
                 (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))
                 (fact("Asked to review", &change.requested_reviewer))
+                (fact("Approvals", html! { @for who in &change.approvals { p { (text::author(Some(who))) } } }))
+                (fact("Waits for", featureops_text::internal::review::awaited_teams(&change)))
                 @if change.apply_time.is_some() { (fact("Applies on", text::moment(change.apply_time))) }
                 @if change.reviewer.is_some() {
                     @let verb = match change.state() { State::Rejected => "Rejected by", State::Cancelled => "Last reviewed by", _ => "Approved by" };
@@ -100,7 +104,7 @@ fn comments(cx: &Context, change: &v1::ChangeRequest) -> Markup {
         || cx.may_request(&cx.environment);
     html! { @if cx.has_teams() && (may_comment || !change.comments.is_empty()) { (card("Comments", html! {
         @if !change.comments.is_empty() { ul.feed { @for own in &change.comments { li {
-            div { strong { (text::author(own.author.as_ref())) } p.written { (own.text) } }
+            div { strong { (text::author(own.author.as_ref())) } p.written { (ui::linked(&own.text)) } }
             div { (cx.time(own.time)) }
         } } } }
         @if may_comment { (cx.post(html! { (cx.field("text", "Your comment").required().area()) div.actions { (submit("comment", "Add comment", "")) } })) }
@@ -121,7 +125,13 @@ pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Marku
 
 /// Whether the caller's teams keep them from acting on a change, as far as its first flag tells.
 async fn is_of_others(cx: &Context, change: &v1::ChangeRequest) -> Result<bool> {
-    let Some(key) = change.flags.first().filter(|_| cx.may(Role::Member)) else { return Ok(false) };
+    let Some(key) = change
+        .flags
+        .first()
+        .filter(|_| cx.may(Role::Member) && !change.awaited_teams.iter().any(|team| cx.may_change(team)))
+    else {
+        return Ok(false);
+    };
     let flag = cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?;
     Ok(flag.is_some_and(|flag| !cx.may_change(&flag.team)))
 }
@@ -150,33 +160,19 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
         @if (is_pending || change.state() == State::Scheduled) && (is_own || cx.may(Role::Edit) || cx.may(Role::Operate)) {
             (dialog("cancel", "Withdraw", "", "Nothing of it will be applied."))
         }
-        @if (is_pending || change.state() == State::Scheduled) && is_own && change.apply_time.is_some() {
-            (cx.confirm("move", "Change its time", "", html! { (hidden("etag", &change.etag))
-                (cx.field("new_time", "New time").kind("datetime-local").required())
-                @if change.needs_approval { p { "It does not apply until another person has approved the new time." } }
-            }))
-        }
+        @if is_own { (amend::dialog(cx, change).await?) }
         @if is_pending && !is_own && cx.may(Role::Approve) {
-            (dialog("reject", "Reject", "danger", "Its author can submit another."))
+            (dialog("reject", "Reject", "danger", "Its author can amend it."))
             @if change.conflict.is_empty() {
-                (dialog("approve", "Approve", "primary", if change.apply_time.is_some() { "It is applied at its time." } else { "It is applied at once." }))
+                (dialog("approve", "Approve", "primary", if change.awaited_teams.len() > 1 { "It is applied once each team has approved it." } else if change.apply_time.is_some() { "It is applied at its time." } else { "It is applied at once." }))
             }
         }
     })
 }
 
-/// Submits a timed change again, which replaces its schedules.
-async fn set_time(cx: &Context) -> Result<Outcome> {
-    let stored = cx.read(v1::GetChangeRequest { name: cx.resource() }).await?;
-    let apply_time = cx.form.time("new_time")?.ok_or_else(|| invalid("new_time", "Enter a time."))?;
-    let change = Some(v1::ChangeRequest { apply_time: Some(apply_time), ..stored });
-    let request = v1::SubmitChangeRequest { change, etag: cx.form.text("etag"), ..Default::default() };
-    cx.save(request, "Time changed").await
-}
-
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let (method, notice) = match cx.action() {
-        "move" => return set_time(cx).await,
+        "move" => return amend::save(cx).await,
         "approve" => ("ChangeService/ApproveChange", "Change approved"),
         "reject" => ("ChangeService/RejectChange", "Change rejected"),
         "cancel" => ("ChangeService/CancelChange", "Change withdrawn"),

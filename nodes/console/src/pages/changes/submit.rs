@@ -25,6 +25,11 @@ impl Change {
         Ok(Self(v1::ChangeRequest { name: cx.name("changes", id.get(..10).unwrap_or(&id)), ..change }))
     }
 
+    #[must_use]
+    pub fn with_warnings(self, warnings: Vec<String>) -> Self {
+        Self(v1::ChangeRequest { warnings, ..self.0 })
+    }
+
     /// The review does not depend on the start and the end, which are entered after it.
     pub async fn preview(&self, cx: &Context) -> Result<v1::ChangeRequest> {
         let mut change = v1::ChangeRequest { apply_time: None, request_approval: false, ..self.0.clone() };
@@ -54,7 +59,19 @@ impl Change {
             }
             return cx.done_at(path, notice);
         }
-        let stored = cx.write(v1::SubmitChangeRequest { change: Some(self.0), ..Default::default() }).await?;
+        let mut change = self.0;
+        let mut etag = String::new();
+        if let Some(earlier) = super::amend::requested(cx).await? {
+            change.name = earlier.name;
+            change.apply_time = change.apply_time.or(earlier.apply_time);
+            change.request_approval |= earlier.request_approval;
+            if change.reason.is_empty() {
+                change.reason = earlier.reason;
+            }
+            etag = earlier.etag;
+        }
+        let stored =
+            cx.write(v1::SubmitChangeRequest { change: Some(change), etag, ..Default::default() }).await?;
         match stored.state() {
             State::Pending => cx.done_at(&format!("changes/{}", key_of(&stored.name)), "Approval requested"),
             State::Scheduled => cx.done_at(path, "Change scheduled"),
@@ -150,6 +167,7 @@ pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
         @if review.diff.is_empty() { p { (review.summary) } } @else if review.audiences.is_empty() || !is_switch { (ui::diff(&review.diff)) } @else {
             details { summary { "All changed settings" } (ui::diff(&review.diff)) }
         }
+        @if !review.timeline.is_empty() { h3 { "Timeline" } (super::timeline::show(&review.timeline, |_| html! {})) }
         (super::evidence::show(cx, &review))
     }
 }

@@ -5,7 +5,7 @@ use crate::pages::prelude::*;
 pub fn show(cx: &Context) -> Markup {
     card("Why does this user get this?", cx.post(html! {
         (cx.field("user", "User key").example("user-1"))
-        (cx.field("attributes", "Attributes").example(r#"{"country": "DE", "plan": "pro"}"#).hint("A JSON object. A test records no exposure.").area())
+        (cx.field("attributes", "Attributes").example("country = DE").hint("One on each line, or a JSON object. A test records no exposure.").area())
         div.actions { (submit("explain", "Explain", "primary")) }
     }))
 }

@@ -24,9 +24,11 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         html! { ol.timeline { @for (index, version) in versions.iter().enumerate() { li {
             div.heading {
                 div {
-                    strong { "Version " (version.flag_version) } " " (ui::state(&version.change))
+                    strong { "Version " (version.flag_version) } " " (ui::state(if version.schedule.is_empty() { &version.change } else { "scheduled" }))
                     small {
                         (text::author(version.principal.as_ref())) ", " (cx.time(version.time))
+                        @if version.approver.is_some() { " · approved by " (text::author(version.approver.as_ref())) }
+                        @if !version.description.is_empty() { " · " (ui::linked(&version.description)) }
                         @if !version.decision.is_empty() { " · " a href=(cx.url_of("decisions", &version.decision)) { "Decision " (key_of(&version.decision)) } }
                     }
                 }

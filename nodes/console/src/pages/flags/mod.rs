@@ -18,7 +18,7 @@ pub mod switch;
 mod targeting;
 mod usage;
 
-use super::changes::submit as change;
+use super::changes::{amend, submit as change};
 use super::{environments, guardrails};
 use crate::pages::prelude::*;
 
@@ -31,13 +31,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
     let is_foreign = !cx.may_change(&flag.team) && cx.is_foreign.set(()).is_ok();
     let content = match cx.segment(2) {
-        "settings" => settings::show(cx, &flag).await?,
+        "settings" => settings::show(cx, &amend::draft(cx, &flag).await?).await?,
         "environments" => environments::of_flag(cx).await?,
         "usage" => usage::show(cx).await?,
         "explain" => explain::show(cx),
         "history" => history::show(cx, &flag).await?,
         "guardrails" => guardrails::of_flag(cx).await?,
-        _ => targeting::show(cx, &flag).await?,
+        _ => targeting::show(cx, &amend::draft(cx, &flag).await?).await?,
     };
     let tabs = [
         ("", "Targeting"),
@@ -52,7 +52,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = html! {
         @if is_foreign { p.muted { "You can read this flag. It belongs to " @if flag.team.is_empty() { "no team" } @else { "the team " (flag.team) } ", so you cannot change it." } }
         (warnings(cx, &flag).await?)
-        @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) (pending::show(cx, &flag).await?) }
+        @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) (pending::show(cx).await?) }
         (content)
     };
     let page = Page::new(cx.key(), content)
@@ -165,12 +165,19 @@ async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 }
 
 pub fn resume_button(cx: &Context, flag: &v1::Flag) -> Markup {
-    html! { @if cx.may(Role::Operate) { (cx.confirm("resume", "Resume", "primary", html! {
+    let may_only_request = !cx.may(Role::Operate)
+        && cx.may(Role::Member)
+        && cx.may_request(&cx.environment)
+        && cx.may_change(&flag.team)
+        && cx.caller.feature_level >= 8;
+    let label = if may_only_request { "Request resume" } else { "Resume" };
+    html! { @if cx.may(Role::Operate) || may_only_request { (cx.confirm("resume", label, "primary", html! {
+        @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
         p { "The rules of " (ui::chip(cx.key())) " apply again." @if flag.rollout_basis_points.is_some() { " Its rollout starts from the first stage." } }
         @if flag.allocation.as_ref().is_some_and(|own| !own.salt.is_empty()) {
             p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) }
         }
-        (cx.field("reason", "Reason").required().hint(if cx.requires_approval { "Nothing changes until another person approves." } else { "" }))
+        (cx.field("reason", "Reason").required().hint(if cx.requires_approval || may_only_request { "Nothing changes until another person approves." } else { "" }))
     })) } }
 }
 
@@ -223,6 +230,7 @@ async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                 (trip_reach(cx, flag).await)
             }))
         }
+        @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
         @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the default in their code. Restore a version from its history to bring it back.")) }
         @if !flag.warnings.is_empty() { (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings))) }
     })

@@ -1,6 +1,6 @@
 //! What is going to change on a flag: requests that wait for approval, and schedules.
 
-use v1::schedule::{Action, State};
+use v1::schedule::State;
 
 use crate::pages::changes;
 use crate::pages::prelude::*;
@@ -8,41 +8,59 @@ use crate::pages::prelude::*;
 /// How long a failed schedule or a rejected change stays on its flag's page.
 const FAILURE_SECONDS: i64 = 7 * 86_400;
 
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn show(cx: &Context) -> Result<Markup> {
     let requests = changes::pending(cx, cx.key()).await?;
     let request =
         v1::ListSchedulesRequest { flag: cx.key().to_owned(), show_finished: true, ..cx.first_page(1_000) };
-    let mut schedules = cx.read_or_empty(request).await?.schedules;
+    let v1::ListSchedulesResponse { schedules, timeline, .. } = cx.read_or_empty(request).await?;
     let is_recent = |schedule: &v1::Schedule| {
         schedule.finish_time.is_some_and(|time| cx.now_ms / 1_000 - time.seconds < FAILURE_SECONDS)
     };
-    schedules.retain(|schedule| {
-        schedule.state() == State::Pending || schedule.state() == State::Failed && is_recent(schedule)
-    });
-    schedules.sort_by_key(|schedule| schedule.time.map(|time| time.seconds));
     let requested = requests.iter().map(|change| {
         let when = change.apply_time.map_or_else(|| html! { "On approval" }, |time| text::moment(Some(time)));
         row![
             ui::titled(changes::link(cx, change), &change.reason),
             when,
             changes::badge(change),
-            text::author(change.author.as_ref()),
-            ""
+            text::author(change.author.as_ref())
         ]
     });
-    let scheduled = schedules.iter().map(|schedule| {
-        let is_pending = schedule.state() == State::Pending;
-        let cancel = html! { @if is_pending && cx.may(Role::Edit) { (cx.confirm("unschedule", "Cancel change", "quiet", html! {
-            (hidden("schedule", key_of(&schedule.name))) p { "The change on " (text::moment(schedule.time)) " will not happen. Neither will the other parts of its change request." }
-        })) } };
-        let state = ui::titled(ui::state(if is_pending { "scheduled" } else { "failed" }), ui::prose(&schedule.reason));
-        row![describe(flag, schedule), text::moment(schedule.time), state, text::author(schedule.author.as_ref()), cancel]
-    });
-    let rows: Vec<_> = requested.chain(scheduled).collect();
+    let failed = schedules
+        .iter()
+        .filter(|schedule| schedule.state() == State::Failed && is_recent(schedule))
+        .map(|schedule| {
+            let what =
+                if schedule.description.is_empty() { "Change the flag" } else { &schedule.description };
+            let state = ui::titled(ui::state("failed"), ui::prose(&schedule.reason));
+            row![what, text::moment(schedule.time), state, text::author(schedule.author.as_ref())]
+        });
+    let rows: Vec<_> = requested.chain(failed).collect();
+    let controls = |step: &v1::TimelineStep| {
+        let schedule = schedules.iter().find(|schedule| schedule.name == step.schedule);
+        html! { @if let Some(schedule) = schedule { (controls(cx, schedule)) } }
+    };
     Ok(html! {
         (rejection(cx).await?)
-        @if !rows.is_empty() { (card("Pending changes", table(&["Change", "When", "Status", "By", "#Actions"], rows, ""))) }
+        @if !rows.is_empty() { (card("Pending changes", table(&["Change", "When", "Status", "By"], rows, ""))) }
+        @if !timeline.is_empty() { (card("Timeline", changes::timeline::show(&timeline, controls))) }
     })
+}
+
+fn controls(cx: &Context, schedule: &v1::Schedule) -> Markup {
+    let request =
+        schedule.intent.as_ref().map(|intent| &intent.change).filter(|name| name.contains("/changes/"));
+    let is_end = schedule.name.ends_with("-end");
+    html! { div.actions {
+        span.muted { (text::author(schedule.author.as_ref())) @if request.is_none() && !schedule.description.is_empty() { ": " (schedule.description) } }
+        @if let Some(name) = request { a.button.quiet href=(cx.url_of("changes", name)) { "Open request" } }
+        @if cx.may(Role::Edit) { (cx.confirm("unschedule", "Cancel change", "quiet", html! {
+            (hidden("schedule", key_of(&schedule.name)))
+            p {
+                "The change on " (text::moment(schedule.time)) " will not happen. "
+                @if is_end { "What it would take back then stays." } @else { "Neither will the other parts of its change request." }
+            }
+        })) }
+    } }
 }
 
 /// Says so if the flag's latest change was rejected in the last days.
@@ -56,28 +74,4 @@ async fn rejection(cx: &Context) -> Result<Markup> {
     Ok(html! { @if let Some(change) = latest.filter(is_news) { p.banner.neutral { span {
         (text::author(change.reviewer.as_ref())) " rejected " (changes::link(cx, &change)) " " (cx.time(change.review_time)) ". " (change.comment)
     } } } })
-}
-
-/// The author's description, above what the schedule writes.
-fn describe(flag: &v1::Flag, schedule: &v1::Schedule) -> Markup {
-    let Some(Action::Change(change)) = &schedule.action else {
-        return ui::titled("Archive the flag", &schedule.description);
-    };
-    let (written, paths) =
-        (change.flag.clone().unwrap_or_default(), change.update_mask.clone().unwrap_or_default().paths);
-    let writes = |field: &str| paths.is_empty() || paths.iter().any(|path| path == field || path == "*");
-    let mut lines = Vec::new();
-    lines.extend(
-        (writes("disabled") && written.disabled != flag.disabled)
-            .then(|| format!("turn it {}", if written.disabled { "off" } else { "on" })),
-    );
-    lines.extend(written.rules.iter().filter(|_| writes("rules")).map(words::rule));
-    lines.extend((writes("rules") && written.rules.is_empty()).then(|| "no rules".to_owned()));
-    lines.extend(writes("default_variant").then(|| {
-        format!("everyone else gets {}", written.default_variant.as_deref().unwrap_or(words::CODE_DEFAULT))
-    }));
-    ui::titled(
-        if schedule.description.is_empty() { "Change the flag" } else { &schedule.description },
-        text::sentence(&lines.join("; ")),
-    )
 }

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use featureops_core::rebase::changed_fields;
+use featureops_core::targeting::intent;
 use featureops_evaluation::lint;
-use featureops_proto::v1::{Flag, Rule, Schedule, ScheduledChange, schedule};
+use featureops_proto::v1::{Flag, Rule, Schedule, ScheduleIntent, ScheduledChange, schedule};
 use featureops_text::format::key_of;
 use prost_types::FieldMask;
 
@@ -112,6 +113,26 @@ impl Planner<'_> {
         self.caller.host.replica.read(|state| state.feature_level()) >= 5
     }
 
+    /// What a stage is meant to achieve, if the cluster stores that and the target is one audience.
+    pub(super) fn intent_of(&self, target: &Target, basis_points: u32) -> Option<ScheduleIntent> {
+        let level = self.caller.host.replica.read(|state| state.feature_level());
+        let is_plain = target.audiences.len() == 1
+            && !target.is_exclusive
+            && target.exceptions.is_empty()
+            && !self.request.restores;
+        let flag = self
+            .caller
+            .flag(&self.intent.flag)
+            .filter(|_| is_plain && level >= featureops_state::changes::INTENT_LEVEL)?;
+        let change = format!(
+            "plan-{}-{:?}-{:x}",
+            flag.flag_version,
+            self.intent.start,
+            xxhash_rust::xxh3::xxh3_64(target.describe(0).as_bytes())
+        );
+        intent::start(&change, &flag, target.edits(&flag, basis_points))
+    }
+
     /// Schedules the difference between two definitions.
     pub(super) fn schedule_edit(
         &mut self,
@@ -119,6 +140,7 @@ impl Planner<'_> {
         description: String,
         [before, after]: [&Flag; 2],
         is_end: bool,
+        intent: Option<ScheduleIntent>,
     ) {
         let (before, after) = (definition(before.clone()), definition(after.clone()));
         let mut paths: BTreeSet<String> = changed_fields(&before, &after).into_iter().collect();
@@ -153,7 +175,7 @@ impl Planner<'_> {
             base: has_base.then(|| Flag { rules: before.rules, ..Flag::default() }),
             update_mask: Some(FieldMask { paths: paths.into_iter().collect() }),
         };
-        self.schedule(at, &suffix, description, schedule::Action::Change(change));
+        self.schedule_with(at, &suffix, description, schedule::Action::Change(change), intent);
     }
 
     /// Cancels and returns the schedules that this plan overtakes. One that is also for other audiences is made again for them.
@@ -172,16 +194,15 @@ impl Planner<'_> {
 
     /// Gives each new rule an id that no pending schedule uses for another one.
     pub(super) fn avoid_scheduled_ids(&self, before: &Flag, after: &mut Flag) {
+        let highest = self
+            .caller
+            .host
+            .replica
+            .read(|state| state.highest_rule_number(&self.caller.environment, &self.intent.flag));
         let scheduled = self.setup.schedules.iter().filter_map(change_of).flat_map(edited_rules);
-        let mut taken: BTreeSet<String> = scheduled.map(|rule| rule.id.clone()).collect();
-        let clashing = taken.clone();
-        taken.extend(before.rules.iter().chain(&after.rules).map(|rule| rule.id.clone()));
-        for rule in &mut after.rules {
-            if clashing.contains(&rule.id) && before.rules.iter().all(|own| own.id != rule.id) {
-                let mut ids = (1..=u32::MAX).map(|number| format!("rule-{number}"));
-                rule.id = ids.find(|id| taken.insert(id.clone())).unwrap_or_default();
-            }
-        }
+        let scheduled =
+            featureops_proto::internal::targeting::highest_rule_number(&Vec::from_iter(scheduled.cloned()));
+        featureops_core::targeting::edit::number_new_rules(before, after, highest.max(scheduled));
     }
 
     /// The flag as these schedules would have left it at the end of an earlier time limit.
@@ -191,7 +212,13 @@ impl Planner<'_> {
     }
 
     /// Ends a change that has a time limit. Other edits that are made until then stay.
-    pub(super) fn undo_later(&mut self, target: &Target, original: &Flag, start: i64) -> Result<(), String> {
+    pub(super) fn undo_later(
+        &mut self,
+        target: &Target,
+        original: &Flag,
+        start: i64,
+        last_stage: Option<ScheduleIntent>,
+    ) -> Result<(), String> {
         let Some(hours) = self.request.lasts_hours else { return Ok(()) };
         if hours > MAX_LIMIT_HOURS {
             return Err("A time limit can be at most a year.".to_owned());
@@ -217,7 +244,17 @@ impl Planner<'_> {
                 ));
             }
         };
-        self.schedule_edit(start + (hours * 3_600.0).round() as i64, description, [&temporary, &end], true);
+        let ending = last_stage.filter(|_| !is_same).map(|stage| ScheduleIntent {
+            flag_version: if self.intent.start.is_some() { 0 } else { stage.flag_version + 1 },
+            ..intent::end(&stage, original)
+        });
+        self.schedule_edit(
+            start + (hours * 3_600.0).round() as i64,
+            description,
+            [&temporary, &end],
+            true,
+            ending,
+        );
         Ok(())
     }
 }

@@ -238,6 +238,17 @@ impl Planner<'_> {
     }
 
     fn schedule(&mut self, at: i64, suffix: &str, description: String, action: schedule::Action) {
+        self.schedule_with(at, suffix, description, action, None);
+    }
+
+    fn schedule_with(
+        &mut self,
+        at: i64,
+        suffix: &str,
+        description: String,
+        action: schedule::Action,
+        intent: Option<v1::ScheduleIntent>,
+    ) {
         let position = self.caller.host.replica.read(|state| state.position());
         let id = format!(
             "{SCHEDULE_PREFIX}{:08x}-{position}-{:02}{suffix}",
@@ -249,6 +260,7 @@ impl Planner<'_> {
             flag: self.intent.flag.clone(),
             time: Some(Timestamp { seconds: at, nanos: 0 }),
             action: Some(action),
+            intent: intent.map(Box::new),
             description,
             ..Schedule::default()
         };

@@ -8,7 +8,7 @@ use featureops_language::request::Verb;
 use featureops_language::{Action, Intent};
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::edit_flag_request::{Edit, Share};
-use featureops_proto::v1::{self, Flag, schedule};
+use featureops_proto::v1::{self, Flag, ScheduleIntent};
 use featureops_text::format::share_text;
 use prost_types::value::Kind;
 
@@ -17,8 +17,8 @@ use super::{Planner, basis_points, later, seconds};
 use crate::ask::catalog::Values;
 use crate::ask::search::versions;
 use crate::ask::targeting::{ALL, Target, edited, off_variant};
-use crate::changes::edit::first_stage;
-use crate::services::schedule::changed;
+use featureops_core::targeting::edit::first_stage;
+use featureops_core::targeting::timeline::Timeline;
 
 /// Whether anybody gets something other than the variant that means off.
 fn serves_anybody(flag: &Flag) -> bool {
@@ -181,26 +181,28 @@ impl Planner<'_> {
     pub(super) fn target(&mut self, intent: &Intent, values: &Values) -> Result<(), String> {
         let start = intent.start.unwrap_or_else(|| self.caller.now());
         let mut flag = self.setup.flag.clone();
-        for earlier in
-            self.setup.schedules.iter().filter(|schedule| intent.start.is_some() && seconds(schedule) < start)
-        {
-            if let Some(schedule::Action::Change(change)) = &earlier.action {
-                flag = Flag {
-                    allocation: flag.allocation.clone(),
-                    ..changed(flag, change).map_err(|status| status.message().to_owned())?
-                };
-            }
+        let timeline = self
+            .caller
+            .host
+            .replica
+            .read(|state| Timeline::of(state, &self.caller.environment, &intent.flag));
+        if let Some(mut timeline) = timeline.filter(|_| intent.start.is_some()) {
+            timeline.flag.clone_from(&flag);
+            timeline.pending.clear();
+            self.setup.schedules.iter().for_each(|schedule| timeline.add(schedule.clone()));
+            let earlier = timeline.take_while(|step| seconds(&step.schedule) < start && !step.after.archived);
+            flag = earlier.last().map_or(flag, |step| step.after);
         }
         // 0% is a share like any other where further rules serve the flag, which it must leave alone.
         let is_zero =
             self.request.is_zero_share && intent.audience.is_empty() && !intent.everyone && !flag.disabled;
-        let gives =
-            |rule: &&v1::Rule| off_variant(&flag).is_none_or(|off| !crate::changes::share::serves(rule, off));
-        let has_others = flag
-            .rules
-            .iter()
-            .filter(gives)
-            .any(|rule| !rule.conditions.is_empty() && !crate::changes::share::is_partial(rule));
+        let gives = |rule: &&v1::Rule| {
+            off_variant(&flag).is_none_or(|off| !featureops_core::targeting::share::serves(rule, off))
+        };
+        let has_others =
+            flag.rules.iter().filter(gives).any(|rule| {
+                !rule.conditions.is_empty() && !featureops_core::targeting::share::is_partial(rule)
+            });
         let zero = Intent { action: Action::Enable, percent: Some(0.0), ..intent.clone() };
         let intent = if is_zero && has_others && flag.allocation.is_none() { &zero } else { intent };
         let history =
@@ -225,6 +227,7 @@ impl Planner<'_> {
         {
             return self.set_default(flag, &target.variant);
         }
+        let mut last_stage = None;
         let cancelled = match self.switched(&flag, intent, &target)? {
             Some((next, description)) => {
                 let by = match (target.turns_off, flag.disabled && self.request.lasts_hours.is_none()) {
@@ -237,15 +240,16 @@ impl Planner<'_> {
                     self.notes.push("Its experiment gets no users while it is off.".to_owned());
                 }
                 match intent.start {
-                    Some(_) => self.schedule_edit(start, description.to_owned(), [&flag, &next], false),
+                    Some(_) => self.schedule_edit(start, description.to_owned(), [&flag, &next], false, None),
                     None => self.write_if_changed(description.to_owned(), next.clone()),
                 }
                 self.outcome = Some((next, String::new()));
                 cancelled
             }
-            None => self.retarget(intent, &target, &past, start)?,
+            None => self.retarget(intent, &target, &past, start, &mut last_stage)?,
         };
-        self.undo_later(&target, &Self::after_ends(&flag, &cancelled), start)
+        let original = Self::after_ends(&flag, &cancelled);
+        self.undo_later(&target, &original, start, last_stage.filter(|_| original == flag))
     }
 
     fn set_default(&mut self, flag: Flag, variant: &str) -> Result<(), String> {
@@ -262,13 +266,14 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// `past` starts with the flag at the start. Returns the schedules that this overtakes.
+    /// `past` starts with the flag at the start. Returns the schedules that this overtakes, and notes its last stage's intent.
     fn retarget(
         &mut self,
         intent: &Intent,
         target: &Target,
         past: &[Flag],
         start: i64,
+        last_stage: &mut Option<ScheduleIntent>,
     ) -> Result<Vec<v1::Schedule>, String> {
         let (key, mut flag) = (&intent.flag, past.first().cloned().unwrap_or_default());
         let comes_back =
@@ -353,6 +358,7 @@ impl Planner<'_> {
                 1 => format!("Serve {}", target.describe(*share)),
                 count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
             };
+            *last_stage = self.intent_of(target, *share);
             if index == 0 && intent.start.is_none() {
                 self.write_if_changed(description, next.clone());
             } else {
@@ -361,6 +367,7 @@ impl Planner<'_> {
                     description,
                     [&flag, &next],
                     false,
+                    last_stage.clone(),
                 );
             }
             flag.clone_from(&next);

@@ -122,15 +122,15 @@ pub fn flag_history() -> FlagHistoryRecord {
         principal: Some(ada()),
         time: Some(at(1_780_272_000)),
         definition: Some(flag_definition()),
-        decision: String::new(),
+        ..Default::default()
     };
     let trip = v1::FlagVersionRecord {
         flag_version: 2,
         change: text("trip"),
         principal: Some(ada()),
         time: Some(at(1_780_272_060)),
-        definition: None,
         decision: text(DECISION),
+        ..Default::default()
     };
     FlagHistoryRecord {
         environment: text(ENVIRONMENT),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use featureops_evaluation::lint::covers;
+use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, new_rule_id, serve_rest};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Split, WeightedVariant};
@@ -78,8 +79,8 @@ pub struct Target {
     pub is_one_rule: bool,
     /// What to split by. Empty: as before.
     pub attribute: String,
-    /// The ids of the flag's rules. A new rule with one of them would inherit that rule's buckets.
-    pub taken_ids: Vec<String>,
+    /// A new rule with the id of one that the edit removes would inherit its buckets.
+    pub highest_rule_number: u32,
 }
 
 impl Target {
@@ -110,19 +111,17 @@ impl Target {
         for rule in flag.rules.iter_mut().filter(|rule| !excludes(rule)) {
             rule.serve = Some(Serve::Variant(self.variant.clone()));
         }
-        // Users who fail a prerequisite get the default, so it must stay off for them.
-        if flag.prerequisites.is_empty() || self.turns_off {
-            flag.default_variant = Some(self.variant.clone());
-        } else {
-            self.put_rule(flag, &[]);
-        }
+        serve_rest(flag, &self.variant, self.highest_rule_number);
     }
 
     fn put_rule(&self, flag: &mut Flag, conditions: &[Condition]) {
         let is_exclusion = |rule: &Rule| !rule.conditions.is_empty() && serves(rule, &self.other);
-        let is_free =
-            |id: &String| !self.taken_ids.contains(id) && flag.rules.iter().all(|rule| rule.id != *id);
-        let id = (1..=u32::MAX).map(|number| format!("rule-{number}")).find(is_free).unwrap_or_default();
+        let id = new_rule_id(&flag.rules, self.highest_rule_number);
+        // What an end has left of this audience's earlier share gives way to the new one.
+        flag.rules.retain(|rule| {
+            conditions.is_empty()
+                || !(rule.id.starts_with(KEPT_RULE_PREFIX) && covers(conditions, &rule.conditions))
+        });
         let mut existing = flag.rules.iter().position(|rule| same_conditions(conditions, &rule.conditions));
         let held = existing.map(|at| flag.rules.remove(at));
         // A lifted exclusion gives up its place, which may be ahead of other exclusions.

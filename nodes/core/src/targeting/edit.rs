@@ -2,22 +2,43 @@
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
-use featureops_proto::v1::{Condition, Flag};
+use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use tonic::Status;
 
 use super::share::{ALL, Target, parts, same_conditions, serves};
 use crate::refusal;
 
-pub(super) fn refuse<T>(message: String) -> Result<T, Status> {
+pub fn refuse<T>(message: String) -> Result<T, Status> {
     Err(refusal::coded(featureops_proto::ErrorCode::WrongState, message))
 }
 
 /// `held` is the flag of this name, with its output fields.
 pub fn apply(name: &str, held: Option<&Flag>, edit: &Edit) -> Result<Flag, Status> {
     edited(name, held, edit, false)
+}
+
+/// As [`apply`], for a flag whose definitions are known from the newest on. A lifted exclusion brings its audience's rule back.
+pub fn apply_with_past(held: &Flag, edit: &Edit, past: impl Iterator<Item = Flag>) -> Result<Flag, Status> {
+    let mut flag = apply(&held.name, Some(held), edit)?;
+    if let Edit::LiftExclusion(audience) = edit {
+        super::exclusion::restore_rule(&mut flag, &past.collect::<Vec<_>>(), &audience.conditions);
+    }
+    Ok(flag)
+}
+
+/// Gives the rules that an edit has added numbers that the flag has never used.
+pub fn number_new_rules(before: &Flag, after: &mut Flag, highest_used: u32) {
+    let mut taken = before.rules.clone();
+    let is_new =
+        |rule: &&mut Rule| rule.id.starts_with("rule-") && before.rules.iter().all(|old| old.id != rule.id);
+    for rule in after.rules.iter_mut().filter(is_new) {
+        rule.id = new_rule_id(&taken, highest_used);
+        taken.push(rule.clone());
+    }
 }
 
 /// The flag with one rule for the audience, whatever rules come before it.
@@ -56,7 +77,10 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
             );
         }
         Edit::PutVariant(variant) => {
-            let value = crate::services::required(variant.value.clone(), "put_variant.value")?;
+            let value = variant
+                .value
+                .clone()
+                .ok_or_else(|| refusal::invalid("put_variant.value", "", "is required"))?;
             flag.variants.insert(variant.name.clone(), value);
         }
         Edit::Restore(true) => (flag.disabled, flag.disabled_serves_safe) = (false, false),
@@ -72,7 +96,7 @@ fn target(flag: &Flag, variant: &str, conditions: &[Condition]) -> Target {
         other: variant.to_owned(),
         conditions: own.map_or(conditions, |rule| &rule.conditions).to_vec(),
         basis_points: ALL,
-        taken_ids: flag.rules.iter().map(|rule| rule.id.clone()).collect(),
+        highest_rule_number: featureops_proto::internal::targeting::highest_rule_number(&flag.rules),
         ..Target::default()
     }
 }
@@ -175,7 +199,7 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
     }
     check_editable(&flag, share.conditions.is_empty() && basis_points == ALL && share.split.is_empty())?;
     let is_bucket = |own: &Condition| own.operator() == featureops_proto::v1::condition::Operator::InBuckets;
-    let shares_everyone = |rule: &&featureops_proto::v1::Rule| {
+    let shares_everyone = |rule: &&Rule| {
         serves(rule, &variant) && matches!(rule.conditions.as_slice(), [only] if is_bucket(only))
     };
     let adds_share = share.conditions.is_empty() && basis_points < ALL && !(was_off || share.only);
@@ -204,7 +228,7 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
     };
     if was_off || share.only {
         // Other audiences must not have it, or come back with this one. Exclusions and overrides stay.
-        let stays = |rule: &featureops_proto::v1::Rule| match was_off {
+        let stays = |rule: &Rule| match was_off {
             true => serves(rule, &other),
             false => !super::share::is_partial(rule) && !serves(rule, &variant),
         };

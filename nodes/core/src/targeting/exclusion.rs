@@ -7,12 +7,12 @@ use featureops_proto::v1::{Condition, Flag, Rule};
 
 use super::share::{ALL, same_conditions, share};
 
-fn excludes(flag: &Flag, rule: &Rule) -> bool {
+pub(super) fn excludes(flag: &Flag, rule: &Rule) -> bool {
     !rule.conditions.is_empty() && off_variant(flag).is_some_and(|off| share(flag, rule, off, 0) == ALL)
 }
 
 /// The rule's conditions without the audience, if the two differ in the values of one list at most. Empty: nobody is left.
-fn without(rule: &[Condition], audience: &[Condition]) -> Option<Vec<Condition>> {
+pub(super) fn without(rule: &[Condition], audience: &[Condition]) -> Option<Vec<Condition>> {
     if same_conditions(rule, audience) {
         return Some(Vec::new());
     }

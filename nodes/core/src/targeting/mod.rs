@@ -1,0 +1,10 @@
+//! Works out which rules give an audience a variant: at once, at a schedule's start, and at its end.
+//!
+//! Commands, the console, `ask`, rollouts and schedules all use [`edit`]. Nothing here reads a clock or writes anything.
+
+pub mod edit;
+mod end;
+pub mod exclusion;
+pub mod intent;
+pub mod share;
+pub mod timeline;

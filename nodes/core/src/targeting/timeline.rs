@@ -1,0 +1,310 @@
+//! Runs a flag's pending schedules. The leader runs the one that is due, and reviews and pages run them all on a copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_evaluation::lint;
+use featureops_proto::internal::flag::{FIELDS, copy, off_variant};
+use featureops_proto::internal::targeting::{
+    KEPT_RULE_PREFIX, edits, highest_rule_number, is_active, note_absorbed_rules,
+};
+use featureops_proto::unix_ms;
+use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::schedule::Action;
+use featureops_proto::v1::{Condition, Flag, Schedule, ScheduleIntent, ScheduledChange};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use featureops_text::words;
+
+use super::end::{audience, basis_points, by_rules};
+use super::exclusion::excludes;
+use super::share::{ALL, parts};
+use super::{edit, intent};
+use crate::definition;
+
+const TURNED_OFF: &str = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
+
+/// What an audience has, from the least to the most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Standing {
+    Excluded,
+    Off,
+    /// The basis points that get any variant but the one that means off.
+    Share(u32),
+}
+
+impl Standing {
+    #[must_use]
+    pub fn of(flag: &Flag, audience: &[Condition]) -> Self {
+        match flag.rules.iter().find(|rule| lint::covers(&rule.conditions, audience)) {
+            Some(rule) if excludes(flag, rule) => Self::Excluded,
+            _ if flag.disabled => Self::Off,
+            _ => {
+                let shares = lint::shares(&by_rules(flag), audience);
+                let off = off_variant(flag).map_or(0, |off| basis_points(&shares, off));
+                Self::Share(ALL.saturating_sub(off + basis_points(&shares, "")))
+            }
+        }
+    }
+
+    /// Whether more of an audience have a variant `after` than `before`.
+    #[must_use]
+    pub fn rises(before: &Flag, after: &Flag, audience: &[Condition]) -> bool {
+        Self::of(after, audience) > Self::of(before, audience).max(Self::Share(0))
+    }
+}
+
+#[derive(Clone)]
+struct Version {
+    flag: Flag,
+    is_scheduled: bool,
+}
+
+/// What a schedule writes.
+#[non_exhaustive]
+pub struct Outcome {
+    pub flag: Flag,
+    /// The flag's other ends, by name.
+    pub revised: BTreeMap<String, ScheduleIntent>,
+}
+
+#[non_exhaustive]
+pub struct Step {
+    pub schedule: Schedule,
+    pub before: Flag,
+    pub after: Flag,
+    pub failure: Option<String>,
+}
+
+/// A flag with its past and its pending schedules. Iterating runs them in order.
+#[derive(Clone)]
+pub struct Timeline {
+    pub flag: Flag,
+    pub pending: Vec<Schedule>,
+    /// Oldest first.
+    past: Vec<Version>,
+    /// The names of the schedules that fail while the flag is off.
+    launches: BTreeSet<String>,
+    highest_rule_number: u32,
+}
+
+impl Timeline {
+    #[must_use]
+    pub fn of(state: &State, environment: &str, key: &str) -> Option<Self> {
+        let pending = state.pending_schedules(environment, key);
+        let history = state.flag_history(environment, key).filter(|_| !pending.is_empty());
+        let versions = history.iter().flat_map(|history| history.newest_first()).filter_map(|version| {
+            let flag = Flag { flag_version: version.flag_version, ..version.definition? };
+            Some(Version { flag, is_scheduled: !version.schedule.is_empty() })
+        });
+        let mut past: Vec<Version> = versions.collect();
+        past.reverse();
+        Some(Self {
+            flag: state.flag(environment, key)?,
+            launches: pending
+                .iter()
+                .map(|schedule| schedule.name.clone())
+                .filter(|name| state.is_launch(name))
+                .collect(),
+            highest_rule_number: state.highest_rule_number(environment, key),
+            pending,
+            past,
+        })
+    }
+
+    pub fn add(&mut self, schedule: Schedule) {
+        self.pending.push(schedule);
+        self.pending.sort_by_key(|schedule| schedule.time.as_ref().map(unix_ms));
+    }
+
+    /// Whether anything but a schedule has lowered an audience's share since a version, and it has not recovered.
+    fn is_lowered(&self, reviewed: &Flag, version: u64, audience: &[Condition]) -> bool {
+        let mut standing = Standing::of(reviewed, audience);
+        let mut lowered_from = None;
+        for later in self.past.iter().filter(|later| later.flag.flag_version > version) {
+            let earlier = std::mem::replace(&mut standing, Standing::of(&later.flag, audience));
+            if standing < earlier && !later.is_scheduled {
+                lowered_from.get_or_insert(earlier);
+            }
+            lowered_from.take_if(|from| standing >= *from);
+        }
+        lowered_from.is_some()
+    }
+
+    fn check_start(&self, start: &ScheduleIntent, after: &Flag) -> Result<(), String> {
+        let reviewed = intent::before(start, &self.flag)?;
+        let named = edits(start).flat_map(|edit| parts(&self.flag.rules, audience(edit)));
+        let rules = self.flag.rules.iter().filter(|rule| !rule.id.starts_with(KEPT_RULE_PREFIX));
+        for users in named.chain(rules.map(|rule| rule.conditions.clone())) {
+            let who = || match users.as_slice() {
+                [] => "everyone".to_owned(),
+                conditions => format!("users where {:.200}", words::conditions(conditions)),
+            };
+            if Standing::rises(&self.flag, after, &users)
+                && self.is_lowered(&reviewed, start.flag_version, &users)
+            {
+                return Err(match Standing::of(&self.flag, &users) {
+                    Standing::Off => TURNED_OFF.to_owned(),
+                    _ => format!(
+                        "the share of {} was lowered after this was scheduled; if it should still rise, make the change again",
+                        who()
+                    ),
+                });
+            }
+            let reaches_others = |edit: &Edit| match edit {
+                Edit::TurnOn(share) => share.only && !lint::covers(&share.conditions, &users),
+                Edit::Restore(_) => true,
+                _ => false,
+            };
+            let is_unreviewed = Standing::rises(&by_rules(&reviewed), &by_rules(&self.flag), &users);
+            if is_unreviewed
+                && edits(start).any(reaches_others)
+                && Standing::of(&self.flag, &users) != Standing::of(after, &users)
+            {
+                return Err(format!(
+                    "it would also change the flag for {}, which its review did not show; make the change again",
+                    who()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn start(
+        &self,
+        start: &ScheduleIntent,
+        ends: &mut BTreeMap<String, ScheduleIntent>,
+    ) -> Result<Flag, String> {
+        let past = || self.past.iter().rev().map(|version| version.flag.clone());
+        let edited =
+            edits(start).try_fold(self.flag.clone(), |flag, edit| edit::apply_with_past(&flag, edit, past()));
+        let mut flag = edited.map_err(|status| status.message().to_owned())?;
+        self.check_start(start, &flag)?;
+        edit::number_new_rules(&self.flag, &mut flag, self.highest_rule_number);
+        for end in ends.values_mut().filter(|end| end.change == start.change && !is_active(end)) {
+            *end = intent::end(end, &self.flag);
+        }
+        Ok(definition::flag(flag))
+    }
+
+    /// The changes that began later must not return to what this one gave, so it also ends in what they have stored.
+    fn end(
+        &self,
+        ended: &ScheduleIntent,
+        others: &mut BTreeMap<String, ScheduleIntent>,
+    ) -> Result<Flag, String> {
+        if !is_active(ended) {
+            return Ok(self.flag.clone());
+        }
+        let later: Vec<ScheduleIntent> =
+            others.values().filter(|other| other.flag_version > ended.flag_version).cloned().collect();
+        let begun_before = |version: u64| {
+            Vec::from_iter(later.iter().filter(|other| other.flag_version < version).flat_map(edits))
+        };
+        for other in others.values_mut() {
+            if other.flag_version > ended.flag_version
+                && let Ok(before) = intent::before(other, &self.flag)
+            {
+                intent::return_to(
+                    other,
+                    &intent::take_back(ended, &before, &begun_before(other.flag_version))?,
+                );
+            }
+            if !other.absorbed_rules.is_empty() && edits(ended).any(|edit| !audience(edit).is_empty()) {
+                let rules = std::mem::take(&mut other.absorbed_rules);
+                let absorbed =
+                    Flag { rules, default_variant: off_variant(&self.flag).cloned(), ..by_rules(&self.flag) };
+                let left = intent::take_back(ended, &absorbed, &begun_before(u64::MAX))?;
+                other.absorbed_rules = left
+                    .rules
+                    .iter()
+                    .filter(|rule| !(left.disabled || excludes(&left, rule)))
+                    .cloned()
+                    .collect();
+            }
+        }
+        intent::take_back(ended, &self.flag, &begun_before(u64::MAX))
+    }
+
+    /// For a schedule that stores fields: a raw edit, or any schedule from before feature level 8.
+    fn write_fields(&self, name: &str, change: &ScheduledChange) -> Result<Flag, String> {
+        let flag =
+            definition::changed(self.flag.clone(), change).map_err(|status| status.message().to_owned())?;
+        let reviewed = change.flag.clone().unwrap_or_default();
+        let was_reviewed = ["change-", "ask-"].iter().any(|prefix| key_of(name).starts_with(prefix));
+        let serves_by_default = flag.default_variant != self.flag.default_variant
+            && flag.default_variant.as_ref().is_some_and(|default| Some(default) != off_variant(&flag));
+        if was_reviewed
+            && serves_by_default
+            && reviewed.prerequisites.is_empty()
+            && !flag.prerequisites.is_empty()
+        {
+            return Err("the flag has gained a prerequisite, and users who fail it would get the new default; make the change again".to_owned());
+        }
+        let mut ended =
+            change.base.iter().flat_map(|base| &base.rules).filter(|rule| !reviewed.rules.contains(rule));
+        if featureops_state::changes::is_end(name)
+            && !flag.disabled
+            && featureops_proto::internal::flag::differing(&flag, &self.flag).is_empty()
+            && ended.any(|rule| Standing::rises(&reviewed, &flag, &rule.conditions))
+        {
+            return Err("its rule has been replaced, so its users still have the flag".to_owned());
+        }
+        Ok(flag)
+    }
+
+    /// What a schedule makes of the flag as it is now.
+    ///
+    /// # Errors
+    /// Says why the schedule must fail.
+    pub fn outcome(&self, schedule: &Schedule) -> Result<Outcome, String> {
+        let others = self.pending.iter().filter(|other| other.name != schedule.name);
+        let intents = others.filter_map(|other| Some((other.name.clone(), *other.intent.clone()?)));
+        let ends: BTreeMap<_, _> = intents.filter(|(_, intent)| intent.is_end).collect();
+        let mut revised = ends.clone();
+        let flag = match (&schedule.intent, &schedule.action) {
+            _ if self.flag.archived => return Err("the flag is archived".to_owned()),
+            (Some(end), Some(Action::Change(_))) if end.is_end => self.end(end, &mut revised)?,
+            (Some(start), Some(Action::Change(_))) => {
+                definition::keep_buckets(self.start(start, &mut revised)?, &self.flag)
+            }
+            (None, Some(Action::Change(change))) => self.write_fields(&schedule.name, change)?,
+            _ => Flag { archived: true, ..self.flag.clone() },
+        };
+        if flag.disabled && self.launches.contains(&schedule.name) {
+            return Err(TURNED_OFF.to_owned());
+        }
+        let mut settled = flag.clone();
+        featureops_state::settle_sticky_splits(&mut settled, Some(&self.flag))
+            .map_err(|refusal| refusal.message)?;
+        revised.values_mut().for_each(|end| note_absorbed_rules(end, &self.flag, &settled));
+        revised.retain(|name, end| ends.get(name) != Some(end));
+        Ok(Outcome {
+            flag: Flag { archived: flag.archived, imported: false, ..definition::without_log(settled) },
+            revised,
+        })
+    }
+
+    fn apply(&mut self, mut outcome: Outcome) {
+        for (path, _) in FIELDS {
+            copy(&mut self.flag, &outcome.flag, path);
+        }
+        self.flag.archived = outcome.flag.archived;
+        self.flag.flag_version += 1;
+        self.highest_rule_number = self.highest_rule_number.max(highest_rule_number(&self.flag.rules));
+        self.past.push(Version { flag: self.flag.clone(), is_scheduled: true });
+        for schedule in &mut self.pending {
+            schedule.intent = outcome.revised.remove(&schedule.name).map(Box::new).or(schedule.intent.take());
+        }
+    }
+}
+
+impl Iterator for Timeline {
+    type Item = Step;
+
+    fn next(&mut self) -> Option<Step> {
+        let schedule = (!self.pending.is_empty()).then(|| self.pending.remove(0))?;
+        let before = self.flag.clone();
+        let failure = self.outcome(&schedule).map(|outcome| self.apply(outcome)).err();
+        Some(Step { schedule, before, after: self.flag.clone(), failure })
+    }
+}

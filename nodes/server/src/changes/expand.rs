@@ -1,0 +1,205 @@
+//! Turns a request's small edits into one write for each flag, with the schedules of their start and end.
+
+use std::collections::BTreeMap;
+
+use featureops_core::targeting::{edit, intent};
+use featureops_core::{definition, rebase};
+use featureops_proto::internal::flag::set_fields;
+use featureops_proto::internal::targeting::{edits, is_launch};
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::{
+    CancelScheduleRequest, ChangeRequest, CreateScheduleRequest, Flag, Schedule, ScheduleIntent,
+    ScheduledChange, principal, schedule,
+};
+use featureops_proto::{Collection, unix_ms};
+use featureops_state::State;
+use featureops_state::changes::{INTENT_LEVEL, STRICT_LEVEL};
+use featureops_text::format::key_of;
+use prost_types::{FieldMask, Timestamp};
+use tonic::Status;
+
+use crate::caller::Caller;
+use crate::refusal;
+use crate::services::required;
+
+/// Half of the operations that any feature level allows.
+const MAX_CANCELLED: usize = 32;
+
+/// An operation that has a handler.
+pub struct Expanded {
+    pub operation: Operation,
+    /// What a write of a flag is meant to achieve.
+    pub intent: Option<ScheduleIntent>,
+    /// The schedule that takes its place, if it ends the change.
+    pub end: Option<Schedule>,
+}
+
+impl From<Operation> for Expanded {
+    fn from(operation: Operation) -> Self {
+        Self { operation, intent: None, end: None }
+    }
+}
+
+/// All edits of one flag.
+struct Edited {
+    /// The place of its write among the operations.
+    index: usize,
+    before: Option<Flag>,
+    after: Option<Flag>,
+    edits: Vec<Edit>,
+    end_time: Option<Timestamp>,
+}
+
+fn is_switch_off(edit: &Edit) -> bool {
+    matches!(edit, Edit::TurnOff(audience) if audience.conditions.is_empty())
+}
+
+/// The id under which an end is checked on a copy of the state. It gets its real one when the change applies.
+pub fn rehearsed_end_id(state: &State, flag: &str) -> String {
+    format!("end-{}-{flag:.64}", state.position())
+}
+
+pub fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<Vec<Expanded>, Status> {
+    let mut all = Vec::<Expanded>::new();
+    let mut by_flag = BTreeMap::<&str, Edited>::new();
+    for step in &change.operations {
+        let operation = required(step.request.as_ref(), "change.operations.request")?;
+        let Operation::EditFlag(request) = operation else {
+            all.push(operation.clone().into());
+            continue;
+        };
+        super::authorize(caller, operation, &[])?;
+        let key = crate::services::name(&request.name, Collection::Flags, "change.operations.name")?.id;
+        let edited = by_flag.entry(key).or_insert_with(|| {
+            all.push(operation.clone().into());
+            let before = state.flag(&caller.environment, key);
+            Edited {
+                index: all.len() - 1,
+                after: before.clone(),
+                before,
+                edits: Vec::new(),
+                end_time: request.end_time,
+            }
+        });
+        if edited.end_time != request.end_time {
+            return Err(refusal::invalid("end_time", "", "must be the same for all edits of one flag"));
+        }
+        let wanted = required(request.edit.as_ref(), "change.operations.edit")?;
+        let history = state.flag_history(&caller.environment, key);
+        let past = history
+            .iter()
+            .flat_map(|history| history.newest_first())
+            .filter_map(|version| version.definition);
+        let flag = match &edited.after {
+            Some(held) => edit::apply_with_past(held, wanted, past)?,
+            None => edit::apply(&request.name, None, wanted)?,
+        };
+        if is_switch_off(wanted) && change.apply_time.is_none() {
+            all.extend(overtaken(caller, state, &flag, request.end_time));
+        }
+        edited.after = Some(flag);
+        edited.edits.push(wanted.clone());
+    }
+    for (key, edited) in by_flag {
+        let mut flag = definition::flag(edited.after.unwrap_or_default());
+        let mut paths = Vec::new();
+        let mut start = None;
+        if let Some(before) = &edited.before {
+            edit::number_new_rules(before, &mut flag, state.highest_rule_number(&caller.environment, key));
+            paths = rebase::changed_fields(before, &flag);
+            start = intent::start(&change.name, before, edited.edits)
+                .filter(|_| state.feature_level() >= INTENT_LEVEL);
+        }
+        if let Some(time) = edited.end_time {
+            // Another schedule may give the end something to take back, as when this change extends it.
+            let has_company =
+                start.is_some() && !state.pending_schedules(&caller.environment, key).is_empty();
+            let before =
+                checked_end(state, change, time, edited.before.filter(|_| has_company || !paths.is_empty()))?;
+            let end = Schedule {
+                time: Some(time),
+                description: format!("Take back the change {}", key_of(&change.name)),
+                intent: start.as_ref().map(|start| Box::new(intent::end(start, &before))),
+                ..undoing(before, &flag, &paths)
+            };
+            let name = caller.name("schedules", &rehearsed_end_id(state, key));
+            let request = CreateScheduleRequest {
+                schedule: Some(Schedule { name, ..end.clone() }),
+                ..Default::default()
+            };
+            all.push(Expanded { end: Some(end), ..Operation::CreateSchedule(request).into() });
+        }
+        if let Some(write) = all.get_mut(edited.index) {
+            write.operation = Operation::SetFlag(set_fields(flag, paths, String::new()));
+            write.intent = start;
+        }
+    }
+    Ok(all)
+}
+
+/// Cancels the schedules that would turn a flag on again while it is meant to be off, and the launches that would reach nobody.
+fn overtaken(
+    caller: &Caller,
+    state: &State,
+    flag: &Flag,
+    until: Option<Timestamp>,
+) -> impl Iterator<Item = Expanded> {
+    let enables = move |schedule: &Schedule| match (&schedule.intent, &schedule.action) {
+        (Some(end), _) if end.is_end => until.is_none() && edits(end).any(is_switch_off),
+        (Some(start), _) => {
+            is_launch(start)
+                && until.is_none_or(|until| schedule.time.as_ref().map(unix_ms) <= Some(unix_ms(&until)))
+        }
+        (None, Some(schedule::Action::Change(change))) => {
+            let unrebased = ScheduledChange { base: None, ..change.clone() };
+            state.is_launch(&schedule.name)
+                || definition::changed(flag.clone(), &unrebased).is_ok_and(|after| !after.disabled)
+        }
+        _ => false,
+    };
+    // An agent may cancel only its own. The review names the others.
+    let may_cancel = |schedule: &Schedule| {
+        caller.principal.kind() == principal::Kind::Human
+            || schedule.author.as_ref().is_some_and(|author| author.id == caller.principal.id)
+    };
+    let pending = state.pending_schedules(&caller.environment, key_of(&flag.name)).into_iter();
+    let cancelled =
+        pending.filter(move |schedule| flag.disabled && enables(schedule) && may_cancel(schedule));
+    cancelled.take(MAX_CANCELLED).map(|schedule| {
+        Operation::CancelSchedule(CancelScheduleRequest { name: schedule.name, ..Default::default() }).into()
+    })
+}
+
+/// Returns the flag that the end returns to, which is `None` if the edit changes nothing.
+fn checked_end(
+    state: &State,
+    change: &ChangeRequest,
+    time: Timestamp,
+    before: Option<Flag>,
+) -> Result<Flag, Status> {
+    let start_ms = change.apply_time.as_ref().map_or(state.log_time_ms(), unix_ms);
+    let problem = match before {
+        _ if state.feature_level() < STRICT_LEVEL => "needs feature level 6; see 'featureops upgrade plan'",
+        _ if unix_ms(&time) <= start_ms => "must be after the change's start",
+        Some(before) => return Ok(before),
+        None => {
+            "has nothing to take back, because the edit changes nothing; schedule the opposite edit with --at"
+        }
+    };
+    Err(refusal::invalid("end_time", "", problem))
+}
+
+fn undoing(before: Flag, after: &Flag, paths: &[String]) -> Schedule {
+    let before = definition::flag(before);
+    let undo = ScheduledChange {
+        base: (before.rules != after.rules).then(|| Flag { rules: after.rules.clone(), ..Flag::default() }),
+        flag: Some(before),
+        update_mask: Some(FieldMask { paths: paths.to_vec() }),
+    };
+    Schedule {
+        flag: key_of(&after.name).to_owned(),
+        action: Some(schedule::Action::Change(undo)),
+        ..Schedule::default()
+    }
+}

@@ -1,0 +1,188 @@
+//! Says who gets a flag now and after each pending step, and warns where a change defeats one of those steps.
+
+use featureops_core::targeting::intent;
+use featureops_core::targeting::timeline::{Standing, Step, Timeline};
+use featureops_evaluation::lint;
+use featureops_proto::internal::targeting::is_launch;
+use featureops_proto::log::ChangeRecord;
+use featureops_proto::v1::timeline_step::Served;
+use featureops_proto::v1::{ChangeRequest, ChangeReview, Condition, Flag, Schedule, TimelineStep};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use featureops_text::words;
+
+const MAX_AUDIENCES: usize = 20;
+const MAX_FLAGS: usize = 10;
+/// Bounds a review, which is stored.
+const MAX_STEPS: usize = 120;
+/// Starts the name of a schedule that the reviewed change will make.
+const UNSAVED: &str = "unsaved/";
+pub const BEFORE_STEPS: &str = "Before the scheduled steps";
+
+pub fn capitalized(mut text: String) -> String {
+    text.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
+    text
+}
+
+fn title(step: &Step) -> String {
+    match &step.schedule.intent {
+        Some(intent) => capitalized(intent::title(intent, &step.schedule.flag)),
+        None if step.failure.is_some() => format!("Change {}", step.schedule.flag),
+        None if step.after.archived => format!("Archive {}", step.schedule.flag),
+        None => featureops_text::title::of_edit(Some(&step.before), &step.after),
+    }
+}
+
+fn served(flag: &Flag) -> TimelineStep {
+    let mut parts = lint::partition(flag, flag);
+    let omitted = parts.len().saturating_sub(MAX_AUDIENCES);
+    if omitted > 0 {
+        parts.drain(MAX_AUDIENCES - 1..parts.len() - 1);
+    }
+    let is_ruled = !(flag.disabled || flag.archived || flag.trip.is_some());
+    let unmet = (is_ruled && !flag.prerequisites.is_empty()).then(|| Served {
+        audience: "If a prerequisite fails".to_owned(),
+        shares: [(flag.default_variant().to_owned(), 1.0)].into(),
+    });
+    let rest = if parts.len() > 1 || unmet.is_some() { "Everyone else" } else { "Everyone" };
+    let by_rules = parts.into_iter().map(|part| Served {
+        audience: words::audience(&part).map_or_else(|| rest.to_owned(), |text| format!("If {text:.300}")),
+        shares: part.after,
+    });
+    TimelineStep {
+        flag: key_of(&flag.name).to_owned(),
+        audiences: unmet.into_iter().chain(by_rules).collect(),
+        omitted_audiences: omitted as u32,
+        ..TimelineStep::default()
+    }
+}
+
+/// Empty without steps. `present` names the state that they start from.
+pub fn describe(steps: &[Step], present: &str) -> Vec<TimelineStep> {
+    let now = steps.first().map(|first| TimelineStep { title: present.to_owned(), ..served(&first.before) });
+    let later = steps.iter().map(|step| TimelineStep {
+        time: step.schedule.time,
+        schedule: Some(&step.schedule.name)
+            .filter(|name| !name.starts_with(UNSAVED))
+            .cloned()
+            .unwrap_or_default(),
+        title: title(step) + if step.after.trip.is_some() { ", once it is resumed" } else { "" },
+        failure: step.failure.clone().unwrap_or_default(),
+        ..served(&Flag { trip: None, ..step.after.clone() })
+    });
+    now.into_iter().chain(later).collect()
+}
+
+/// The audiences that have more of a flag under `more` than under `less`.
+fn gaining(less: &Flag, more: &Flag) -> Vec<Vec<Condition>> {
+    let [less, more] = [less, more].map(|flag| Flag { trip: None, ..flag.clone() });
+    let audiences = lint::partition(&less, &more).into_iter().map(|part| part.conditions);
+    audiences.filter(|users| Standing::rises(&less, &more, users)).collect()
+}
+
+/// `old` is the same step without the reviewed change.
+fn warning(old: Option<&Step>, new: &Step, is_immediate: bool) -> Option<String> {
+    let step = format!("The scheduled step '{}'", title(new));
+    if let Some(failure) = new.failure.as_ref().filter(|_| old.is_none_or(|old| old.failure.is_none())) {
+        return Some(format!("{step} will fail: {failure}."));
+    }
+    let [before, after] = [&new.before, &new.after].map(|flag| Flag { trip: None, ..flag.clone() });
+    let is_idle = || lint::partition(&before, &after).iter().all(|part| part.before == part.after);
+    let Some(intent) = &new.schedule.intent else {
+        let is_hidden = matches!(&new.schedule.action, Some(featureops_proto::v1::schedule::Action::Change(change))
+            if featureops_state::changes::hides_default(change, &new.after));
+        return is_hidden.then(|| format!("{step} sets only the default, which a rule for everyone hides. Schedule it with 'flag on' or 'flag off' instead."));
+    };
+    let Some(old) = old else {
+        return (intent.is_end && is_idle() && !new.before.disabled)
+            .then(|| format!("{step} will change nothing, because another change serves the same users. Check the timeline."));
+    };
+    let keep_it = |users: &Vec<Condition>| Standing::rises(&old.after, &new.after, users);
+    if intent.is_end && is_idle() && gaining(&old.after, &old.before).iter().any(keep_it) {
+        return Some(format!("This cancels an end. {step} will no longer take the flag from them."));
+    }
+    let drops_prerequisite =
+        old.after.prerequisites.iter().any(|needed| !new.after.prerequisites.contains(needed));
+    let is_wider = || {
+        drops_prerequisite
+            || gaining(&old.after, &new.after)
+                .iter()
+                .any(|users| Standing::rises(&new.before, &new.after, users))
+    };
+    (is_immediate && is_launch(intent) && is_wider())
+        .then(|| format!("{step} will then reach more users. Check the timeline."))
+}
+
+/// `after` is the state with the change applied at once, and `unsaved` has its starts and ends.
+pub fn add_to(
+    review: &mut ChangeReview,
+    environment: &str,
+    (before, after): (&State, &State),
+    change: &ChangeRequest,
+    unsaved: &[Schedule],
+) {
+    let replaced = before
+        .stored::<ChangeRecord>(environment, key_of(&change.name))
+        .map(|stored| stored.value.schedules)
+        .unwrap_or_default();
+    let is_immediate = change.apply_time.is_none();
+    let mut shown = 0;
+    for key in &change.flags {
+        let has_steps = unsaved.iter().any(|schedule| schedule.flag == *key)
+            || !after.pending_schedules(environment, key).is_empty();
+        let state = if is_immediate { after } else { before };
+        let Some(mut timeline) = has_steps.then(|| Timeline::of(state, environment, key)).flatten() else {
+            continue;
+        };
+        let rehearsed_end = super::expand::rehearsed_end_id(before, key);
+        timeline
+            .pending
+            .retain(|schedule| !replaced.contains(&schedule.name) && key_of(&schedule.name) != rehearsed_end);
+        for (index, schedule) in unsaved.iter().enumerate().filter(|(_, schedule)| schedule.flag == *key) {
+            let mut schedule = Schedule {
+                name: format!("{UNSAVED}{index}"),
+                time: schedule.time.or(change.apply_time),
+                ..schedule.clone()
+            };
+            if let Some(end) = schedule.intent.as_mut().filter(|intent| intent.is_end && !is_immediate) {
+                end.flag_version = 0;
+            }
+            timeline.add(schedule);
+        }
+        let steps: Vec<Step> = timeline.collect();
+        let without: Vec<Step> = Timeline::of(before, environment, key).into_iter().flatten().collect();
+        review.warnings.extend(steps.iter().filter_map(|step| {
+            warning(without.iter().find(|old| old.schedule.name == step.schedule.name), step, is_immediate)
+        }));
+        if shown < MAX_FLAGS && review.timeline.len() + steps.len() < MAX_STEPS {
+            shown += 1;
+            review.timeline.extend(describe(
+                &steps,
+                if is_immediate { "With this change, applied at once" } else { BEFORE_STEPS },
+            ));
+        }
+    }
+}
+
+/// Replaces a stored timeline with today's, which has the steps that others have scheduled since.
+pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, record: &ChangeRecord) {
+    let Some(mut review) = change.review.clone() else { return };
+    let is_pending = |name: &String| {
+        state.schedule(environment, key_of(name)).is_some_and(|schedule| schedule.finish_time.is_none())
+    };
+    let unsaved: Vec<Schedule> = record.steps.iter().filter_map(|step| step.schedule.clone()).collect();
+    let mut today = ChangeReview::default();
+    if change.apply_time.is_some() && !unsaved.is_empty() {
+        add_to(&mut today, environment, (state, state), change, &unsaved);
+    } else if record.schedules.iter().any(is_pending) {
+        for timeline in
+            change.flags.iter().take(MAX_FLAGS).filter_map(|key| Timeline::of(state, environment, key))
+        {
+            today.timeline.extend(describe(&Vec::from_iter(timeline), BEFORE_STEPS));
+        }
+    } else {
+        return;
+    }
+    review.timeline = today.timeline;
+    change.review = Some(review);
+}

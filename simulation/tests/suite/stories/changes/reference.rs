@@ -1,0 +1,288 @@
+//! What people have asked of one flag, as a table of audiences and shares. It knows no rules, ids or order.
+
+use std::collections::BTreeMap;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Audience {
+    Germany,
+    France,
+    Staff,
+    Everyone,
+}
+
+use Audience::Everyone;
+
+pub const AUDIENCES: [Audience; 4] = [Audience::Germany, Audience::France, Audience::Staff, Everyone];
+
+/// 0% excludes an audience, or turns the flag off for everyone.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Wish {
+    pub audience: Audience,
+    pub percent: i32,
+}
+
+pub const SWITCH_OFF: Wish = Wish { audience: Everyone, percent: 0 };
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Table {
+    pub named: BTreeMap<Audience, i32>,
+    /// The audiences that keep a lower share than everyone else only because an end never raises one.
+    pub held_down: BTreeMap<Audience, i32>,
+    pub rest: i32,
+    pub is_off: bool,
+    pub has_prerequisite: bool,
+}
+
+impl Table {
+    pub fn percent(&self, audience: Audience) -> i32 {
+        self.named.get(&audience).or(self.held_down.get(&audience)).copied().unwrap_or(self.rest)
+    }
+
+    pub fn excludes(&self, audience: Audience) -> bool {
+        self.named.get(&audience) == Some(&0)
+    }
+
+    /// Being off is less than having no share, and being excluded is less still.
+    fn standing(&self, audience: Audience) -> i32 {
+        match () {
+            () if self.excludes(audience) => -2,
+            () if self.is_off => -1,
+            () => self.percent(audience),
+        }
+    }
+
+    fn keep_only_exclusions(&mut self) {
+        self.named.retain(|_, percent| *percent == 0);
+        self.held_down.clear();
+    }
+
+    /// Serving one audience of a flag that is off brings no other back.
+    fn switched_on(&self) -> Self {
+        let mut table = Self { is_off: false, ..self.clone() };
+        if self.is_off {
+            table.keep_only_exclusions();
+            table.rest = 0;
+        }
+        table
+    }
+
+    fn set(&mut self, audience: Audience, percent: Option<i32>) {
+        self.held_down.remove(&audience);
+        match percent {
+            Some(percent) if audience == Everyone => self.rest = percent,
+            Some(percent) => drop(self.named.insert(audience, percent)),
+            None => drop(self.named.remove(&audience)),
+        }
+    }
+
+    fn entry(&self, audience: Audience) -> Option<i32> {
+        if audience == Everyone { Some(self.rest) } else { self.named.get(&audience).copied() }
+    }
+
+    /// A rollout or a ship leaves the other audiences as they are.
+    pub fn released_to(&self, audience: Audience) -> Self {
+        let mut table = self.clone();
+        table.set(audience, Some(100));
+        table
+    }
+
+    pub fn granted(&self, wish: Wish) -> Self {
+        if wish == SWITCH_OFF {
+            return Self { is_off: true, ..self.clone() };
+        }
+        let mut table = if wish.percent == 0 { self.clone() } else { self.switched_on() };
+        if wish == FULL_RELEASE {
+            table.keep_only_exclusions();
+        }
+        let rejoins_the_rest =
+            table.excludes(wish.audience) && wish.percent == table.rest && wish.percent > 0;
+        table.set(wish.audience, (!rejoins_the_rest).then_some(wish.percent));
+        table
+    }
+}
+
+const FULL_RELEASE: Wish = Wish { audience: Everyone, percent: 100 };
+
+/// A change that has not begun, or not ended. Times are in Unix seconds.
+#[derive(Debug, Clone)]
+pub struct Timed {
+    pub id: String,
+    pub wish: Wish,
+    pub start: Option<i64>,
+    pub end: Option<i64>,
+    lowered_from: BTreeMap<Audience, i32>,
+    /// The table without this change, and the audiences that a release to everyone has since absorbed.
+    before: Table,
+    absorbed: BTreeMap<Audience, i32>,
+}
+
+impl Timed {
+    pub fn new(id: String, wish: Wish, start: Option<i64>, end: Option<i64>) -> Self {
+        Self {
+            id,
+            wish,
+            start,
+            end,
+            lowered_from: BTreeMap::new(),
+            before: Table::default(),
+            absorbed: BTreeMap::new(),
+        }
+    }
+
+    /// `later` are the changes that began after this one, and are still active.
+    fn taken_back(&self, now: &Table, later: &[Self]) -> Table {
+        let Wish { audience, percent } = self.wish;
+        let is_switch = self.wish == SWITCH_OFF;
+        if later
+            .iter()
+            .any(|other| other.wish.audience == audience && (other.wish == SWITCH_OFF) == is_switch)
+        {
+            return now.clone();
+        }
+        if is_switch {
+            return Table { is_off: now.is_off && self.before.is_off, ..now.clone() };
+        }
+        let before = if percent == 0 { self.before.clone() } else { self.before.switched_on() };
+        let mut after = now.clone();
+        let is_spared = now.rest == 100 && later.iter().any(|other| other.wish == FULL_RELEASE);
+        let earlier = before.entry(audience).filter(|percent| !is_spared || *percent == 0);
+        if percent == 0 || before.percent(audience) > percent {
+            if now.entry(audience) == Some(percent) {
+                after.set(audience, earlier);
+            }
+            return after;
+        }
+        if before.excludes(audience) || (now.entry(audience).is_some() && !now.excludes(audience)) {
+            after.set(audience, earlier);
+        }
+        let absorbed_by_start =
+            before.named.iter().filter(|(_, percent)| self.wish == FULL_RELEASE && **percent > 0);
+        for (other, percent) in self.absorbed.iter().chain(absorbed_by_start) {
+            after.named.entry(*other).or_insert(*percent);
+        }
+        after.held_down.clear();
+        for audience in AUDIENCES.into_iter().rev() {
+            let most = now.percent(audience);
+            match after.entry(audience) {
+                _ if after.percent(audience) <= most => {}
+                Some(_) => after.set(audience, (most > 0 || audience == Everyone).then_some(most)),
+                None => drop(after.held_down.insert(audience, most)),
+            }
+        }
+        if self.before.is_off
+            && later.is_empty()
+            && (&after.named, after.rest) == (&before.named, before.rest)
+        {
+            return Table { has_prerequisite: now.has_prerequisite, ..self.before.clone() };
+        }
+        after
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Flag {
+    pub table: Table,
+    pub waiting: Vec<Timed>,
+    /// In the order of their starts.
+    pub active: Vec<Timed>,
+    /// The ids of the starts that must have failed visibly.
+    pub failed: Vec<String>,
+}
+
+impl Flag {
+    fn replace(&mut self, table: Table, is_scheduled: bool) {
+        let old = std::mem::replace(&mut self.table, table.clone());
+        for (start, audience) in
+            (0..self.waiting.len()).flat_map(|start| AUDIENCES.map(|audience| (start, audience)))
+        {
+            let lowered_from = &mut self.waiting[start].lowered_from;
+            if table.standing(audience) < old.standing(audience) && !is_scheduled {
+                lowered_from.entry(audience).or_insert(old.standing(audience));
+            }
+            lowered_from.retain(|audience, standing| table.standing(*audience) < *standing);
+        }
+        for change in self.active.iter_mut().filter(|change| change.wish.audience == Everyone) {
+            change.absorbed.retain(|audience, _| old.named.get(audience) == table.named.get(audience));
+            if table.rest == 100 && old.rest < 100 && !old.is_off {
+                let gone = old
+                    .named
+                    .iter()
+                    .filter(|(audience, percent)| **percent > 0 && !table.named.contains_key(audience));
+                change.absorbed.extend(gone);
+            }
+        }
+    }
+
+    /// A person or CI changes the flag at once.
+    pub fn write(&mut self, table: Table) {
+        self.replace(table, false);
+    }
+
+    fn begin(&mut self, change: Timed, is_scheduled: bool) {
+        let before = self.table.clone();
+        let after = before.granted(change.wish);
+        let rises = |audience: &Audience| {
+            let is_asked = *audience == change.wish.audience
+                || before.percent(*audience) != before.rest
+                || before.named.contains_key(audience);
+            is_asked && after.standing(*audience) > before.standing(*audience).max(0)
+        };
+        if change.lowered_from.keys().any(rises) {
+            return self.failed.push(change.id);
+        }
+        self.replace(after, is_scheduled);
+        self.active.extend(change.end.is_some().then_some(Timed { before, ..change }));
+    }
+
+    pub fn ask(&mut self, change: Timed, now: i64) {
+        if change.start.is_some_and(|start| start > now) {
+            return self.waiting.push(change);
+        }
+        if change.wish == SWITCH_OFF && change.start.is_none() {
+            self.waiting.retain(|other| {
+                other.wish.percent == 0 || change.end.is_some_and(|end| other.start > Some(end))
+            });
+            if change.end.is_none() {
+                self.active.retain(|other| other.wish != SWITCH_OFF);
+                self.waiting
+                    .iter_mut()
+                    .filter(|other| other.wish == SWITCH_OFF)
+                    .for_each(|other| other.end = None);
+            }
+        }
+        self.begin(change, false);
+    }
+
+    fn end(&mut self, index: usize) {
+        let ended = self.active.remove(index);
+        let later = self.active[index..].to_vec();
+        for (count, other) in self.active[index..].iter_mut().enumerate() {
+            other.before = ended.taken_back(&other.before, &later[..count]);
+        }
+        for other in self.active.iter_mut().filter(|_| ended.wish.audience != Everyone) {
+            let absorbed = Table { named: other.absorbed.clone(), ..Table::default() };
+            let same_audience =
+                Vec::from_iter(later.iter().filter(|later| later.wish != FULL_RELEASE).cloned());
+            let left = ended.taken_back(&absorbed, &same_audience);
+            other.absorbed =
+                left.named.into_iter().filter(|(_, percent)| *percent > 0 && !left.is_off).collect();
+        }
+        self.replace(ended.taken_back(&self.table, &later), true);
+    }
+
+    pub fn next_due(&self) -> Option<i64> {
+        let ends = self.active.iter().filter_map(|change| change.end);
+        self.waiting.iter().filter_map(|change| change.start).chain(ends).min()
+    }
+
+    pub fn run_until(&mut self, now: i64) {
+        while let Some(due) = self.next_due().filter(|due| *due <= now) {
+            if let Some(index) = self.waiting.iter().position(|change| change.start == Some(due)) {
+                let change = self.waiting.remove(index);
+                self.begin(change, true);
+            } else {
+                self.end(self.active.iter().position(|change| change.end == Some(due)).unwrap());
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Timed changes in the forms that the generated stories do not draw, and what their reviews say.
+
+use featureops_server::config::NodeConfig;
+use featureops_simulation::story::{HOUR, Person, Story};
+
+use crate::stories::{assert_says, users_in_country_with};
+
+const ITALY: &str = r#"--for 'country = "IT"'"#;
+const SPAIN: &str = r#"--for 'country = "ES"'"#;
+
+/// Of 20 users each in Italy, Spain and Japan.
+fn served(caller: &Person<'_>, flag: &str) -> [usize; 3] {
+    ["IT", "ES", "JP"].map(|country| users_in_country_with(caller, country, flag, 20))
+}
+
+#[test]
+fn a_review_warns_only_of_what_it_does_to_a_pending_step() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let warnings =
+            |line: &str| operator.json(&format!("{line} --dry-run"))["review"]["warnings"].to_string();
+        operator.run("flag create gift");
+        operator.run(&format!("flag on gift {ITALY} --share 50% --until +9h"));
+        assert_eq!(warnings(&format!("flag on gift {SPAIN}")), "null");
+        assert_eq!(warnings(&format!("flag on gift {ITALY}")), "null");
+        assert_says(&warnings("flag on gift"), "This cancels an end");
+
+        operator.run(&format!("flag off gift {SPAIN}"));
+        operator.run("flag on gift --at +2h");
+        assert_says(&warnings(&format!("flag on gift {SPAIN} --restore")), "will then reach more users");
+        assert_says(&warnings(&format!("flag on gift {ITALY} --share 5%")), "will fail");
+    });
+}
+
+#[test]
+fn an_end_finds_its_audience_in_an_edited_list() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create widened");
+        operator.run(&format!("flag on widened {ITALY} --until +2h"));
+        operator.run(r#"flag set widened --update --rule 'country in ["IT", "ES"] -> on'"#);
+        operator.run("flag create divided");
+        operator.run(r#"flag on divided --for 'country in ["IT", "ES"]' --until +2h"#);
+        operator.run(&format!("flag on divided {SPAIN} --share 70%"));
+        story.skip(3 * HOUR);
+        assert_eq!(served(&operator, "widened"), [0, 20, 0]);
+        assert_eq!(served(&operator, "divided"), [0, 0, 0]);
+
+        operator.run(&format!("flag on divided {SPAIN}"));
+        assert_eq!(operator.json("flag get divided")["rules"][0]["id"], "rule-3");
+    });
+}
+
+#[test]
+fn an_end_returns_to_the_earlier_variant_and_spares_a_colleagues() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create theme --variant plain --variant on --variant winter");
+        operator.run(&format!("flag on theme {ITALY} --variant on"));
+        for audience in [ITALY, SPAIN] {
+            operator.run(&format!("flag on theme {audience} --variant winter --until +2h"));
+        }
+        operator.run(&format!("flag on theme {SPAIN} --variant on"));
+        assert_eq!(served(&operator, "theme"), [0, 20, 0]);
+        story.restart_after(HOUR);
+        story.skip(2 * HOUR);
+        assert_eq!(served(&operator, "theme"), [20, 20, 0]);
+    });
+}
+
+#[test]
+fn a_sentence_stores_its_intent_too() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create gift");
+        operator.run("ask --yes 'enable gift for 30% of all users for 3 hours'");
+        operator.run(&format!("flag on gift {SPAIN}"));
+        operator.run("flag on gift");
+        story.skip(4 * HOUR);
+        assert_eq!(served(&operator, "gift"), [0, 20, 0]);
+    });
+}
+
+#[test]
+fn a_ship_keeps_prerequisites_also_under_jsonlogic() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create wallet");
+        operator.run(r#"flag on wallet --for 'country != "JP"'"#);
+        operator.run("flag create gift");
+        let logic = r#"{"if": [{"==": [{"var": "country"}, "ES"]}, "off", null]}"#;
+        operator.run(&format!("flag set gift --update --prerequisite wallet=on --targeting '{logic}'"));
+        operator.run("experiment run gift --metric order --name first");
+        operator.run("experiment stop first --ship on");
+        assert_eq!(served(&operator, "gift"), [20, 0, 0]);
+    });
+}
+
+#[test]
+fn a_schedule_of_level_7_does_what_was_reviewed_or_fails_visibly() {
+    Story::play_on(NodeConfig { feature_level_max: Some(7), ..NodeConfig::default() }, 1, |story| {
+        let operator = story.operator();
+        for flag in ["renumbered", "replaced", "gated", "raised", "wallet"] {
+            operator.run(&format!("flag create {flag}"));
+        }
+        operator.run(&format!("flag on renumbered {ITALY} --at +1h --until +3h"));
+        operator.run(&format!("flag on renumbered {SPAIN}"));
+        operator.run(&format!("flag on replaced {ITALY} --share 10%"));
+        operator.run(&format!("flag on replaced {ITALY} --at +1h"));
+        operator.run(r#"flag set replaced --update --rule 'country = "ES" -> off'"#);
+        operator.run("flag on gated --at +1h");
+        operator.run("flag set gated --update --prerequisite wallet=on");
+        operator.run("flag on raised --share 30% --until +3h");
+        operator.run("flag on raised");
+
+        story.skip(5 * HOUR);
+        assert_eq!(
+            ["renumbered", "replaced", "gated"].map(|flag| served(&operator, flag)),
+            [[0, 20, 0], [0; 3], [0; 3]]
+        );
+        let inbox = operator.json("status")["inbox"].to_string();
+        for cause in ["is for other users now", "has gained a prerequisite", "raised was not taken back"] {
+            assert_says(&inbox, cause);
+        }
+    });
+}
