@@ -116,6 +116,11 @@ pub fn name(session: &Session, id: &str) -> String {
     if id.contains('/') { id.to_owned() } else { format!("{}/changes/{id}", session.parent()) }
 }
 
+/// Each team's approval stores a request once more.
+const fn was_edited(change: &ChangeRequest) -> bool {
+    change.version > 1 + change.approvals.len() as u64
+}
+
 pub async fn get(session: &Session, id: &str) -> Result<ChangeRequest, Failure> {
     session.read(v1::GetChangeRequest { name: name(session, id) }).await
 }
@@ -135,10 +140,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
         ChangeCommand::Show { id } => (get(session, &id).await?, None),
         ChangeCommand::Approve(args) => {
             let current = get(session, &args.id).await?;
-            if args.etag.is_none()
-                && current.state() == State::Pending
-                && current.version > 1 + current.approvals.len() as u64
-            {
+            if args.etag.is_none() && current.state() == State::Pending && was_edited(&current) {
                 let hint = format!(
                     "read it with 'featureops change show {}', then add --etag {}",
                     args.id, current.etag
@@ -383,9 +385,12 @@ pub fn describe(page: &mut Page, change: &ChangeRequest) {
         page.line(Tone::Warn, &change.conflict);
     }
     if change.state() == State::Pending {
+        let etag = if was_edited(change) { format!(" --etag {}", change.etag) } else { String::new() };
         page.line(
             Tone::Warn,
-            format!("Nothing has changed yet. Another person must run 'featureops change approve {id}'."),
+            format!(
+                "Nothing has changed yet. Another person must run 'featureops change approve {id}{etag}'."
+            ),
         );
     }
 }

@@ -54,7 +54,20 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         ..Default::default()
     };
     let to = request.to.clone();
+    let filters =
+        v1::ListSchedulesRequest { parent: request.from.clone(), page_size: 1_000, ..Default::default() };
     let done = writer.change(request).await?;
+    // A change request has no differences yet, and its review gives this warning.
+    if !done.differences.is_empty() {
+        let is_copied = |schedule: &&v1::Schedule| {
+            done.differences.iter().any(|difference| difference.flag == schedule.flag)
+        };
+        for schedule in session.read(filters).await?.schedules.iter().filter(is_copied) {
+            if let Some(warning) = featureops_core::targeting::intent::uncopied_end(schedule, &args.from) {
+                crate::session::progress(&format!("warning: {warning}"));
+            }
+        }
+    }
     session.show(&done, |page| describe(page, &done, key_of(&to), args.write.dry_run))
 }
 

@@ -39,13 +39,16 @@ pub struct ImportArgs {
     /// The project that the file is from, for a vendor's export that does not name it.
     #[arg(long, value_name = "NAME")]
     project: Option<String>,
+    /// Put this before the names of a vendor's segments, so that two projects can each have their own.
+    #[arg(long, value_name = "TEXT")]
+    segment_prefix: Option<String>,
     /// Give flags without a safe variant the first of these that they have; `default` also means their default variant.
     #[arg(long, value_name = "VARIANT,...", value_delimiter = ',')]
     safe: Vec<String>,
     /// Import nothing if any flag cannot be converted.
     #[arg(long)]
     strict: bool,
-    /// Archive flags that are not in the file, unless they are tripped, used by an experiment or from another project.
+    /// Archive flags that are not in the file, unless they are tripped or used by an experiment. A named project prunes only its own.
     #[arg(long)]
     prune: bool,
     /// Turn JsonLogic into rules where they can say the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets.
@@ -120,13 +123,16 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     } else {
         Conflicts::Unspecified
     };
-    let request = v1::ImportFlagsRequest {
+    let mut request = v1::ImportFlagsRequest {
         prune: args.prune,
         conflicts: conflicts.into(),
         request_id: id.clone(),
         validate_only: args.write.dry_run,
         ..file.request
     };
+    if let Some(prefix) = &args.segment_prefix {
+        rename_segments(&mut request, prefix);
+    }
     let mut done = session
         .client
         .change(&id, request, |channel, request| async move {
@@ -180,6 +186,26 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
             page.line(Tone::Warn, hint);
         }
     })
+}
+
+fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
+    let mut conditions: Vec<_> = request
+        .flags
+        .iter_mut()
+        .flat_map(|flag| &mut flag.rules)
+        .flat_map(|rule| &mut rule.conditions)
+        .collect();
+    for segment in request.segments.iter_mut().flat_map(|imported| &mut imported.segment) {
+        segment.name = format!("{}/segments/{prefix}{}", request.parent, key_of(&segment.name));
+        conditions.extend(segment.clauses.iter_mut().flat_map(|clause| &mut clause.conditions));
+    }
+    for condition in conditions {
+        let renamed: Vec<_> =
+            featureops_evaluation::flagd::asked(condition).map(|id| format!("{prefix}{id}").into()).collect();
+        if !renamed.is_empty() {
+            condition.values = renamed;
+        }
+    }
 }
 
 /// One line for each message. The first warnings are of `skipped` flags; the rarest of the others come next.

@@ -223,6 +223,7 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
         split: share.split.clone(),
         overrides_exclusions: share.including_excluded,
         is_one_rule,
+        was_off,
         attribute: share.attribute.clone(),
         ..target(&flag, &variant, &share.conditions)
     };

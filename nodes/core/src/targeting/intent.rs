@@ -1,9 +1,9 @@
 //! What a schedule is meant to achieve: how that is stored, taken back and named.
 
 use featureops_proto::internal::flag::copy;
-use featureops_proto::internal::targeting::edits;
+use featureops_proto::internal::targeting::{edits, is_active};
 use featureops_proto::v1::edit_flag_request::Edit;
-use featureops_proto::v1::{EditFlagRequest, Flag, ScheduleIntent};
+use featureops_proto::v1::{EditFlagRequest, Flag, Schedule, ScheduleIntent};
 use featureops_text::words;
 
 use super::edit;
@@ -120,4 +120,14 @@ pub fn title(intent: &ScheduleIntent, key: &str) -> String {
         }
     };
     edits(intent).map(describe).collect::<Vec<_>>().join(", then ")
+}
+
+/// A promotion copies what a flag serves now, and none of its schedules. Says so for one that ends what is copied.
+#[must_use]
+pub fn uncopied_end(schedule: &Schedule, from: &str) -> Option<String> {
+    let ends = schedule.intent.as_deref().map_or(schedule.name.ends_with("-end"), is_active);
+    ends.then(|| format!(
+        "{} has a timed change in {from}, which ends there on {}. The copy does not end; to end it, make the change with --until instead.",
+        schedule.flag, words::time(schedule.time.as_ref())
+    ))
 }

@@ -74,6 +74,8 @@ pub struct Target {
     /// If it is not empty, it takes the place of the share.
     pub split: Vec<WeightedVariant>,
     pub turns_off: bool,
+    /// The flag is off, so its rules do not tell what the audience has.
+    pub was_off: bool,
     pub overrides_exclusions: bool,
     /// The audience gets exactly one rule, which a rollout then grows.
     pub is_one_rule: bool,
@@ -166,7 +168,18 @@ impl Target {
         if self.basis_points == ALL && self.split.is_empty() {
             return Serve::Variant(self.variant.clone());
         }
-        let weights = [(&self.variant, self.basis_points), (&self.other, ALL - self.basis_points)];
+        // The rest of an audience that has had one other variant keeps it.
+        let mut others = match before {
+            Some(Serve::Variant(variant)) => vec![variant],
+            Some(Serve::Split(split)) => split.variants.iter().map(|entry| &entry.variant).collect(),
+            _ => Vec::new(),
+        };
+        others.retain(|variant| **variant != self.variant);
+        let other = match others[..] {
+            [only] if !self.was_off => only,
+            _ => &self.other,
+        };
+        let weights = [(&self.variant, self.basis_points), (other, ALL - self.basis_points)];
         let variants = weights.map(|(variant, weight_basis_points)| WeightedVariant {
             variant: variant.clone(),
             weight_basis_points,
@@ -184,7 +197,7 @@ impl Target {
                     split.hashing.clone_from(&before.hashing);
                 }
                 let is_further = |own: &&WeightedVariant| {
-                    self.split.is_empty() && own.variant != self.variant && own.variant != self.other
+                    self.split.is_empty() && own.variant != self.variant && own.variant != *other
                 };
                 let further: Vec<WeightedVariant> =
                     before.variants.iter().filter(is_further).cloned().collect();

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{FIELDS, copy, off_variant};
-use featureops_proto::internal::targeting::{
-    KEPT_RULE_PREFIX, edits, highest_rule_number, is_active, note_absorbed_rules,
-};
+use featureops_proto::internal::targeting::{edits, highest_rule_number, is_active, note_absorbed_rules};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::schedule::Action;
@@ -133,8 +131,8 @@ impl Timeline {
     fn check_start(&self, start: &ScheduleIntent, after: &Flag) -> Result<(), String> {
         let reviewed = intent::before(start, &self.flag)?;
         let named = edits(start).flat_map(|edit| parts(&self.flag.rules, audience(edit)));
-        let rules = self.flag.rules.iter().filter(|rule| !rule.id.starts_with(KEPT_RULE_PREFIX));
-        for users in named.chain(rules.map(|rule| rule.conditions.clone())) {
+
+        for users in named.chain(self.flag.rules.iter().map(|rule| rule.conditions.clone())) {
             let who = || match users.as_slice() {
                 [] => "everyone".to_owned(),
                 conditions => format!("users where {:.200}", words::conditions(conditions)),

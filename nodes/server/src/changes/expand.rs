@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_core::targeting::share::same_conditions;
 use featureops_core::targeting::{edit, intent};
 use featureops_core::{definition, rebase};
 use featureops_proto::internal::flag::set_fields;
@@ -9,7 +10,7 @@ use featureops_proto::internal::targeting::{edits, is_launch};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
-    CancelScheduleRequest, ChangeRequest, CreateScheduleRequest, Flag, Schedule, ScheduleIntent,
+    CancelScheduleRequest, ChangeRequest, Condition, CreateScheduleRequest, Flag, Schedule, ScheduleIntent,
     ScheduledChange, principal, schedule,
 };
 use featureops_proto::{Collection, unix_ms};
@@ -49,10 +50,6 @@ struct Edited {
     after: Option<Flag>,
     edits: Vec<Edit>,
     end_time: Option<Timestamp>,
-}
-
-fn is_switch_off(edit: &Edit) -> bool {
-    matches!(edit, Edit::TurnOff(audience) if audience.conditions.is_empty())
 }
 
 /// The id under which an end is checked on a copy of the state. It gets its real one when the change applies.
@@ -95,8 +92,10 @@ pub fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<
             Some(held) => edit::apply_with_past(held, wanted, past)?,
             None => edit::apply(&request.name, None, wanted)?,
         };
-        if is_switch_off(wanted) && change.apply_time.is_none() {
-            all.extend(overtaken(caller, state, &flag, request.end_time));
+        if let Edit::TurnOff(audience) = wanted
+            && change.apply_time.is_none()
+        {
+            all.extend(overtaken(caller, state, &flag, &audience.conditions, request.end_time));
         }
         edited.after = Some(flag);
         edited.edits.push(wanted.clone());
@@ -117,10 +116,13 @@ pub fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<
                 start.is_some() && !state.pending_schedules(&caller.environment, key).is_empty();
             let before =
                 checked_end(state, change, time, edited.before.filter(|_| has_company || !paths.is_empty()))?;
+            let ending = start.as_ref().map(|start| intent::end(start, &before));
+            let title =
+                ending.as_ref().map(|end| format!(": {:.500}", intent::title(end, key))).unwrap_or_default();
             let end = Schedule {
                 time: Some(time),
-                description: format!("Take back the change {}", key_of(&change.name)),
-                intent: start.as_ref().map(|start| Box::new(intent::end(start, &before))),
+                description: format!("Take back the change {}{title}", key_of(&change.name)),
+                intent: ending.map(Box::new),
                 ..undoing(before, &flag, &paths)
             };
             let name = caller.name("schedules", &rehearsed_end_id(state, key));
@@ -138,15 +140,25 @@ pub fn expand(caller: &Caller, state: &State, change: &ChangeRequest) -> Result<
     Ok(all)
 }
 
-/// Cancels the schedules that would turn a flag on again while it is meant to be off, and the launches that would reach nobody.
+/// Cancels the schedules that would end an audience's lasting switch-off, and the launches that would reach nobody.
 fn overtaken(
     caller: &Caller,
     state: &State,
     flag: &Flag,
+    audience: &[Condition],
     until: Option<Timestamp>,
 ) -> impl Iterator<Item = Expanded> {
+    let is_same_pause = move |edit: &Edit| matches!(edit, Edit::TurnOff(paused) if same_conditions(&paused.conditions, audience));
     let enables = move |schedule: &Schedule| match (&schedule.intent, &schedule.action) {
-        (Some(end), _) if end.is_end => until.is_none() && edits(end).any(is_switch_off),
+        (Some(end), _) if end.is_end => {
+            until.is_none()
+                && if audience.is_empty() {
+                    edits(end).any(is_same_pause)
+                } else {
+                    edits(end).all(is_same_pause)
+                }
+        }
+        _ if !(audience.is_empty() && flag.disabled) => false,
         (Some(start), _) => {
             is_launch(start)
                 && until.is_none_or(|until| schedule.time.as_ref().map(unix_ms) <= Some(unix_ms(&until)))
@@ -164,8 +176,7 @@ fn overtaken(
             || schedule.author.as_ref().is_some_and(|author| author.id == caller.principal.id)
     };
     let pending = state.pending_schedules(&caller.environment, key_of(&flag.name)).into_iter();
-    let cancelled =
-        pending.filter(move |schedule| flag.disabled && enables(schedule) && may_cancel(schedule));
+    let cancelled = pending.filter(move |schedule| enables(schedule) && may_cancel(schedule));
     cancelled.take(MAX_CANCELLED).map(|schedule| {
         Operation::CancelSchedule(CancelScheduleRequest { name: schedule.name, ..Default::default() }).into()
     })

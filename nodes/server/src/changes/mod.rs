@@ -1,5 +1,6 @@
 //! Turns a change request's operations into the record that the state machine stores and applies.
 
+mod action;
 mod evidence;
 mod expand;
 pub mod file;
@@ -196,7 +197,7 @@ fn as_schedule(caller: &Caller, operation: &Operation, flag: &str) -> Result<Sch
             return Err(refusal::invalid(
                 "change.apply_time",
                 "",
-                "can be set only for changes to existing flags",
+                "can be set only for 'flag on', 'flag off', 'flag set' and 'flag archive' on existing flags; schedule one of those instead",
             ));
         }
     };

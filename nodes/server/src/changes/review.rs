@@ -2,22 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_core::targeting::intent::uncopied_end;
 use featureops_core::targeting::share::serves;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
-use featureops_proto::v1::{
-    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, ExperimentGuard, Flag, GuardRule, OnHarm,
-    Rollout, Rule, Schedule, schedule,
-};
-use featureops_state::store::Resource as _;
+use featureops_proto::v1::{AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, OnHarm, Rule};
 use featureops_state::{Shards, State};
 use featureops_text::format::{key_of, plural};
 use featureops_text::words;
 
+use super::action::{action, segment_of};
 use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
@@ -155,9 +152,9 @@ pub fn of(
         review
             .warnings
             .extend(lints(environment, (before, &old), (after, &new)).map(|lint| format!("{key}: {lint}.")));
-        review.warnings.extend(
-            commands.iter().flat_map(|command| differing_segments(environment, before, command, &new)),
-        );
+        review
+            .warnings
+            .extend(commands.iter().flat_map(|command| left_behind(environment, before, command, &new)));
         review.warnings.extend(conflicts(environment, before, (&old, &new), change));
     }
     if shown < change.flags.len() {
@@ -308,12 +305,13 @@ fn inverse_prerequisites<'a>(
     })
 }
 
-/// A copied rule means other users where the two environments define its segment differently.
-fn differing_segments(environment: &str, state: &State, command: &Command, flag: &Flag) -> Vec<String> {
+/// What a promotion does not copy: segments that the two environments define differently, and the ends of timed changes.
+fn left_behind(environment: &str, state: &State, command: &Command, flag: &Flag) -> Vec<String> {
     let Command::ImportFlags(import) = command else { return Vec::new() };
     let from = key_of(&import.promoted_from);
     let is_promoted = import.flags.iter().any(|own| own.name == flag.name) && !from.is_empty();
     let keys = state.segments_asked(from, is_promoted.then_some(flag));
+    let pending = state.pending_schedules(from, key_of(&flag.name));
     let is_copied = |key: &String| import.segments.iter().any(|own| own.segment == *key);
     let differing =
         keys.into_iter().filter(|key| !is_copied(key) && !state.is_same_segment(key, [from, environment]));
@@ -321,6 +319,7 @@ fn differing_segments(environment: &str, state: &State, command: &Command, flag:
         .map(|key| {
             format!("The segment {key} has other users in {environment} than in {from}, and is not copied.")
         })
+        .chain(pending.iter().filter(|_| is_promoted).filter_map(|schedule| uncopied_end(schedule, from)))
         .collect()
 }
 
@@ -334,15 +333,6 @@ pub fn schedule_description(review: &ChangeReview, reason: &str, has_intent: boo
     }
     parts.extend((!reason.is_empty()).then(|| reason.to_owned()));
     parts.join(". ").chars().take(1_000).collect()
-}
-
-fn segment_of(command: &Command) -> Option<&str> {
-    match command {
-        Command::SetSegment(set) => set.segment.as_ref().map(|segment| key_of(&segment.name)),
-        Command::UpdateSegmentUnits(update) => Some(key_of(&update.name)),
-        Command::DeleteSegment(delete) => Some(key_of(&delete.name)),
-        _ => None,
-    }
 }
 
 fn add_diff(review: &mut ChangeReview, title: &str, [before, after]: [Option<String>; 2]) {
@@ -462,227 +452,4 @@ fn conflicts(
             .map(|_| format!("{key} is tripped, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")),
     );
     warnings
-}
-
-/// Such as ` (higher purchase is better)`, so that an approver sees which way traffic will move.
-fn goal(environment: &str, state: &State, metric: &str) -> String {
-    let stated = |own| format!(" ({})", featureops_text::internal::result::goal(&own));
-    state.metric(environment, metric).map(stated).unwrap_or_default()
-}
-
-fn action(environment: &str, state: &State, command: &Command) -> String {
-    let key = |name: &str| key_of(name).to_owned();
-    match command {
-        Command::SetFlag(set) => {
-            let key = set.flag.as_ref().map_or("", |flag| key_of(&flag.name));
-            let before = state.flag(environment, key);
-            let mut title: String = set
-                .flag
-                .iter()
-                .map(|after| featureops_text::title::of_edit(before.as_ref(), after))
-                .collect();
-            title.get_mut(..1).into_iter().for_each(str::make_ascii_lowercase);
-            title
-        }
-        Command::ArchiveFlag(archive) => format!("archive the flag {}", key(&archive.name)),
-        Command::RevertFlag(revert) => {
-            format!("revert the flag {} to version {}", key(&revert.name), revert.to_version)
-        }
-        Command::ResumeFlag(resume) => format!("resume the flag {}", key(&resume.name)),
-        Command::SetSegment(_) => format!("save the segment {}", segment_of(command).unwrap_or_default()),
-        Command::DeleteSegment(delete) => format!("delete the segment {}", key(&delete.name)),
-        Command::UpdateSegmentUnits(update) => {
-            let parts = [("add", &update.add), ("remove", &update.remove)]
-                .into_iter()
-                .filter(|(_, users)| !users.is_empty());
-            let parts: Vec<String> =
-                parts.map(|(verb, users)| format!("{verb} {}", plural(users.len() as u64, "user"))).collect();
-            format!("{} in the segment {}", parts.join(" and "), key(&update.name))
-        }
-        Command::CreateSchedule(create) => describe_schedule(state, environment, create.schedule.as_ref()),
-        Command::CancelSchedule(cancel) => {
-            let time = state.schedule(environment, key_of(&cancel.name)).and_then(|own| own.time);
-            format!(
-                "cancel the scheduled change {}, due on {}",
-                key(&cancel.name),
-                words::time(time.as_ref())
-            )
-        }
-        Command::CreateExperiment(create) => {
-            format!("draft the experiment {}", create.experiment.as_ref().map_or("", |own| key_of(&own.name)))
-        }
-        Command::StartExperiment(start) => {
-            let autonomy = match start.autonomy() {
-                AutonomyLevel::A5Autopilot => " on autopilot",
-                AutonomyLevel::A4Bounded => ", and let it move traffic by itself",
-                _ => "",
-            };
-            let metric = state.experiment(environment, key_of(&start.name)).map(|own| own.primary_metric);
-            let goal = goal(environment, state, &metric.unwrap_or_default());
-            format!("start the experiment {}{autonomy}{goal}", key(&start.name))
-        }
-        Command::PauseExperiment(pause) => format!("pause the experiment {}", key(&pause.name)),
-        Command::StopExperiment(stop) => match &stop.serve {
-            Some(variant) => format!("end the experiment {} and ship its variant {variant}", key(&stop.name)),
-            None => format!("stop the experiment {}", key(&stop.name)),
-        },
-        Command::SetAllocation(set) => {
-            format!(
-                "set the traffic of the experiment {}{}",
-                key(&set.name),
-                if set.new_users_only { " for new users" } else { "" }
-            )
-        }
-        Command::SetLayerShare(set) => format!(
-            "give the experiment {} {} of its layer",
-            key(&set.name),
-            words::basis_points(set.basis_points)
-        ),
-        Command::SetHoldout(set) => set
-            .holdout
-            .iter()
-            .map(|own| {
-                let scope = if own.everywhere { "all experiments" } else { "the experiments that name it" };
-                format!(
-                    "let the holdout {} keep {} of users out of {scope}",
-                    key(&own.name),
-                    words::basis_points(own.basis_points)
-                )
-            })
-            .collect(),
-        Command::ChangeCampaign(change) => match &change.change {
-            Some(featureops_proto::log::change_campaign::Change::Create(own)) => {
-                let ideas = own.ideas.iter().map(|idea| {
-                    format!(
-                        "{} {}",
-                        idea.variant,
-                        idea.value.as_ref().map(featureops_text::format::value_text).unwrap_or_default()
-                    )
-                });
-                let generated = (!own.no_generation).then(|| {
-                    format!(
-                        "generated variants {} approval",
-                        if own.no_approval { "without" } else { "after" }
-                    )
-                });
-                let tested: Vec<String> = ideas.chain(generated).collect();
-                format!(
-                    "start the campaign {} on the flag {}{}, which tests and ships: {}",
-                    key(&change.name),
-                    own.flag,
-                    goal(environment, state, &own.primary_metric),
-                    tested.join("; ")
-                )
-            }
-            _ => "change a campaign".to_owned(),
-        },
-        Command::SetMetric(set) => {
-            format!("save the metric {}", set.metric.as_ref().map_or("", |own| key_of(&own.name)))
-        }
-        Command::StartRollout(start) => start.rollout.iter().map(describe_rollout).collect(),
-        Command::ChangeRollout(change) => {
-            let verb = match change.action() {
-                RolloutAction::Pause | RolloutAction::Unspecified => "pause",
-                RolloutAction::Resume => "resume",
-                RolloutAction::Advance => "skip the evidence, and advance",
-                RolloutAction::Cancel => "take back",
-                RolloutAction::Keep => "keep the present share, and end",
-            };
-            format!("{verb} the rollout of {}", key(&change.name))
-        }
-        Command::PutRecord(put) if put.name.split('/').nth(2) == Some(ExperimentGuard::COLLECTION) => {
-            let guard = <ExperimentGuard as prost::Message>::decode(put.value.as_slice()).unwrap_or_default();
-            format!("guard the experiment {} by {}", key(&put.name), guardrails(&guard.rules))
-        }
-        Command::PutRecord(put) => {
-            let guard = <featureops_proto::v1::Guard as prost::Message>::decode(put.value.as_slice());
-            let control = guard.ok().map(|own| own.control).filter(|control| !control.is_empty());
-            let rollback =
-                control.map(|control| format!(", which can give everyone {control} by themselves"));
-            format!("set the guardrails of {}{}", key(&put.name), rollback.unwrap_or_default())
-        }
-        Command::ResolveDecision(resolve) => format!("revert the decision {}", key(&resolve.name)),
-        Command::SetFlagAutonomy(set) => format!("set the autonomy of the flag {}", key(&set.name)),
-        Command::DeleteHoldout(delete) => {
-            format!("end the holdout {}, whose users get what the others get", key(&delete.name))
-        }
-        Command::CloseEnrollment(close) => {
-            format!("close the experiment {} to new users, who get the default", key(&close.name))
-        }
-        Command::ImportFlags(import)
-            if import.flags.is_empty() && import.imported_segments.iter().any(|own| own.set.is_some()) =>
-        {
-            format!("replace the users of {}", plural(import.imported_segments.len() as u64, "segment"))
-        }
-        Command::ImportFlags(import) if import.promoted_from.is_empty() => {
-            format!("import {}", plural(import.flags.len() as u64, "flag"))
-        }
-        Command::ImportFlags(import) => {
-            let segments: Vec<&str> = import.segments.iter().map(|own| own.segment.as_str()).collect();
-            let with = if segments.is_empty() {
-                String::new()
-            } else {
-                format!(", with the users of {}", segments.join(", "))
-            };
-            let flags = match import.flags.as_slice() {
-                [only] => key(&only.name),
-                all => plural(all.len() as u64, "flag"),
-            };
-            format!("copy {flags} from {}{with}", key(&import.promoted_from))
-        }
-        Command::SetEnvironment(set) => {
-            let shared = set
-                .environment
-                .iter()
-                .flat_map(|own| &own.evaluators)
-                .map(|(name, logic)| format!(", with the shared rule {name} = {logic}"));
-            format!("replace the settings of {environment}{}", shared.collect::<String>())
-        }
-        _ => "make another change".to_owned(),
-    }
-}
-
-fn guardrails(rules: &[GuardRule]) -> String {
-    let text = |rule: &GuardRule| {
-        format!("{} ({})", featureops_guard::wording::name(rule), featureops_guard::wording::limit(rule))
-    };
-    rules.iter().map(text).collect::<Vec<_>>().join(", ")
-}
-
-fn describe_rollout(rollout: &Rollout) -> String {
-    let guarded = match guardrails(&rollout.guardrails) {
-        text if text.is_empty() => "with no guardrails of its own".to_owned(),
-        text if rollout.on_harm() == OnHarm::Undo => {
-            format!("guarded by {text}, whose rollback undoes only the rollout")
-        }
-        text => format!("guarded by {text}"),
-    };
-    let stages = featureops_text::internal::review::stages(&rollout.stages);
-    format!(
-        "roll out {}{} by itself, in stages of {stages}, {guarded}",
-        if rollout.variant == "on" { String::new() } else { format!("the variant {} of ", rollout.variant) },
-        key_of(&rollout.name)
-    )
-}
-
-/// A reviewer must see what a schedule writes, not only what its author says about it.
-fn describe_schedule(state: &State, environment: &str, schedule: Option<&Schedule>) -> String {
-    let Some(schedule) = schedule else { return String::new() };
-    let (key, time) = (&schedule.flag, words::time(schedule.time.as_ref()));
-    let Some(schedule::Action::Change(change)) = &schedule.action else {
-        return format!("archive the flag {key} on {time}");
-    };
-    let mut old = state.flag(environment, key).unwrap_or_default();
-    if let Some(intent) = &schedule.intent {
-        return format!("{} on {time}", featureops_core::targeting::intent::title(intent, key));
-    }
-    change.base.iter().for_each(|base| old.rules.clone_from(&base.rules));
-    let Ok(new) = featureops_core::definition::changed(old.clone(), change) else {
-        return format!("change the flag {key} on {time} in a way that cannot be shown");
-    };
-    let [old, new] = [old, new].map(|flag| words::flag(&flag));
-    let only = |own: &str, other: &str| {
-        own.lines().filter(|line| !other.lines().any(|known| known == *line)).collect::<Vec<_>>().join("; ")
-    };
-    format!("change the flag {key} on {time} from [{}] to [{}]", only(&old, &new), only(&new, &old))
 }

@@ -5,6 +5,8 @@ use featureops_core::targeting::timeline::{Standing, Step, Timeline};
 use featureops_evaluation::lint;
 use featureops_proto::internal::targeting::is_launch;
 use featureops_proto::log::ChangeRecord;
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::timeline_step::Served;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Condition, Flag, Schedule, TimelineStep};
 use featureops_state::State;
@@ -81,7 +83,7 @@ fn gaining(less: &Flag, more: &Flag) -> Vec<Vec<Condition>> {
 }
 
 /// `old` is the same step without the reviewed change.
-fn warning(old: Option<&Step>, new: &Step, is_immediate: bool) -> Option<String> {
+fn warning(old: Option<&Step>, new: &Step, change: &ChangeRequest) -> Option<String> {
     let step = format!("The scheduled step '{}'", title(new));
     if let Some(failure) = new.failure.as_ref().filter(|_| old.is_none_or(|old| old.failure.is_none())) {
         return Some(format!("{step} will fail: {failure}."));
@@ -97,8 +99,37 @@ fn warning(old: Option<&Step>, new: &Step, is_immediate: bool) -> Option<String>
         return (intent.is_end && is_idle() && !new.before.disabled)
             .then(|| format!("{step} will change nothing, because another change serves the same users. Check the timeline."));
     };
+    let requests = change.operations.iter().filter_map(|operation| match &operation.request {
+        Some(Operation::EditFlag(request)) if key_of(&request.name) == new.schedule.flag => Some(request),
+        _ => None,
+    });
+    let has_own_end = requests.clone().any(|request| request.end_time.is_some());
+    let losing = gaining(&new.after, &new.before);
+    if !losing.is_empty()
+        && old.before.rollout_basis_points.is_none()
+        && new.before.rollout_basis_points.is_some()
+    {
+        return Some(format!(
+            "{step} will take the flag from users, and stops this rollout if they are its own. Cancel the step to prevent that."
+        ));
+    }
+    if is_launch(intent) && !losing.is_empty() && gaining(&old.after, &old.before).is_empty() {
+        return Some(format!("{step} will then lower a share. Amend or cancel it to prevent that."));
+    }
+    // A new share of a timed release is meant to end with it. A repetition without an end is not.
+    let is_repeated = |users: &Vec<Condition>| {
+        let mut edits = requests.clone().flat_map(|request| &request.edit);
+        Standing::of(&old.before, users) == Standing::of(&new.before, users)
+            && edits.any(|edit| matches!(edit, Edit::TurnOn(share) if share.conditions.is_empty() == users.is_empty() && lint::covers(&share.conditions, users)))
+    };
+    if intent.is_end && !has_own_end && change.apply_time.is_none() && losing.iter().any(is_repeated) {
+        let id = key_of(&new.schedule.name);
+        return Some(format!(
+            "{step} still runs. To keep the flag on for them, run 'featureops schedule cancel {id}'."
+        ));
+    }
     let keep_it = |users: &Vec<Condition>| Standing::rises(&old.after, &new.after, users);
-    if intent.is_end && is_idle() && gaining(&old.after, &old.before).iter().any(keep_it) {
+    if intent.is_end && !has_own_end && is_idle() && gaining(&old.after, &old.before).iter().any(keep_it) {
         return Some(format!("This cancels an end. {step} will no longer take the flag from them."));
     }
     let drops_prerequisite =
@@ -109,7 +140,7 @@ fn warning(old: Option<&Step>, new: &Step, is_immediate: bool) -> Option<String>
                 .iter()
                 .any(|users| Standing::rises(&new.before, &new.after, users))
     };
-    (is_immediate && is_launch(intent) && is_wider())
+    (change.apply_time.is_none() && is_launch(intent) && is_wider())
         .then(|| format!("{step} will then reach more users. Check the timeline."))
 }
 
@@ -152,7 +183,7 @@ pub fn add_to(
         let steps: Vec<Step> = timeline.collect();
         let without: Vec<Step> = Timeline::of(before, environment, key).into_iter().flatten().collect();
         review.warnings.extend(steps.iter().filter_map(|step| {
-            warning(without.iter().find(|old| old.schedule.name == step.schedule.name), step, is_immediate)
+            warning(without.iter().find(|old| old.schedule.name == step.schedule.name), step, change)
         }));
         if shown < MAX_FLAGS && review.timeline.len() + steps.len() < MAX_STEPS {
             shown += 1;

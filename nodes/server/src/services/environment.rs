@@ -259,8 +259,8 @@ impl Environments {
         if !(request.prune || request.document.is_empty() || request.flags.is_empty()) {
             self.0.replica.read(|state| merge.name_missing(state, id, &request.archived));
         }
-        let bases = merge.bases(&read.flags);
         let pruned = request.prune.then(|| self.0.replica.read(|state| merge.pruned(state, id))).flatten();
+        let bases = merge.bases(&read.flags);
         read.warnings.splice(..0, merge.warnings);
         featureops_core::capture::warn(
             read.warnings.iter().map(|warning| format!("{}: {}.", warning.path, warning.message)),

@@ -126,13 +126,16 @@ impl Merge {
         (!is_same).then(|| format!("the {source} project {name}"))
     }
 
-    /// The flags that `--prune` archives, if it must spare those of other projects.
+    /// The flags that `--prune` archives: those of the file's project. `None` if no project is named, and no other is here.
     pub fn pruned(&self, state: &State, environment: &str) -> Option<Vec<String>> {
-        let live = state.environment_flags(environment).filter(|record| !record.archived);
-        let (spared, pruned): (Vec<_>, Vec<_>) = live
+        let imported = state
+            .environment_flags(environment)
+            .filter(|record| !record.archived && record.import_base.is_some());
+        let (others, mut pruned): (Vec<_>, Vec<_>) = imported
             .map(|record| record.flag.clone())
             .partition(|key| self.other_source(state, environment, key).is_some());
-        (!spared.is_empty()).then_some(pruned)
+        pruned.retain(|key| !self.bases.contains_key(key));
+        (!(others.is_empty() && self.projects.is_empty())).then_some(pruned)
     }
 
     fn warn(&mut self, path: String, what: &str) {
@@ -334,12 +337,15 @@ impl Merge {
                 Vec::from_iter(using.iter().filter(|key| !self.bases.contains_key(*key)).map(String::as_str));
             // Only other flags use it, so the file's segment may merely have the same name.
             let is_foreign = !(outside.is_empty() || self.bases.is_empty()) && outside.len() == using.len();
-            if is_foreign && self.conflicts != Conflicts::Overwrite {
+            let is_of_other_project =
+                outside.iter().any(|flag| self.other_source(state, environment, flag).is_some());
+            if (is_foreign || is_of_other_project) && self.conflicts != Conflicts::Overwrite {
                 let users = format!("{:.300}", outside.join(", "));
                 self.conflicting.extend(
-                    (self.conflicts != Conflicts::Keep).then(|| format!("{path} (used here by {users})")),
+                    (self.conflicts != Conflicts::Keep)
+                        .then(|| format!("{path} (used here by {users}; --segment-prefix keeps both)")),
                 );
-                self.warn(path, &format!("stays as it is for {users}, and the file's flags use that"));
+                self.warn(path, &format!("stays as it is for {users}, and the file's flags use that; --segment-prefix keeps both"));
                 return None;
             }
             let others = if outside.is_empty() {

@@ -14,6 +14,8 @@ use super::steps::{Action, Step, Timing};
 
 const HOUR_SECONDS: i64 = 3_600;
 const CONFLICT: u8 = 5;
+/// The country of the segment `testers` in each team's project.
+const TESTERS: [&str; 2] = ["DE", "FR"];
 
 /// The transcript so far, with what went wrong.
 type Checked<T = ()> = Result<T, String>;
@@ -245,11 +247,26 @@ impl<'a> Company<'a> {
     fn import(&mut self, team: usize, is_on: bool) -> Checked {
         let name = self.teams[team].name;
         let flag = |key: &str| json!({"key": key, "type": "BOOLEAN_FLAG_TYPE", "enabled": is_on});
-        let export =
-            json!({"namespace": name, "flags": [flag("maintenance"), flag(&format!("{name}-menu"))]});
+        let country = json!({"type": "STRING_COMPARISON_TYPE", "property": "country", "operator": "eq", "value": TESTERS[team]});
+        let testers = json!({"key": "testers", "match_type": "ALL_MATCH_TYPE", "constraints": [country]});
+        let for_testers = json!({"segment": {"key": "testers", "value": true}});
+        let menu = json!({"key": format!("{name}-menu"), "type": "BOOLEAN_FLAG_TYPE", "enabled": false, "rollouts": [for_testers]});
+        let export = json!({"namespace": name, "flags": [flag("maintenance"), menu], "segments": [testers]});
         let path = self.story.file(&format!("{name}-{is_on}.json"), export.to_string());
-        let (owner, was_on) = *self.maintenance.get_or_insert((team, is_on));
-        self.run_unless(&self.ci.clone(), &format!("flag import {path}"), owner != team && was_on != is_on)?;
+        let (owner, _) = *self.maintenance.get_or_insert((team, is_on));
+        let ci = self.ci.clone();
+        if !self.run_unless(&ci, &format!("flag import {path}"), owner != team)? {
+            self.run(&ci, &format!("flag import {path} --keep"))?;
+        }
+        if self.served_percent(
+            &format!("{}-menu", self.teams[owner].name),
+            &self.teams[0].users,
+            TESTERS[owner],
+            "free",
+        ) == 0
+        {
+            return self.fail("another project has changed the segment testers");
+        }
         if owner == team {
             self.maintenance = Some((team, is_on));
         }

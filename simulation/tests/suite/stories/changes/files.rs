@@ -79,13 +79,14 @@ fn a_second_project_neither_switches_nor_prunes_the_first() {
         Story::play(1, |story| {
             let operator = story.operator();
             operator.run(&format!("flag import {}", story.file("first.json", first.to_string())));
+            operator.run("flag create made-here");
             let import = format!("flag import {}", story.file("second.json", second.to_string()));
             for option in ["", "--prune"] {
                 assert_says(&operator.attempt(&import).stderr, "flags.notice (imported from the");
                 assert!(!operator.run(&format!("{import} --keep {option}")).contains("lacks"));
             }
             assert_eq!(["notice", "chat-list"].map(|flag| users_with(&operator, flag, 1)), [0, 1]);
-            assert_eq!(operator.json("flag list")["flags"].as_array().unwrap().len(), 5);
+            assert_eq!(operator.json("flag list")["flags"].as_array().unwrap().len(), 6);
         });
     }
 }
@@ -107,5 +108,20 @@ fn a_parent_that_must_be_off_becomes_a_prerequisite() {
         assert_eq!(users_with(&operator, "teaser", 100), 0);
         operator.run("flag off maps");
         assert!((35..65).contains(&users_with(&operator, "teaser", 100)));
+    });
+}
+
+#[test]
+fn two_projects_keep_their_segments_of_one_name() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        for (project, country, option) in [("maps", "IT", ""), ("chat", "ES", "--segment-prefix chat-")] {
+            let constraint = json!({"type": "STRING_COMPARISON_TYPE", "property": "country", "operator": "eq", "value": country});
+            let flag = json!({"key": project, "type": "BOOLEAN_FLAG_TYPE", "rollouts": [{"segment": {"key": "pilot", "value": true}}]});
+            let export = json!({"namespace": project, "flags": [flag], "segments": [{"key": "pilot", "constraints": [constraint]}]});
+            operator.run(&format!("flag import {} {option}", story.file("export.json", export.to_string())));
+        }
+        assert_eq!(["maps", "chat"].map(|flag| users_in_country_with(&operator, "IT", flag, 1)), [1, 0]);
+        assert_eq!(["maps", "chat"].map(|flag| users_in_country_with(&operator, "ES", flag, 1)), [0, 1]);
     });
 }

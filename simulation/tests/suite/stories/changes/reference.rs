@@ -223,7 +223,7 @@ impl Flag {
         let after = before.granted(change.wish);
         let rises = |audience: &Audience| {
             let is_asked = *audience == change.wish.audience
-                || before.percent(*audience) != before.rest
+                || before.held_down.contains_key(audience)
                 || before.named.contains_key(audience);
             is_asked && after.standing(*audience) > before.standing(*audience).max(0)
         };
@@ -242,13 +242,13 @@ impl Flag {
             self.waiting.retain(|other| {
                 other.wish.percent == 0 || change.end.is_some_and(|end| other.start > Some(end))
             });
-            if change.end.is_none() {
-                self.active.retain(|other| other.wish != SWITCH_OFF);
-                self.waiting
-                    .iter_mut()
-                    .filter(|other| other.wish == SWITCH_OFF)
-                    .for_each(|other| other.end = None);
-            }
+        }
+        if change.wish.percent == 0 && change.start.is_none() && change.end.is_none() {
+            self.active.retain(|other| other.wish != change.wish);
+            self.waiting
+                .iter_mut()
+                .filter(|other| other.wish == change.wish)
+                .for_each(|other| other.end = None);
         }
         self.begin(change, false);
     }

@@ -24,6 +24,12 @@ fn a_review_warns_only_of_what_it_does_to_a_pending_step() {
         assert_eq!(warnings(&format!("flag on gift {SPAIN}")), "null");
         assert_eq!(warnings(&format!("flag on gift {ITALY}")), "null");
         assert_says(&warnings("flag on gift"), "This cancels an end");
+        assert_eq!(warnings(&format!("flag on gift {ITALY} --until +20h")), "null");
+        assert_says(&warnings(r#"flag on gift --for 'country in ["IT", "ES"]' --share 50%"#), "still runs");
+        assert_says(&warnings(&format!("rollout start gift {ITALY} --by-time")), "stops this rollout");
+        operator.run("flag create card");
+        operator.run("flag on card --share 30% --at +1h");
+        assert_says(&warnings("flag on card --share 70%"), "will then lower a share");
 
         operator.run(&format!("flag off gift {SPAIN}"));
         operator.run("flag on gift --at +2h");
@@ -65,6 +71,34 @@ fn an_end_returns_to_the_earlier_variant_and_spares_a_colleagues() {
         story.restart_after(HOUR);
         story.skip(2 * HOUR);
         assert_eq!(served(&operator, "theme"), [20, 20, 0]);
+    });
+}
+
+#[test]
+fn a_share_of_a_new_variant_leaves_the_rest_of_its_audience_as_it_is() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create theme --variant plain --variant on --variant winter");
+        operator.run(&format!("flag on theme {ITALY} --variant on"));
+        for (share, rest) in [(25, 0.75), (50, 0.5)] {
+            let change = operator.json(&format!("flag on theme {ITALY} --variant winter --share {share}%"));
+            assert_eq!(change["review"]["audiences"][0]["after"]["on"], rest);
+        }
+    });
+}
+
+#[test]
+fn a_promotion_says_that_it_copies_no_end() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.working_in("staging").run("flag create gift");
+        operator.working_in("staging").run("flag on gift --until +1d");
+        let promotion = "environment promote --from staging --to production";
+        assert_says(
+            &operator.run(&format!("change submit --reason test --dry-run -- {promotion}")),
+            "The copy does not end",
+        );
+        assert_says(&operator.attempt(promotion).stderr, "The copy does not end");
     });
 }
 

@@ -42,7 +42,7 @@ pub enum Action {
     /// CI applies a commit that changes the flag, or one that does not.
     Commit(Wish),
     UnrelatedCommit,
-    /// The team's project at another vendor. Both projects have a flag `maintenance`.
+    /// The team's project at another vendor. Both projects have a flag `maintenance` and a segment `testers`.
     Import {
         is_on: bool,
     },
@@ -90,7 +90,7 @@ fn draw_step(rng: &mut StdRng) -> Step {
         (1, Relabel),
         (1, Commit(Wish { percent: wish.percent.max(20), ..wish })),
         (1, UnrelatedCommit),
-        (1, Import { is_on: rng.gen_bool(0.5) }),
+        (2, Import { is_on: rng.gen_bool(0.5) }),
     ];
     Step {
         team: pick(rng, &[0, 0, 0, 1]),
