@@ -214,8 +214,8 @@ class Teams(NodeTest):
         def heard():
             return [own["type"] for own in events if own["data"]["resource"].endswith("/ours")]
 
-        wait_for("the team's events", lambda: len(heard()) >= 2)
-        self.assertEqual(heard(), ["change.requested", "change.applied"])
+        wait_for("the team's events", lambda: "change.applied" in heard())
+        self.assertEqual(heard(), ["change.requested", "change.commented", "change.applied"])
         self.assertEqual({own["data"]["flag"] for own in events}, {"checkout"})
 
     def test_a_segment_belongs_to_the_flags_that_will_use_it(self):
@@ -256,7 +256,7 @@ class Teams(NodeTest):
 
     def test_turning_on_a_flag_that_has_an_end_names_the_end(self):
         self.node.ok("flag on checkout --until +1h")
-        self.assertIn("has a scheduled change", self.node.ok("flag on checkout"))
+        self.assertIn("to all users' still runs", self.node.ok("flag on checkout"))
 
     def test_an_automatic_proposal_needs_the_teams_reviewer_too(self):
         node = self.node

@@ -87,7 +87,7 @@ test("a scheduled change shows on its flag until it is cancelled", async () => {
   await tab.expand("Schedule");
   await tab.fill({ "Apply on": new Date(Date.now() + 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");
-  await tab.see("Pending changes");
+  await tab.see("Timeline");
   await tab.press("Review changes");
   await tab.expand("Schedule");
   await tab.fill({ "Apply on": new Date(Date.now() + 2 * 86_400_000).toISOString().slice(0, 16) });
@@ -99,7 +99,7 @@ test("a scheduled change shows on its flag until it is cancelled", async () => {
     await tab.page.locator("dialog[open] .primary").click();
     await tab.page.waitForLoadState();
   }
-  await tab.page.getByText("Pending changes").waitFor({ state: "detached" });
+  await tab.page.getByText("Timeline").waitFor({ state: "detached" });
   assert.deepEqual((await node.call("ScheduleService/ListSchedules", { parent: PRODUCTION })).schedules, []);
 });
 

@@ -27,7 +27,7 @@ def end_to_end(script: str, arguments: str = "") -> str:
 
 
 NODE_TEST = "node --test --test-reporter=spec"
-CONSOLE_TESTS = ["everyday", "editing", "targeting", "changes", "teams", "results", "analytics"]
+CONSOLE_TESTS = ["everyday", "editing", "targeting", "changes", "teams", "timeline", "results", "analytics"]
 GUARDRAIL_SCENARIOS = ["releases", "missing_data", "fast_ramp", "suggestions", "browsers", "browsers_in_experiments"]
 
 AREAS = {
