@@ -237,7 +237,7 @@ pub(crate) fn in_ledger(
     let comparisons = (metrics().count() * inputs.arms.len().saturating_sub(1)).max(1);
     let judgements = judge(inputs, guardrails.estimator)?;
     let mut found = Vec::new();
-    for metric in metrics() {
+    for metric in metrics().filter(|metric| !crate::loads::lacks_rows(inputs, &metric.metric)) {
         let inputs = &*crate::loads::source_of(inputs, metric);
         let guardrail = Guardrail { inputs, metric, ln_threshold: libm::log(comparisons as f64 / ALPHA) };
         let own = judgements.iter().filter(|judged| judged.metric == metric.metric);

@@ -87,10 +87,12 @@ pub(crate) fn trial(state: &v1::PolicyState, arm: usize) -> Option<&v1::PolicyTr
     state.trials.get(arm.checked_sub(1)?)
 }
 
-/// Whether the arm is a trial that was withdrawn for harming a guardrail.
+/// Whether the arm is a trial or a treatment that was withdrawn for harming a guardrail.
 #[must_use]
 pub fn is_retired(inputs: &v1::DecisionInputs, arm: usize) -> bool {
-    configuration(inputs).and_then(|(_, state)| trial(state, arm)).is_some_and(|trial| trial.retired)
+    configuration(inputs).is_some_and(|(_, state)| {
+        state.removed_arms.contains(&(arm as u32)) || trial(state, arm).is_some_and(|trial| trial.retired)
+    })
 }
 
 pub(crate) fn competes(settings: &v1::BanditSettings, state: &v1::PolicyState, arm: usize) -> bool {
@@ -140,6 +142,17 @@ pub(crate) fn has_current_rules(inputs: &v1::DecisionInputs) -> bool {
 pub fn is_balanced(inputs: &v1::DecisionInputs) -> bool {
     configuration(inputs)
         .is_some_and(|(settings, _)| settings.algorithm() == v1::bandit_settings::Algorithm::Balanced)
+}
+
+/// The `rules_version` from which the autopilot may ship at its verdict, and removes a harmful variant alone.
+const DIRECT_SHIP_RULES_VERSION: u32 = 5;
+
+/// Whether the experiment has those rules. A campaign's rounds do not.
+pub(crate) fn is_direct_autopilot(inputs: &v1::DecisionInputs) -> bool {
+    let has_rules = |optimizer: &v1::OptimizerInputs| {
+        optimizer.rules_version >= DIRECT_SHIP_RULES_VERSION && !optimizer.in_campaign
+    };
+    is_balanced(inputs) && inputs.optimizer.as_ref().is_some_and(has_rules)
 }
 
 /// Whether the arm gets no new users, because it is unlikely to be best.

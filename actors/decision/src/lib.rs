@@ -66,6 +66,7 @@ pub mod internal {
     pub mod result {
         pub use crate::inputs::{is_balanced, is_fresh, is_from_history};
         pub use crate::policies::promotion::next_for as next_promotion_step;
+        pub use crate::result::coverage::{contradicts, correction_text, gap_text};
         pub use crate::result::findings::{Context, missed_events};
         pub use crate::result::past::piled_text;
         pub use crate::result::text::{harm_text, percent};

@@ -7,11 +7,17 @@ use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{self, ArmMoments, Int128, MetricSums, SlotMoments, Stratum, SumsCell, SumsGroup};
 
 use crate::inputs::{is_from_history, now_ms, result_inputs};
+use crate::result::coverage::{has_gaps, settled_minutes};
 
 /// Whether replacing loads bring a metric's events.
 pub(crate) fn is_replaced(inputs: &v1::DecisionInputs, metric: &str) -> bool {
     result_inputs(inputs)
         .is_some_and(|own| own.metrics.iter().any(|own| own.replaced && own.metric == metric))
+}
+
+/// Whether loads have left out rows or columns that a metric reads.
+pub(crate) fn lacks_rows(inputs: &v1::DecisionInputs, metric: &str) -> bool {
+    sums_of(inputs, metric).is_some_and(has_gaps)
 }
 
 /// The inputs that have a metric's events.
@@ -20,7 +26,8 @@ pub(crate) fn source_of<'a>(
     metric: &v1::MetricInput,
 ) -> Cow<'a, v1::DecisionInputs> {
     if is_replaced(inputs, &metric.metric) {
-        Cow::Owned(as_ledger(inputs, &metric.metric))
+        let sums = sums_of(inputs, &metric.metric).filter(|_| metric.role() == v1::Role::Primary);
+        Cow::Owned(of_followed_users(inputs, &metric.metric, sums.map_or(0, settled_minutes)))
     } else {
         Cow::Borrowed(inputs)
     }
@@ -79,6 +86,10 @@ fn add(moments: &mut ArmMoments, input: &v1::MetricInput, cell: &SumsCell) {
 /// Users count as followed for as long as they are for `metric`.
 #[must_use]
 pub fn as_ledger(inputs: &v1::DecisionInputs, metric: &str) -> v1::DecisionInputs {
+    of_followed_users(inputs, metric, 0)
+}
+
+fn of_followed_users(inputs: &v1::DecisionInputs, metric: &str, least_minutes: u32) -> v1::DecisionInputs {
     let groups = sums_of(inputs, metric).map_or(&[][..], |own| &own.groups);
     let slots = inputs.metrics.iter().map(|own| own.slot.max(own.denominator_slot) + 1).max().unwrap_or(0);
     let pairs = inputs.metrics.iter().map(|own| own.pair + 1).max().unwrap_or(0);
@@ -106,8 +117,13 @@ pub fn as_ledger(inputs: &v1::DecisionInputs, metric: &str) -> v1::DecisionInput
             confirming: group.confirming,
         }
     };
-    let mut strata: Vec<(u32, Stratum)> =
-        groups.iter().enumerate().rev().map(|own| (own.1.cohort, stratum(own))).collect();
+    let mut strata: Vec<(u32, Stratum)> = groups
+        .iter()
+        .enumerate()
+        .rev()
+        .filter(|(_, group)| group.followed_minutes >= least_minutes)
+        .map(|own| (own.1.cohort, stratum(own)))
+        .collect();
     strata.sort_by_key(|(cohort, own)| (*cohort, own.start_minute));
     let mut found = v1::DecisionInputs {
         strata: strata.into_iter().map(|(_, own)| own).collect(),

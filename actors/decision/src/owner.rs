@@ -299,20 +299,29 @@ impl Owner {
         self.grow(view)
     }
 
-    /// A search withdraws a harmful trial instead of tripping, but only if that needs no approval and nothing delays it.
+    /// A search or the autopilot withdraws a harmful arm instead of tripping, if that needs no approval and nothing delays it.
     fn retire(&self, view: &FrozenView) -> Result<Option<v1::Decision>, Wait> {
         let now = view.inputs.log_time_ms;
         let searches = configuration(&view.inputs).is_some_and(|(settings, _)| settings.is_search());
         let held = view.cool_down_until_ms.max(view.frozen_until_ms).max(self.pause_until_ms) > now;
-        if !searches || held || is_closed(view) || view.growth < AutonomyLevel::A4Bounded {
+        let removal = rules::removal(&view.inputs)
+            .ok()
+            .flatten()
+            .filter(|_| view.protection >= AutonomyLevel::A3Guarded);
+        if !(searches || removal.is_some())
+            || held
+            || is_closed(view)
+            || view.growth < AutonomyLevel::A4Bounded
+        {
             return Ok(None);
         }
         if now.saturating_sub(view.last_decision_ms) < self.config.pace_ms {
             return Err(Wait::Quiet);
         }
-        let decision = rules::assess(&view.inputs)
-            .ok()
-            .and_then(|found| rules::retirement(&Evidence::of(&view.inputs, &found)?).ok()?);
+        let decision = removal.or_else(|| {
+            let found = rules::assess(&view.inputs).ok()?;
+            rules::retirement(&Evidence::of(&view.inputs, &found)?).ok()?
+        });
         let (status, autonomy) = (Status::Applied as i32, view.growth as i32);
         Ok(decision.map(|decision| v1::Decision { status, autonomy, ..decision }))
     }
@@ -382,6 +391,10 @@ impl Owner {
             ..decision
         };
         let judged = view.inputs.optimizer.as_ref().map(|_| rules::judge(&view.inputs)).transpose()?;
+        let decides = |metric: &&v1::ResultMetric| metric.role() != v1::result_metric::Role::Secondary;
+        if let Some(metric) = judged.iter().flat_map(Judgement::incomplete_metrics).find(decides) {
+            return Err(Wait::Because(format!("the loads of {} are incomplete", metric.metric)));
+        }
         if view.inputs.policy() == v1::experiment::Policy::Ramp {
             if judged.as_ref().is_some_and(Judgement::holds_ramp) {
                 return Err(Wait::Because(format!(
@@ -437,7 +450,8 @@ impl Owner {
         if let promotion::Step::Decide(decision) = promotion::next_for(&view.inputs, judged)?
             && !Self::was_rejected(view, &decision)
         {
-            let confirmed = view.inputs.optimizer.as_ref().is_some_and(promotion::is_last_step);
+            let confirmed = view.inputs.optimizer.as_ref().is_some_and(promotion::is_last_step)
+                || promotion::may_ship_directly(&view.inputs);
             if decision.action() == Kind::Reallocate {
                 reallocation = Some(*decision);
             } else if confirmed {

@@ -9,7 +9,7 @@ use crate::assessment::Assessment;
 use crate::error::InputError;
 use crate::inputs::configuration;
 use crate::policies::evidence::Evidence;
-use crate::policies::{balanced, bandit, ending, engine, promotion, ramp};
+use crate::policies::{balanced, bandit, ending, engine, promotion, ramp, removal};
 use crate::records::{ENGINE, SECOND_ENGINE};
 use crate::retired::thompson::{self, Verdict};
 use crate::retired::{self, guardrail, record, verdict, winner};
@@ -75,6 +75,7 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
         guardrail::POLICY => record::trip(inputs, &guardrail::trip(inputs)?.ok_or(Unavailable::NoAction)?),
         winner::POLICY => record::promotion(inputs, &winner::winner(inputs)?.ok_or(Unavailable::NoAction)?)?,
         balanced::POLICY => balanced::decide(inputs, &rules::judge(inputs)?)?.ok_or(Unavailable::NoAction)?,
+        removal::POLICY => rules::removal(inputs)?.ok_or(Unavailable::NoAction)?,
         ending::POLICY => ending::decide(inputs, &rules::judge(inputs)?).ok_or(Unavailable::NoAction)?,
         harms::POLICY | guardrail::SECOND_POLICY => {
             rules::trip(inputs, &rules::harms(inputs)?).ok_or(Unavailable::NoAction)?

@@ -9,6 +9,7 @@
 //! A phase has one source of sums: the history if it was on at the phase's start and has no lasting gap, otherwise the ledger.
 
 pub(crate) mod breaches;
+pub(crate) mod coverage;
 pub(crate) mod findings;
 pub(crate) mod margin;
 pub(crate) mod past;
@@ -43,6 +44,11 @@ use findings::{Context, dominated};
 use scorecard::Scorecard;
 use table::Row;
 use users::{FollowUp, Shortening, tuned_users};
+
+/// How far from a third the share of the newest users may be.
+const THIRD_TOLERANCE: f64 = 0.12;
+/// Two variants have had equal shares if the smaller has this part of their users.
+const EQUAL_SHARE_MIN: f64 = 0.45;
 
 /// The parts of a result in which the rules of experiments differ.
 #[derive(Debug, Clone, Copy)]
@@ -114,7 +120,7 @@ pub(crate) fn judge(
     let enrolled = sums::of_ledger(inputs, metric_of(inputs, v1::Role::Primary)?, ResultMetric::default())?;
     let running = FollowUp::of(inputs, inputs.log_time_ms).filter(|own| !own.has_ended);
     board.verdict_ms = running.filter(|_| board.counted.is_early()).and_then(|own| match own.full() {
-        Some(full) => own.complete_ms(&enrolled, full),
+        Some(full) => own.complete_ms(&enrolled, full).map(|ms| ms + coverage::settling_ms(&board.primary)),
         None => Some(own.declared_end_ms),
     });
     let open: Vec<(&ResultMetric, u32)> =
@@ -124,6 +130,7 @@ pub(crate) fn judge(
     let mut result = board.message();
     result.set_source(if from_history { Source::History } else { Source::Ledger });
     result.data_time = timestamp_if_set(read_ms);
+    result.notes.extend(coverage::notes(&sums));
     result.last_look_time = last_look(inputs).map(|own| timestamp(own.time_ms));
     result.warnings = findings::warnings(inputs, &sums, context, method.guardrails.estimator);
     result.open_guardrails = open.iter().map(|(metric, _)| metric.metric.clone()).collect();
@@ -205,6 +212,12 @@ impl Judgement {
         let has_gap = self.result.warnings.iter().any(|own| own.id == "history_gap");
         let lost = self.board.rows.iter().filter(|row| has_gap && !row.result.unavailable.is_empty());
         lost.map(|row| row.metric.metric.as_str()).collect()
+    }
+
+    /// The metrics that lack something which a load could bring. Automatic decisions wait for it.
+    #[doc(hidden)]
+    pub fn incomplete_metrics(&self) -> impl Iterator<Item = &ResultMetric> {
+        self.sums.iter().filter(|sums| coverage::is_incomplete(sums)).filter_map(|sums| sums.metric.as_ref())
     }
 
     /// The coefficients of a comparison's covariates. Empty if they are not used.
@@ -342,9 +355,10 @@ impl Judgement {
         self.board.rows.first()
     }
 
-    /// The primary metric among everyone so far.
+    /// The primary metric among everyone so far who has any settled rows.
     pub(crate) fn everyone(&self) -> Row {
-        Row::new(&self.board.variants, &self.board.primary, 0, self.board.primary_test)
+        let primary = &self.board.primary;
+        Row::new(&self.board.variants, primary, coverage::settled_minutes(primary), self.board.primary_test)
     }
 
     /// The same among the users who have had time to convert, if the variants convert at different speeds.
@@ -383,11 +397,33 @@ impl Judgement {
         verdicts::chance_of_best(row, arm, &rivals.collect::<Vec<_>>())
     }
 
+    /// Among the newest third of the users who count: the smaller variant's size, and the lead in standard errors. `None` if
+    /// the sums' groups do not separate about a third, or control and the variant had unequal shares in it.
+    pub(crate) fn lead_among_newest_third(&self, arm: usize) -> Option<(u64, f64)> {
+        let primary = &self.board.primary;
+        let mut groups = followed(primary, self.board.counted.minutes);
+        groups.sort_by_key(|group| (group.followed_minutes, std::cmp::Reverse(group.cohort)));
+        let size = |groups: &[&v1::SumsGroup]| (users_of(groups, 0) + users_of(groups, arm)) as f64;
+        let counted = size(&groups);
+        let distance = |newest: &[&v1::SumsGroup]| (size(newest) / counted - 1.0 / 3.0).abs();
+        let choices = (1..groups.len()).filter_map(|length| groups.get(..length));
+        let newest = choices.min_by(|a, b| distance(a).total_cmp(&distance(b)))?;
+        let smaller = users_of(newest, 0).min(users_of(newest, arm));
+        if distance(newest) > THIRD_TOLERANCE || (smaller as f64) < EQUAL_SHARE_MIN * size(newest) {
+            return None;
+        }
+        Some((smaller, estimate(primary, newest, [0, arm])?.z() * self.primary()?.direction()))
+    }
+
     /// Among users who enrolled during the confirmation: the smaller variant's size, and the lead in standard errors.
     /// With `is_complete`, only among those who have had time to convert, and only if the variants' speeds differ.
     pub(crate) fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Option<(u64, f64)> {
         let primary = &self.board.primary;
-        let minutes = if is_complete { self.board.follow_up?.unbiased(primary)? } else { 0 };
+        let minutes = if is_complete {
+            self.board.follow_up?.unbiased(primary)?
+        } else {
+            coverage::settled_minutes(primary)
+        };
         let mut groups = followed(primary, minutes);
         groups.retain(|group| group.confirming);
         let z = estimate(primary, &groups, [0, arm]).map_or(0.0, |found| found.z());

@@ -7,10 +7,10 @@ use crate::beliefs::Beliefs;
 use crate::error::InputError;
 use crate::guardrails::Judgement as GuardrailJudgement;
 use crate::harms::{GUARDRAILS, Harm};
-use crate::inputs::has_current_rules;
+use crate::inputs::{has_current_rules, is_direct_autopilot};
 use crate::means::Estimator;
 use crate::policies::evidence::{Evidence, Hold};
-use crate::policies::{bandit, contextual, promotion, ramp, search, trip};
+use crate::policies::{bandit, contextual, promotion, ramp, removal, search, trip};
 use crate::records::{self, Recorder};
 use crate::result::findings::Context;
 use crate::result::{self, Judgement, Method};
@@ -142,6 +142,14 @@ pub fn promotion_step(
 pub fn retirement(evidence: &Evidence<'_>) -> Result<Option<v1::Decision>, InputError> {
     let rules = Rules::of(evidence.inputs);
     search::retirement(evidence, rules.method.guardrails, rules.reallocation)
+}
+
+/// A decision that takes a harmful variant out of the autopilot, if the others can go on.
+pub(crate) fn removal(inputs: &v1::DecisionInputs) -> Result<Option<v1::Decision>, InputError> {
+    if !is_direct_autopilot(inputs) {
+        return Ok(None);
+    }
+    removal::decide(inputs, &assess(inputs)?, Rules::of(inputs).method.guardrails)
 }
 
 /// Each arm's primary metric as if all had run at the same time, and the variance of one user's outcome.

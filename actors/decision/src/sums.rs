@@ -44,7 +44,7 @@ pub(crate) fn of_result(inputs: &v1::DecisionInputs) -> Result<Vec<MetricSums>, 
     let mut all: Vec<MetricSums> = metrics.into_iter().map(of).collect::<Result<_, _>>()?;
     if let Some((last, primary)) = last_look(inputs).zip(all.first_mut()) {
         *primary = match &last.sums {
-            Some(sums) => sums.clone(),
+            Some(sums) => MetricSums { coverage: primary.coverage.take(), ..sums.clone() },
             None => {
                 let then = v1::DecisionInputs { strata: last.strata.clone(), ..inputs.clone() };
                 of_ledger(

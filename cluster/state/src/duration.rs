@@ -1,15 +1,17 @@
 //! Experiments with a duration: enrollment closes at a fixed time, and one last look is recorded when all windows are complete.
 //!
 //! That look is a test at a fixed size, so it is valid only if nobody chose its time after seeing results. The duration cannot
-//! change after the start, and an experiment that a person closes sooner has no last look.
+//! change after the start, and an experiment that a person closes sooner has no last look. A load that corrects rows repeats
+//! the look on the same users.
 
 use featureops_proto::log::ExperimentRecord;
-use featureops_proto::v1::LastLook;
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::result_metric::{Form, Role};
+use featureops_proto::v1::{LastLook, MetricSums};
 
 use crate::State;
 use crate::experiments::enrollment_close_ms;
+use crate::loads::TABLES_LEVEL;
 use crate::optimizer::follow_up_limit_seconds;
 
 /// When enrollment closes by itself.
@@ -37,7 +39,36 @@ pub(crate) fn may_stop(record: &ExperimentRecord) -> bool {
     })
 }
 
+/// Whether two scans found the same total in each variant. Their groups differ, because those follow the users' age.
+fn have_equal_totals(earlier: &MetricSums, later: &MetricSums) -> bool {
+    let total = |sums: &MetricSums, arm: usize, column: usize| -> f64 {
+        sums.groups.iter().filter_map(|group| group.cells.get(arm)?.sums.get(column)).sum()
+    };
+    let arms = earlier.groups.first().map_or(0, |group| group.cells.len());
+    let is_ratio = earlier.metric.as_ref().is_some_and(|metric| metric.form() == Form::Ratio);
+    (0..arms).all(|arm| {
+        (0..=usize::from(is_ratio)).all(|column| {
+            let before = total(earlier, arm, column);
+            (total(later, arm, column) - before).abs() <= 1e-9 * before.abs()
+        })
+    })
+}
+
 impl State {
+    /// The last look with the present rows, if replacing loads have changed those of its users.
+    fn repeated_look(&self, record: &ExperimentRecord) -> Option<LastLook> {
+        let look =
+            record.optimizer.as_ref()?.last_look.as_ref().filter(|_| self.feature_level() >= TABLES_LEVEL)?;
+        let earlier = look.sums.as_ref()?;
+        let history = self.result_inputs(record.number, record.generations.len() as u32)?.history?;
+        let is_replaced_primary = |sums: &MetricSums| {
+            sums.metric.as_ref().is_some_and(|metric| metric.role() == Role::Primary && metric.replaced)
+        };
+        let later = history.metrics.into_iter().find(is_replaced_primary)?;
+        let is_same = earlier.unavailable == later.unavailable && have_equal_totals(earlier, &later);
+        (!is_same).then(|| LastLook { sums: Some(later), repeated_ms: self.clock.now_ms(), ..look.clone() })
+    }
+
     /// The last look, if it is due and the phase's source has followed every user to the end of their window.
     fn last_look(&self, record: &ExperimentRecord) -> Option<LastLook> {
         planned_close_ms(record).filter(|_| is_under_way(record) && !is_closed_early(record))?;
@@ -61,16 +92,20 @@ impl State {
                     i64::from(group.followed_minutes) >= minutes
                         || group.cells.iter().all(|cell| cell.users == 0)
                 });
-            return is_complete.then_some(LastLook { time_ms, sums: Some(sums), strata: Vec::new() });
+            return is_complete.then_some(LastLook { time_ms, sums: Some(sums), ..LastLook::default() });
         }
         let ledger = self.ledgers.get(&record.number)?;
         let strata = ledger.strata.messages(ledger.base_minute, Some(generation as u8));
-        Some(LastLook { time_ms, sums: None, strata })
+        Some(LastLook { time_ms, strata, ..LastLook::default() })
     }
 
-    /// Records the experiment's last look, if its time has come.
+    /// Records the experiment's last look, if its time has come or its rows have changed.
     pub(crate) fn take_last_look(&mut self, number: u32) {
-        let Some(look) = self.experiments.get(&number).and_then(|record| self.last_look(record)) else {
+        let Some(look) = self
+            .experiments
+            .get(&number)
+            .and_then(|record| self.last_look(record).or_else(|| self.repeated_look(record)))
+        else {
             return;
         };
         self.optimizer_mut(number).into_iter().for_each(|own| own.last_look = Some(look.clone()));

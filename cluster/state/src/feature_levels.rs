@@ -86,7 +86,9 @@ pub const FEATURE_LEVELS: [(u32, &str); 8] = [
         "guardrails count harmed users and vanished requests, and know a service's usual bursts; a rollout can have a name, \
          watches its rare routes for a day after its end, and is undone by an alarm if it asks for that; scheduled changes store \
          their intent; a ship respects prerequisites; imports know their project; members can request a resume, or a change to a \
-         shared segment; a rejected request can be amended",
+         shared segment; a rejected request can be amended; loads record their columns and periods, and verdicts wait for \
+         settled rows; loaded experiments follow their rows and can be edited; the autopilot may ship at its verdict, and removes \
+         a harmful variant alone",
     ),
 ];
 
@@ -94,6 +96,15 @@ pub const FEATURE_LEVELS: [(u32, &str); 8] = [
 fn needed(kind: &C) -> u32 {
     match kind {
         _ if changes::needs_intent_level(kind) => changes::INTENT_LEVEL,
+        C::CreateExperiment(log::CreateExperiment { experiment: Some(experiment) })
+        | C::UpdateExperiment(log::UpdateExperiment { experiment: Some(experiment), .. })
+            if experiment
+                .external
+                .iter()
+                .any(|external| external.by_visitor || external.ramp_end_time.is_some()) =>
+        {
+            crate::loads::TABLES_LEVEL
+        }
         _ if crate::relays::needs_level(kind) => crate::relays::LEVEL,
         _ if crate::teams::needs_level(kind) => crate::teams::LEVEL,
         C::AssignTeam(_) | C::DeleteEnvironment(_) | C::NoteRefusal(_) => crate::teams::LEVEL,

@@ -168,6 +168,7 @@ impl State {
             slots: record.layer_slots.clone(),
             holdouts: self.holdouts_of(record),
             model: crate::policies::served_model(record),
+            removed_arms: crate::optimizer::removed_arms(record).to_vec(),
             follows_sign_in: record.follows_sign_in,
             layer_by_targeting_key: record.layer_by_targeting_key,
             enrollment_closed: definition.enrollment_close_time.is_some(),

@@ -2,7 +2,7 @@
 
 use featureops_proto::log::ErasedUser;
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{LoadedEvent, ReplacedPeriod, ReplacedRows};
+use featureops_proto::v1::{LoadedEvent, LoadedExperiment, ReplacedPeriod, ReplacedRows};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::State;
@@ -14,12 +14,23 @@ pub const LEVEL: u32 = 6;
 /// The feature level of replacing loads, loaded exposures, and erasures that loads respect.
 #[doc(hidden)]
 pub const REPLACING_LEVEL: u32 = 7;
+/// The feature level from which loads record their columns and periods, and loaded experiments follow their rows.
+#[doc(hidden)]
+pub const TABLES_LEVEL: u32 = 8;
+
+impl Resource for LoadedExperiment {
+    const COLLECTION: &'static str = "loaded-experiments";
+    const LEVEL: u32 = TABLES_LEVEL;
+    const MAX_RECORDS: usize = 100_000;
+    const MAX_BYTES: usize = 16 << 10;
+    const ESSENTIAL: bool = true;
+}
 
 impl Resource for LoadedEvent {
     const COLLECTION: &'static str = "event-loads";
     const LEVEL: u32 = LEVEL;
     const MAX_RECORDS: usize = 4_096;
-    const MAX_BYTES: usize = 2 << 10;
+    const MAX_BYTES: usize = 128 << 10;
     const ESSENTIAL: bool = true;
 }
 
@@ -40,7 +51,7 @@ impl Resource for ReplacedRows {
     const COLLECTION: &'static str = "replaced-rows";
     const LEVEL: u32 = REPLACING_LEVEL;
     const MAX_RECORDS: usize = 4_096;
-    const MAX_BYTES: usize = 512 << 10;
+    const MAX_BYTES: usize = 768 << 10;
     const AUDIT_NAME: &'static str = "load";
     const ESSENTIAL: bool = true;
 
@@ -195,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_new_period_cuts_and_splits_the_earlier_ones() {
-        let period = |(start_ms, end_ms, load)| ReplacedPeriod { start_ms, end_ms, load, position: 0 };
+        let period =
+            |(start_ms, end_ms, load)| ReplacedPeriod { start_ms, end_ms, load, ..Default::default() };
         let after = |loads: &[(i64, i64, u32)]| {
             loads.iter().fold(Vec::new(), |all, own| with_period(&all, period(*own)))
         };

@@ -25,6 +25,8 @@ const PHASES_RULES_VERSION: u32 = 3;
 /// The feature level that adds the balanced allocation, durations, and one estimator for all decisions.
 pub const AUTOPILOT_LEVEL: u32 = 7;
 pub(crate) const AUTOPILOT_RULES_VERSION: u32 = 4;
+/// From feature level 8, a winner may ship at its verdict, and a harmful variant leaves alone.
+const DIRECT_SHIP_RULES_VERSION: u32 = 5;
 /// The default minimum duration. Only an explicit one below it shortens follow-up.
 const WEEK_SECONDS: i64 = 7 * DAY_SECONDS;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;
@@ -54,6 +56,16 @@ pub fn applies(record: &ExperimentRecord) -> bool {
 /// Whether the experiment also follows the rules of [`PHASES_LEVEL`].
 pub fn has_phases(record: &ExperimentRecord) -> bool {
     record.definition.as_ref().is_some_and(|definition| definition.rules_version >= PHASES_RULES_VERSION)
+}
+
+fn has_direct_ships(record: &ExperimentRecord) -> bool {
+    record.definition.as_ref().is_some_and(|definition| definition.rules_version >= DIRECT_SHIP_RULES_VERSION)
+}
+
+/// The arms that harmed a guardrail, and whose users get control's variant.
+pub(crate) fn removed_arms(record: &ExperimentRecord) -> &[u32] {
+    let state = record.optimizer.as_ref().and_then(|optimizer| optimizer.policy_state.as_ref());
+    state.map_or(&[], |state| &state.removed_arms)
 }
 
 /// Whether enrolled users keep their arm when the weights change.
@@ -162,6 +174,7 @@ impl State {
     #[must_use]
     pub fn rules_version(&self) -> u32 {
         match self.feature_level() {
+            crate::loads::TABLES_LEVEL.. => DIRECT_SHIP_RULES_VERSION,
             AUTOPILOT_LEVEL.. => AUTOPILOT_RULES_VERSION,
             PHASES_LEVEL.. => PHASES_RULES_VERSION,
             LEVEL.. => RULES_VERSION,
@@ -244,15 +257,21 @@ impl State {
         let (now_ms, minute) = (self.clock.now_ms(), self.clock.minute());
         let Some(record) = self.experiment_mut(number) else { return };
         let without_users = left_out_arms(record);
+        let counts_confirmations = has_direct_ships(record);
         let Some(optimizer) = &mut record.optimizer else { return };
         optimizer.last_reallocation_ms = now_ms;
         optimizer.confirmation = None;
         if matches!(cause, Cause::Person | Cause::Generation) {
-            optimizer.policy_state.iter_mut().for_each(|state| state.dropped_arms.clone_from(&without_users));
+            if let Some(state) = &mut optimizer.policy_state {
+                state.removed_arms.retain(|arm| without_users.contains(arm));
+                state.dropped_arms = without_users;
+            }
+            optimizer.had_confirmation &= cause != Cause::Generation;
         }
         match cause {
             Cause::Policy => {}
             Cause::Confirmation(variant) => {
+                optimizer.had_confirmation = counts_confirmations;
                 optimizer.confirmation = Some(Confirmation { variant: variant.to_owned(), start_ms: now_ms })
             }
             Cause::Person => {
@@ -290,7 +309,11 @@ impl State {
     pub(crate) fn is_confirmed(&self, record: &ExperimentRecord, variant: &str) -> bool {
         let (earliest_ms, phase_ms) = schedule(record);
         let optimizer = record.optimizer.as_ref().filter(|optimizer| !optimizer.arms_edited);
-        if optimizer.is_some() && crate::experiments::enrollment_close_ms(record).is_some() {
+        let is_closed = optimizer.is_some() && crate::experiments::enrollment_close_ms(record).is_some();
+        let may_skip_confirmation = has_direct_ships(record)
+            && record.definition.as_ref().is_some_and(crate::policies::is_balanced)
+            && optimizer.is_some_and(|optimizer| !optimizer.had_confirmation);
+        if is_closed || may_skip_confirmation {
             return self.clock.now_ms() >= earliest_ms && self.auto_promotes(record);
         }
         optimizer.and_then(|optimizer| optimizer.confirmation.as_ref()).is_some_and(|phase| {
@@ -325,6 +348,7 @@ impl State {
             planned_close_ms: planned_close_ms(record).unwrap_or(0),
             closed_early: is_closed_early(record),
             last_look: optimizer.last_look.clone(),
+            had_confirmation: optimizer.had_confirmation,
             bandit: record.definition.as_ref()?.bandit.clone(),
             policy_state: optimizer.policy_state.as_ref().map(crate::policies::without_model),
             auto_promote: self.auto_promotes(record),

@@ -298,6 +298,11 @@ impl State {
             let mut frozen = phases.iter().filter_map(|phase| phase.inputs.as_ref());
             frozen.find(|own| own.generation == generation)?.optimizer.as_ref()?.result.clone()?
         };
+        if let Some(loaded) = self.stored::<v1::LoadedExperiment>(&record.environment, &number.to_string())
+            && loaded.value.runs.len() > 1
+        {
+            inputs.runs = loaded.value.runs;
+        }
         if let Some(stored) = self.stored::<HistorySums>(&record.environment, &record_id(number, generation))
         {
             (inputs.history, inputs.stored_ms) = (Some(stored.value), stored.update_ms);

@@ -3,6 +3,7 @@
 //! Everyone reads results from the replicated sums, so all nodes and surfaces agree. The leader refreshes them within a
 //! quarter of a core. A request refreshes them first if it must see every acknowledged event, or if that is cheap.
 
+mod corrections;
 mod learner;
 mod scan;
 
@@ -31,6 +32,10 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a status waits for fresh sums in all. It then shows the stored ones, before its caller gives up.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The warnings of a result that a load repeats.
+pub(crate) const ABOUT_LOADS: [&str; 4] =
+    ["skipped_load", "missing_column", "unsettled_rows", "short_load_period"];
+
 /// Why sums are refreshed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
@@ -48,9 +53,12 @@ fn stored(state: &State, phase: &JudgedPhase) -> Option<HistorySums> {
     state.stored(&phase.environment, &phase.id()).map(|stored| stored.value)
 }
 
-/// Whether no scan can change the sums any more.
-fn is_finished(phase: &JudgedPhase, sums: &HistorySums) -> bool {
-    !sums.gap.is_empty() || (sums.is_final && phase.followed_until_ms.is_none_or(|ms| sums.time_ms > ms))
+/// Whether no scan can change the sums, until a load replaces rows.
+fn is_finished(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
+    !sums.gap.is_empty()
+        || (sums.is_final
+            && phase.followed_until_ms.is_none_or(|ms| sums.time_ms > ms)
+            && !corrections::has_unread_rows(state, phase, sums))
 }
 
 /// Whether an ended experiment's summary can be written: its sums were read after the end, or are final.
@@ -118,7 +126,7 @@ pub async fn freshen(automation: &Arc<Automation>, environment: &str, id: &str) 
     let _ = tokio::time::timeout(STATUS_TIMEOUT, refreshed).await;
 }
 
-/// What the running experiments that read these events show about their times, as far as that is cheap to find.
+/// What the running experiments that read these events show about their times and periods, as far as that is cheap to find.
 pub async fn load_warnings(
     automation: &Arc<Automation>,
     environment: &str,
@@ -151,7 +159,16 @@ pub async fn load_warnings(
             let piled = sums.metrics.iter().map(|own| own.piled_events).max().filter(|own| *own > 0)?;
             Some(format!("in the experiment '{}', {}", phase.experiment, piled_text(piled)))
         };
-        phases.iter().find_map(warning).into_iter().collect()
+        let mut warnings = Vec::from_iter(phases.iter().find_map(warning));
+        for phase in phases.iter().filter(|_| is_small) {
+            let result = crate::insights::result(state, environment, &phase.experiment).unwrap_or_default();
+            let about_loads =
+                result.warnings.iter().filter(|warning| ABOUT_LOADS.contains(&warning.id.as_str()));
+            warnings.extend(
+                about_loads.map(|warning| format!("experiment '{}': {}", phase.experiment, warning.text)),
+            );
+        }
+        warnings
     })
 }
 

@@ -94,7 +94,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
     let json =
         serde_json::json!({ "flags": flags.len(), "running": described.collect::<Vec<_>>(), "inbox": waits });
     session.show_value(&json, |page| {
-        if flags.is_empty() {
+        if flags.is_empty() && inbox.items.is_empty() {
             return page.line(Tone::Plain, "no flags yet; create one with: featureops flag create KEY");
         }
         page.line(Tone::Plain, plural(flags.len() as u64, "flag"));

@@ -74,6 +74,8 @@ pub struct Metadata {
     /// `line` or `row`.
     pub position_name: &'static str,
     pub delimiter: Option<u8>,
+    /// The table has no header, and each row names its own columns.
+    pub is_sparse: bool,
     pub notes: Vec<String>,
     /// A CSV file ended without a line break.
     pub unterminated: bool,

@@ -45,7 +45,11 @@ pub struct Options {
 
 /// Whether two column names are equal apart from letter case and word separators.
 pub fn same_name(left: &str, right: &str) -> bool {
-    let unify = |each| if matches!(each, ' ' | '-') { '_' } else { each };
-    let [left, right] = [left, right].map(|name| name.chars().map(unify).flat_map(char::to_lowercase));
+    // Document stores add `_id` beside a table's own `id`.
+    if left.starts_with('_') != right.starts_with('_') {
+        return false;
+    }
+    let is_letter = |each: &char| !matches!(each, ' ' | '-' | '_');
+    let [left, right] = [left, right].map(|name| name.chars().filter(is_letter).flat_map(char::to_lowercase));
     left.eq(right)
 }

@@ -90,7 +90,13 @@ impl Table {
         self.batch.metadata.delimiter
     }
 
-    /// The column with this exact name, or else with this name in another letter case.
+    /// Whether each row names its own columns, as in JSON.
+    #[doc(hidden)]
+    pub fn is_sparse(&self) -> bool {
+        self.batch.metadata.is_sparse
+    }
+
+    /// The column with this exact name, or else with this name in another spelling, such as `user_id` for `userId`.
     pub fn find(&self, name: &str) -> Option<usize> {
         let names = self.columns();
         names.iter().position(|own| own == name).or_else(|| names.iter().position(|own| same_name(own, name)))

@@ -27,6 +27,12 @@ pub fn is_missing(text: &str) -> bool {
     )
 }
 
+/// Like [`is_missing`], except for the words that also name a region, a country or a plan.
+#[doc(hidden)]
+pub fn is_missing_category(text: &str) -> bool {
+    !matches!(text, "NA" | "None") && is_missing(text)
+}
+
 /// Like [`is_missing`], except that `None` is an ordinary name for an untreated arm.
 pub fn is_missing_arm(text: &str) -> bool {
     text != "None" && is_missing(text)
@@ -101,18 +107,33 @@ impl std::str::FromStr for Zone {
     }
 }
 
+impl std::fmt::Display for Zone {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0.iana_name() {
+            Some(name) => formatter.write_str(name),
+            None => write!(formatter, "UTC{}", self.0.to_offset(jiff::Timestamp::UNIX_EPOCH)),
+        }
+    }
+}
+
+/// Whether a time is Unix time, or names its zone.
+#[doc(hidden)]
+pub fn has_zone(text: &str) -> bool {
+    let text = text.trim();
+    text.ends_with(['Z', 'z'])
+        || text.ends_with("UTC")
+        || text.ends_with("GMT")
+        || text.replacen(',', ".", 1).parse::<f64>().is_ok_and(|number| number >= 1e8)
+        || text.replace(" +", "+").replace(" -", "-").parse::<jiff::Timestamp>().is_ok()
+        || jiff::fmt::rfc2822::parse(text).is_ok()
+}
+
 impl Zone {
     /// Corrects the time that [`event_time`] read from `text`, unless that is Unix time or has a zone of its own.
     ///
     /// Of an hour that a clock change repeats, the first is taken.
     pub fn apply(&self, text: &str, time: Timestamp) -> Result<Timestamp, &'static str> {
-        let text = text.trim();
-        let has_zone = text.replacen(',', ".", 1).parse::<f64>().is_ok_and(|number| number >= 1e8)
-            || text.ends_with("UTC")
-            || text.ends_with("GMT")
-            || text.replace(" +", "+").replace(" -", "-").parse::<jiff::Timestamp>().is_ok()
-            || jiff::fmt::rfc2822::parse(text).is_ok();
-        if has_zone {
+        if has_zone(text) {
             return Ok(time);
         }
         let local =
@@ -166,9 +187,13 @@ mod tests {
         for local in ["2026-01-15 07:00:00", "2026-01-15T07:00:00", "1/15/2026 7:00 AM", "46037,291667"] {
             assert_eq!(read("-05:00", local), "2026-01-15T12:00:00Z", "{local}");
         }
-        for zoned in
-            ["2026-01-15 12:00:00+00", "2026-01-15T13:00:00+01:00", "2026-01-15 12:00:00 UTC", "1768478400"]
-        {
+        for zoned in [
+            "2026-01-15 12:00:00.000 Z",
+            "2026-01-15 12:00:00+00",
+            "2026-01-15T13:00:00+01:00",
+            "2026-01-15 12:00:00 UTC",
+            "1768478400",
+        ] {
             assert_eq!(read("-05:00", zoned), "2026-01-15T12:00:00Z", "{zoned}");
         }
         assert_eq!(read("America/New_York", "2026-07-15 08:00"), "2026-07-15T12:00:00Z");

@@ -558,6 +558,10 @@ fn allocation(given: &v1::Allocation, variants: &[Variant], generation: Generati
         generation: given.generation,
         allocation_version: given.allocation_version,
         is_closed: given.enrollment_closed,
+        removed_arms: given
+            .removed_arms
+            .iter()
+            .fold(0, |bits, arm| bits | 1_u32.checked_shl(*arm).unwrap_or(0)),
         placement: Placement::of(given, generation)?,
         salt: crate::salt::Salt::of(given)?,
         unit_attribute: Some(given.unit_attribute.as_str()).filter(|name| !name.is_empty()).map(Box::from),

@@ -601,6 +601,10 @@ fn serve_arm<'s>(
     context: &Context<'_>,
     trace: &mut impl Trace,
 ) -> Evaluation<'s> {
+    if allocation.removed_arms.checked_shr(arm.into()).is_some_and(|bits| bits & 1 == 1) {
+        trace.step(|| step("allocation", "the user's arm harmed a guardrail, so they get control", false));
+        return serve(flag, allocation.arms.first().map(|control| control.variant), Reason::Default, trace);
+    }
     let (chosen, propensity) = allocation
         .model
         .as_deref()

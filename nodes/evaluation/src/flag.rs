@@ -128,6 +128,8 @@ pub(crate) struct Allocation {
     pub(crate) allocation_version: u32,
     /// Only enrolled users get an arm.
     pub(crate) is_closed: bool,
+    /// A bit for each arm whose users get control's variant, because it harmed a guardrail.
+    pub(crate) removed_arms: u32,
     /// Who may be in it; boxed, because most have all.
     pub(crate) placement: Option<Box<Placement>>,
     /// Absent if the experiment uses the flag's own buckets.

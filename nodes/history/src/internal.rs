@@ -1,5 +1,6 @@
 //! The sums that judge experiments. Not a stable interface.
 
+use featureops_decision::internal::result::gap_text;
 use featureops_proto::AGE_BIN_MINUTES;
 use featureops_proto::v1::{HistoryGap, MetricSums};
 use featureops_text::format::plural;
@@ -62,6 +63,14 @@ impl Scorecard {
         let variant_bytes = plan.metrics.iter().map(cell_bytes).sum::<usize>() + 8 * AGE_BIN_MINUTES.len();
         let most = MAX_BYTES / (variant_bytes * plan.subject.variants.len().max(1) + 16 * plan.metrics.len());
         let mut needed: Vec<u32> = self.followed_minutes.iter().copied().chain(self.limit_minutes).collect();
+        // Sets apart the users who have no settled rows yet.
+        needed.extend(
+            plan.metrics
+                .iter()
+                .flat_map(|metric| &metric.coverage)
+                .any(|coverage| coverage.settling_ms > 0)
+                .then_some(1),
+        );
         // A loaded metric reaches each length later.
         let lags = plan.metrics.iter().map(|metric| metric.lag_minutes(&plan.subject));
         let later: Vec<u32> =
@@ -89,12 +98,30 @@ fn of_metric(job: &Job<'_>, metric: &MetricPlan, figures: &Figures) -> MetricSum
             loaded_ms: metric.loaded_ms.unwrap_or(0),
             piled_events: figures.tallies.iter().filter_map(crate::scan::Tally::piled).sum(),
             crossed_users: job.selection.crossed,
+            unavailable: metric
+                .coverage
+                .iter()
+                .flat_map(|coverage| &coverage.gaps)
+                .next()
+                .map(gap_text)
+                .unwrap_or(sums.unavailable),
+            coverage: metric.coverage.clone(),
             ..sums
         };
     };
+    let start = crate::date(job.plan.subject.span.opened_ms);
+    let fix = metric
+        .coverage
+        .as_ref()
+        .map(|_| format!(", which no metric read when the rows since {start} were loaded"))
+        .unwrap_or_default();
     MetricSums {
         metric: Some(metric.describe(false)),
-        unavailable: format!("the history did not keep the property '{name}' of {}", plural(events, "event")),
+        coverage: metric.coverage.clone(),
+        unavailable: format!(
+            "the history did not keep the property '{name}' of {}{fix}",
+            plural(events, "event")
+        ),
         ..MetricSums::default()
     }
 }

@@ -39,6 +39,8 @@ mod sorted;
 pub mod source;
 pub mod sql;
 mod table;
+#[doc(hidden)]
+pub mod tables;
 
 /// Errors are messages for the person who asked.
 pub type Result<T> = std::result::Result<T, String>;

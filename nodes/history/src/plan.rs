@@ -4,7 +4,7 @@ use featureops_evaluation::events::EventReader;
 use featureops_proto::log::GenerationRecord;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::result_metric::Form;
-use featureops_proto::v1::{Condition, Metric, ResultMetric, WeightRun};
+use featureops_proto::v1::{Condition, LoadCoverage, Metric, ResultMetric, WeightRun};
 use featureops_proto::{Collection, id_of};
 
 use crate::audience::Audience;
@@ -52,6 +52,12 @@ pub struct Subject {
     /// Another system assigned the users.
     #[doc(hidden)]
     pub is_external: bool,
+    /// When enrollment closed.
+    #[doc(hidden)]
+    pub last_enrollment_ms: Option<i64>,
+    /// The loaded events whose rows may name both a user and a visitor, and so link them.
+    #[doc(hidden)]
+    pub linking_events: Vec<String>,
     /// The weights follow the results.
     pub learns: bool,
     /// The allocation's last version in the phase, or an upper bound.
@@ -80,6 +86,11 @@ impl Subject {
     #[must_use]
     pub fn end_ms(&self) -> i64 {
         if self.has_end() { self.span.closed_ms } else { self.now_ms }
+    }
+
+    /// Exposures after this time do not count. Only a loaded experiment's end can be set after they were stored.
+    pub(crate) fn last_exposure_ms(&self) -> Option<i64> {
+        (self.is_external && self.span.closed_ms != 0).then_some(self.span.closed_ms)
     }
 
     pub(crate) fn has_end(&self) -> bool {
@@ -111,7 +122,7 @@ pub struct Measure {
     pub(crate) reader: EventReader,
     pub(crate) window_minutes: i64,
     pub(crate) start_minutes: i64,
-    /// Later events do not count, because the other part of its ratio is not known beyond this time.
+    /// Later events do not count, because they have not settled, or the other part of its ratio is not known beyond this time.
     pub(crate) until_ms: Option<i64>,
     pub(crate) scale: u32,
     pub(crate) cap: Option<f64>,
@@ -174,6 +185,10 @@ pub struct MetricPlan {
     lower_is_better: bool,
     /// Up to when its events are known, if some of them arrive by loads.
     pub loaded_ms: Option<i64>,
+    #[doc(hidden)]
+    pub coverage: Option<LoadCoverage>,
+    /// Users count as followed for so much less, because their latest rows may still change.
+    settling_ms: i64,
 }
 
 impl MetricPlan {
@@ -231,7 +246,8 @@ impl MetricPlan {
             (capped.cap, capped.cap_quantile) = (Some(cap), None);
         }
         let lower_is_better = metric.direction() == Direction::LowerIsBetter;
-        let mut plan = Self { key, shape, measures, lower_is_better, loaded_ms: None };
+        let mut plan =
+            Self { key, shape, measures, lower_is_better, loaded_ms: None, coverage: None, settling_ms: 0 };
         if shape == Shape::Ratio && metric.cap_quantile > 0.0 {
             plan.measures.iter_mut().for_each(|part| part.cap_quantile = Some(metric.cap_quantile));
         }
@@ -258,6 +274,19 @@ impl MetricPlan {
     pub fn follow_to_the_end(&mut self) {
         if self.start_minutes() == 0 {
             self.measures.iter_mut().for_each(|own| own.window_minutes = NO_WINDOW_MINUTES);
+        }
+    }
+
+    /// Follows users only as far as rows have settled. Where all users count at once, later rows are left out too: in a window
+    /// that lasts until the end, and in a guardrail that a pending row could trip.
+    #[doc(hidden)]
+    pub fn wait_for_settled_rows(&mut self, is_guardrail: bool) {
+        self.settling_ms = self.coverage.as_ref().map_or(0, |coverage| coverage.settling_ms);
+        let counts_everyone =
+            if is_guardrail { !self.lower_is_better } else { self.window_minutes() == NO_WINDOW_MINUTES };
+        if counts_everyone && self.settling_ms > 0 {
+            let settled_ms = self.loaded_ms.map(|ms| ms - self.settling_ms);
+            self.measures.iter_mut().for_each(|measure| measure.until_ms = settled_ms);
         }
     }
 
@@ -319,7 +348,7 @@ impl MetricPlan {
 
     /// How far its last load is behind the subject's end, rounded up.
     pub(crate) fn lag_minutes(&self, subject: &Subject) -> u32 {
-        let lag_ms = self.loaded_ms.map_or(0, |ms| subject.end_ms() - ms).max(0);
+        let lag_ms = self.loaded_ms.map_or(0, |ms| subject.end_ms() - ms + self.settling_ms).max(0);
         ((lag_ms + MINUTE_MS - 1) / MINUTE_MS).min(NO_WINDOW_MINUTES) as u32
     }
 

@@ -3,6 +3,7 @@
 //! An id stands for the unit of its last link, for all of its events. It therefore does not matter when a link arrives.
 
 mod activation;
+mod loaded_links;
 pub mod traits;
 
 use std::collections::BTreeMap;
@@ -147,7 +148,9 @@ fn in_phase(subject: &Subject, row: &Row) -> bool {
 }
 
 fn in_sample(subject: &Subject, row: &Row) -> bool {
-    in_phase(subject, row) && row.other.cast_unsigned() <= subject.last_hash()
+    in_phase(subject, row)
+        && row.other.cast_unsigned() <= subject.last_hash()
+        && subject.last_exposure_ms().is_none_or(|ms| row.event_time <= ms)
 }
 
 /// `shipped_ms` is the ship of the row's experiment, if only the time after it counts.
@@ -442,7 +445,10 @@ pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Popula
             };
             pass(source, Table::Links, all, is_chosen, |own, key, columns| {
                 own.add_links(key, columns, outward)
-            })
+            })?;
+            all.iter_mut()
+                .filter(|_| !of_holdouts)
+                .try_for_each(|loading| loading.add_loaded_links(source, outward))
         })
     };
     links(&mut all, true)?;

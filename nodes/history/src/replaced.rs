@@ -20,7 +20,7 @@ use crate::source::Source;
 use crate::{DAY_MS, Result};
 
 /// The one phase of an experiment that another system assigned.
-const PHASE: i64 = 1;
+pub(crate) const PHASE: i64 = 1;
 /// Bounds the memory of a search for moved rows.
 const IDS_PER_PASS: u64 = 1_500_000;
 
@@ -112,7 +112,7 @@ pub struct Earlier {
 }
 
 impl Rows<'_> {
-    fn has(&self, key: &Key) -> bool {
+    pub(crate) fn has(&self, key: &Key) -> bool {
         key.environment == self.environment && key.name == self.name
     }
 

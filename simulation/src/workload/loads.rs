@@ -76,6 +76,8 @@ async fn load(client: &mut Client, start_ms: i64, possible: &mut BTreeSet<u64>) 
     // A delayed copy of a refused commit can still succeed.
     possible.insert(rows);
     let request = v1::CommitReplacementRequest {
+        layout: None,
+        settling_ms: None,
         parent,
         replacement,
         load: Some(load),

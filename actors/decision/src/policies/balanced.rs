@@ -15,7 +15,7 @@ use super::sampling::warm_posteriors;
 use crate::assessment::{ArmVerdict, is_contradicted};
 use crate::best::probability_best;
 use crate::error::InputError;
-use crate::inputs::{direction, holdout_arm, treatments, variant};
+use crate::inputs::{direction, holdout_arm, is_retired, treatments, variant};
 use crate::number::number;
 use crate::records::{reallocation, sentence};
 use crate::result::Judgement;
@@ -99,6 +99,7 @@ fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
     let may_change = |own: &&ArmVerdict| {
         let is_ripe = found.is_half_complete() && found.events(own.arm) >= EVENTS_MIN;
         treatments(inputs).contains(&own.arm)
+            && !is_retired(inputs, own.arm)
             && own.verdict != Verdict::Blocked
             && !found.is_early_for(own.arm)
             && (is_ripe || own.verdict == Verdict::Kill)

@@ -11,6 +11,7 @@ pub(crate) mod evidence;
 pub(crate) mod greedy;
 pub(crate) mod promotion;
 pub(crate) mod ramp;
+pub(crate) mod removal;
 pub(crate) mod sampling;
 pub(crate) mod search;
 pub(crate) mod trip;

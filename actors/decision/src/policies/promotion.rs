@@ -9,13 +9,14 @@
 //! The anytime-valid evidence bounds false promotions. The confirmation guards against an effect that has worn off.
 //! It may start on an early reading, but a promotion always needs the verdict, each guardrail's window and fresh sums.
 //! Once enrollment is closed there are no new users to confirm on, so the promotion waits for only those and the minimum duration.
+//! Under the autopilot, a winner whose newest third of users agrees ships at its verdict. That is checked once in a phase.
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::{timestamp, v1};
 
 use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN, USERS_MIN};
 use crate::error::InputError;
-use crate::inputs::{configuration, is_balanced, is_fresh, is_from_history, variant};
+use crate::inputs::{configuration, is_balanced, is_direct_autopilot, is_fresh, is_from_history, variant};
 use crate::number::number;
 use crate::records::{common, sentence};
 use crate::result::Judgement;
@@ -100,6 +101,9 @@ impl Basis for Judged<'_> {
         let lost = self.found.lost_metrics();
         if !lost.is_empty() {
             return Some(format!("a person must ship it, because the result lacks {}", lost.join(", ")));
+        }
+        if let Some(metric) = self.found.incomplete_metrics().next() {
+            return Some(format!("the loads of {} must be complete", metric.metric));
         }
         if !self.found.doubtful.is_empty() {
             return Some(format!("more users must show whether it harms {}", self.found.doubtful.join(", ")));
@@ -205,7 +209,45 @@ impl Basis for Judged<'_> {
 /// When the inputs are inconsistent.
 #[doc(hidden)]
 pub fn next_for(inputs: &v1::DecisionInputs, found: &Judgement) -> Result<Step, InputError> {
-    step(inputs, &Judged { inputs, found, is_fresh: is_fresh(inputs) })
+    let judged = Judged { inputs, found, is_fresh: is_fresh(inputs) };
+    direct_step(&judged)?.map_or_else(|| step(inputs, &judged), Ok)
+}
+
+/// Whether a winner may still ship without a confirmation.
+pub(crate) fn may_ship_directly(inputs: &v1::DecisionInputs) -> bool {
+    let is_open = |optimizer: &v1::OptimizerInputs| {
+        optimizer.auto_promote && !optimizer.had_confirmation && !optimizer.enrollment_closed
+    };
+    is_direct_autopilot(inputs) && inputs.optimizer.as_ref().is_some_and(is_open)
+}
+
+/// The step towards a ship without a confirmation. `None` if a winner has to be confirmed.
+fn direct_step(judged: &Judged<'_>) -> Result<Option<Step>, InputError> {
+    let Judged { inputs, found, is_fresh } = *judged;
+    let is_due = |optimizer: &&v1::OptimizerInputs| {
+        may_ship_directly(inputs) && inputs.log_time_ms >= optimizer.earliest_promotion_ms
+    };
+    let Some(optimizer) = inputs.optimizer.as_ref().filter(is_due) else { return Ok(None) };
+    let Some(winner) = found.assessment.winner() else {
+        // Confirming an early lead saves time only if users take longer to count than the confirmation lasts.
+        return Ok((found.follow_up_ms() <= optimizer.confirmation_ms).then_some(Step::None));
+    };
+    let name = variant(inputs, winner.arm);
+    if !is_fresh {
+        return Ok(Some(Step::Wait(format!("{name} leads; the result is being refreshed"))));
+    }
+    let lead = found
+        .lead_among_newest_third(winner.arm)
+        .filter(|(users, z)| *users >= USERS_MIN && *z >= CONFIRMING_Z);
+    let Some((users, z)) = lead.filter(|_| judged.obstacle().is_none()) else { return Ok(None) };
+    let mut decision = judged.promotion(winner)?;
+    POLICY.clone_into(&mut decision.policy);
+    decision.reason = format!("{name} won, also among the newest users");
+    decision.statistics.extend([number("newest_users", users as f64), number("newest_z", z)]);
+    let text =
+        format!("The newest third of them shows the gain too (at least {users} users per arm, z = {z:.1}).");
+    decision.narrative.push(sentence(text, &["newest_users", "newest_z"]));
+    Ok(Some(Step::Decide(Box::new(decision))))
 }
 
 /// Whether an automatic promotion waits only for a new scan of the history.

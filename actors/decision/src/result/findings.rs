@@ -3,6 +3,7 @@
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{self, MetricSums, ResultNote};
 
+use super::coverage;
 use super::table::whole;
 use super::text::{amount, count};
 use crate::assessment::{Assessment, is_contradicted};
@@ -97,7 +98,12 @@ pub(super) fn warnings(
             );
             say("stale_load", false, text);
         }
-        if metric.skipped_end_ms != 0 {
+        if coverage::has_gaps(own) {
+            continue;
+        }
+        // Where loads record their tables, a longer period is a gap, unless a load that adds rows has filled it.
+        let is_seam = metric.skipped_end_ms - metric.skipped_start_ms <= 60_000;
+        if metric.skipped_end_ms != 0 && (own.coverage.is_none() || is_seam) {
             let [from, until] = [metric.skipped_start_ms, metric.skipped_end_ms]
                 .map(|ms| featureops_proto::timestamp(ms / 1_000 * 1_000));
             let text = format!(
@@ -111,10 +117,11 @@ pub(super) fn warnings(
             && (is_read || metric.replaced && !is_from_history(inputs))
             && !own.unavailable.is_empty()
         {
-            let text = format!(
-                "The metric {name} cannot be computed: {}. Correct it and start a new experiment.",
-                own.unavailable
-            );
+            let fix = match own.coverage {
+                Some(_) => "Load the experiment's period again with 'featureops event load --replace'",
+                None => "Correct it and start a new experiment",
+            };
+            let text = format!("The metric {name} cannot be computed: {}. {fix}.", own.unavailable);
             say("unavailable", true, text);
         } else if metric.needs_history && own.unavailable.is_empty() && !is_from_history(inputs) {
             let text = format!(
@@ -122,6 +129,14 @@ pub(super) fn warnings(
                  use a fixed --cap, for the next experiment."
             );
             say("uncapped", false, text);
+        }
+    }
+    if let Some(text) = history.and_then(coverage::correction_text) {
+        say("corrected", false, text);
+    }
+    for warning in sums.iter().flat_map(coverage::warnings) {
+        if !found.contains(&warning) {
+            found.push(warning);
         }
     }
     found.extend(super::past::warnings(inputs, sums));

@@ -3,6 +3,7 @@
 use featureops_proto::v1::MetricSums;
 use featureops_proto::v1::result_metric::{Form, Role};
 
+use super::coverage::settled_minutes;
 use super::table::{self, Row};
 use super::users::{Counted, FollowUp, Shortening, least_minutes, represents};
 use crate::estimator::interval::{ALPHA, Look, Test};
@@ -81,7 +82,9 @@ impl Scorecard {
             (is_doubtful && !row.is_within_limit(arm))
                 .then(|| (row.metric.metric.clone(), found.lift(&found.effect)))
         };
-        let everyone = |own: &MetricSums| Row::new(&self.variants, own, least_minutes(own), self.test);
+        let everyone = |own: &MetricSums| {
+            Row::new(&self.variants, own, least_minutes(own).max(settled_minutes(own)), self.test)
+        };
         self.rows
             .iter()
             .zip(sums)

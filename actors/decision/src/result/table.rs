@@ -42,6 +42,7 @@ impl Row {
             metric: sums.metric.clone(),
             unavailable: sums.unavailable.clone(),
             cap: sums.cap,
+            coverage: sums.coverage.clone(),
             ..MetricResult::default()
         };
         let mut row = Self { metric, result, compared: Vec::new(), test };

@@ -156,8 +156,11 @@ impl FollowUp {
             return Counted::new(Basis::LastLook, 0);
         }
         let Some(full) = self.full() else {
-            let known_ms =
-                if primary.loaded_ms == 0 { self.now_ms } else { self.now_ms.min(primary.loaded_ms) };
+            let known_ms = if primary.loaded_ms == 0 {
+                self.now_ms
+            } else {
+                self.now_ms.min(primary.loaded_ms - super::coverage::settling_ms(primary))
+            };
             let basis = if known_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
             return Counted::new(basis, 0);
         };

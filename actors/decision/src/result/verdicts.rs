@@ -217,7 +217,7 @@ pub(super) fn decide(
         let dropped = oversight.dropped.contains(&arm);
         let is_over = oversight.is_over || (dropped && reading == Reading::Inconclusive);
         let mut reason = text::variant(board, arm, ruling, (&told, oversight.harm(arm)), is_over);
-        reason.push_str(if dropped { text::DROPPED } else { "" });
+        reason.push_str(if dropped && ruling != Ruling::Retired { text::DROPPED } else { "" });
         let verdict = match ruling.verdict() {
             Verdict::KeepRunning if is_over && reading != Reading::Mixed => Verdict::Iterate,
             verdict => verdict,

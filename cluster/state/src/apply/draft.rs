@@ -51,6 +51,14 @@ impl State {
         let Some(given) = &c.experiment else {
             return invalid("experiment", "", "missing");
         };
+        let number = self.named_experiment(&given.name)?;
+        if let Some(old) =
+            self.experiments.get(&number).filter(|record| self.is_editable_external(record)).cloned()
+        {
+            check_etag(&c.etag, &format!("e{}", old.version))?;
+            self.update_external(ctx, &old, given)?;
+            return Ok(self.experiment_done(number, effects));
+        }
         let old = self.named_draft(&given.name, &c.etag, "edited")?;
         let (flag, seed) = old.definition.as_ref().map_or(("", 0), |old| (old.flag.as_str(), old.seed));
         if given.flag != flag {
@@ -88,7 +96,7 @@ impl State {
     }
 
     /// Validates a definition and fills in its defaults.
-    fn draft(
+    pub(super) fn draft(
         &self,
         ctx: &Context,
         id: &Key,

@@ -2,6 +2,7 @@
 
 use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
 use featureops_proto::timestamp;
+use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
 
 use super::{Context, Outcome, flag_changed, wrong_state};
@@ -80,6 +81,35 @@ impl State {
                 self.record(ctx, "experiment.close", name, detail, String::new(), effects);
             } else if before_ms / 60_000 != ctx.now_ms / 60_000 {
                 self.take_last_look(number);
+            }
+            self.withdraw_outdated_proposals(ctx, &record, effects);
+        }
+    }
+
+    /// Withdraws the proposals that rest on a last look which has been repeated since. The owner renews one that still holds.
+    fn withdraw_outdated_proposals(
+        &mut self,
+        ctx: &Context,
+        record: &ExperimentRecord,
+        effects: &mut Vec<Effect>,
+    ) {
+        let look = record.optimizer.as_ref().and_then(|optimizer| optimizer.last_look.as_ref());
+        let Some(look) = look.filter(|look| look.repeated_ms != 0) else { return };
+        let flag =
+            key(&record.environment, record.definition.as_ref().map_or("", |definition| &definition.flag));
+        for number in self.decisions.proposed(&flag) {
+            let Some((_, proposal)) = self.decisions.get(number) else { continue };
+            let basis =
+                proposal.inputs.as_ref().and_then(|inputs| inputs.optimizer.as_ref()?.last_look.as_ref());
+            if matches!(proposal.action(), Action::Promote | Action::Stop) && basis != Some(look) {
+                self.resolve(
+                    ctx,
+                    number,
+                    Status::Superseded,
+                    "a load corrected the rows of the last look",
+                    effects,
+                );
+                self.mark_dirty(record.number);
             }
         }
     }

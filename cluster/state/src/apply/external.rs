@@ -1,11 +1,14 @@
 //! Experiments that another system assigned. They have no flag and no owner, and their users are only in the history.
 
-use featureops_proto::log::Refusal;
+use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::unix_ms;
-use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::{Arm, Experiment};
 
 use super::{Context, invalid, wrong_state};
+use crate::experiments::is_external;
+use crate::loads::TABLES_LEVEL;
+use crate::state::key;
 use crate::{BUCKETS, State};
 
 /// The stated split, or an even one.
@@ -65,6 +68,45 @@ impl State {
             control_floor_basis_points: 0,
             ..given.clone()
         })
+    }
+
+    /// Such an experiment has counted nothing in the ledger, so its settings can change until it is stopped.
+    pub(super) fn is_editable_external(&self, record: &ExperimentRecord) -> bool {
+        self.feature_level() >= TABLES_LEVEL && is_external(record) && record.state() == Phase::Running
+    }
+
+    /// Starts the experiment again under its number, with another definition. Its exposures stay in the history.
+    pub(super) fn update_external(
+        &mut self,
+        ctx: &Context,
+        old: &ExperimentRecord,
+        given: &Experiment,
+    ) -> Result<(), Refusal> {
+        let before = old.definition.clone().unwrap_or_default();
+        let variants =
+            |experiment: &Experiment| Vec::from_iter(experiment.arms.iter().map(|arm| arm.variant.clone()));
+        let by_visitor =
+            |experiment: &Experiment| experiment.external.as_ref().map(|external| external.by_visitor);
+        // Exposures that are in no file yet name their variant by its position.
+        if !variants(given).starts_with(&variants(&before)) || by_visitor(given) != by_visitor(&before) {
+            let message = "its control, its variants and the kind of its ids cannot change; load the rows under a new experiment";
+            return invalid("experiment", &given.name, message);
+        }
+        let mut new = self.draft(ctx, &key(&old.environment, &old.experiment), old.number, given)?;
+        let kept_metrics = before
+            .added_metrics
+            .into_iter()
+            .filter(|added| new.metrics.iter().all(|input| input.metric != *added));
+        new.definition.get_or_insert_default().added_metrics = kept_metrics.collect();
+        self.routes.retain(|_, routes| {
+            routes.retain(|route| route.experiment != old.number);
+            !routes.is_empty()
+        });
+        if let Some(record) = self.experiment_mut(old.number) {
+            *record = ExperimentRecord { create_ms: old.create_ms, version: old.version + 1, ..new };
+        }
+        self.start_external(ctx, old.number);
+        Ok(())
     }
 
     /// Starts a new experiment if another system assigned it, as of that system's start.

@@ -9,7 +9,7 @@ use super::Context;
 use super::enrollment::is_after_close;
 use super::linking::Units;
 use crate::State;
-use crate::loads::{REPLACING_LEVEL, erased_id};
+use crate::loads::{REPLACING_LEVEL, TABLES_LEVEL, erased_id};
 use crate::optimizer::{follow_up_end_ms, has_phases, phase_start_ms};
 use crate::store::{CLUSTER, record_name};
 
@@ -98,11 +98,34 @@ impl State {
             _ if !self.records_history() => Verdict::NotRunning,
             Ok(minute) => {
                 let timed = ExposureFact { minute, ..event.clone() };
-                self.journal.push(identity(&timed, load.max(1), u32::from(!is_load)));
+                let mut exposure = identity(&timed, load.max(1), u32::from(!is_load));
+                if let Some(link) = self.external_link(event) {
+                    exposure.unit_hash = link.unit_hash;
+                    self.journal.push(link);
+                }
+                self.journal.push(exposure);
                 Verdict::Stored
             }
             Err(verdict) => verdict,
         }
+    }
+
+    /// For an exposure with both a user's and a visitor's id: the link to the one that the other system assigned.
+    fn external_link(&self, event: &ExposureFact) -> Option<HistoryIdentity> {
+        if event.anonymous_hash == 0 || self.feature_level() < TABLES_LEVEL {
+            return None;
+        }
+        let by_visitor =
+            self.experiments.get(&event.experiment)?.definition.as_ref()?.external.as_ref()?.by_visitor;
+        Some(HistoryIdentity {
+            experiment: event.experiment,
+            phase: 1,
+            user_hash: if by_visitor { event.unit_hash } else { event.anonymous_hash },
+            unit_hash: if by_visitor { event.anonymous_hash } else { event.unit_hash },
+            is_device: !by_visitor,
+            is_link: true,
+            ..HistoryIdentity::default()
+        })
     }
 
     /// Whether an exposure without a receipt was served in an earlier phase, to the second.

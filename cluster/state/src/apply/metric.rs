@@ -174,8 +174,18 @@ impl State {
             is_judged
                 && own.added_metrics.iter().chain(&own.secondary_metrics).any(|key| *key == record.metric)
         };
+        let has_same_shape = now.kind == next.kind
+            && now.direction == next.direction
+            && now.decimal_scale == next.decimal_scale
+            && now.attribution_window_seconds == next.attribution_window_seconds
+            && now.whole_experiment_window == next.whole_experiment_window
+            && now.late_rule == next.late_rule
+            && now.numerator == next.numerator
+            && now.denominator == next.denominator;
         let used = self.unarchived_experiments().any(|e| {
+            // A loaded experiment is computed anew from the history, under any cap or filter.
             e.environment == record.environment
+                && !(has_same_shape && now.aggregation == next.aggregation && self.is_editable_external(e))
                 && (e.end_ms == 0
                     || self
                         .routes
@@ -187,17 +197,9 @@ impl State {
                     || e.metrics.iter().any(|m| m.metric == record.metric)
                     || e.definition.as_ref().is_some_and(is_in_result))
         });
-        let same = now.kind == next.kind
-            && now.direction == next.direction
-            && now.decimal_scale == next.decimal_scale
-            && now.attribution_window_seconds == next.attribution_window_seconds
-            && now.whole_experiment_window == next.whole_experiment_window
-            && now.late_rule == next.late_rule
+        let same = has_same_shape
             && cap(now) == cap(next)
-            && now.cap_quantile.to_bits() == next.cap_quantile.to_bits()
-            && now.numerator == next.numerator
-            && now.denominator == next.denominator
-            && now.event_definition() == next.event_definition();
+            && now.cap_quantile.to_bits() == next.cap_quantile.to_bits();
         if used && now.event_definition() != next.event_definition() {
             let message = "an experiment counts it, so what it reads is fixed; define another metric and use 'featureops experiment query'";
             return wrong_state("metric", &next.name, message);

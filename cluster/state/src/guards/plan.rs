@@ -403,6 +403,9 @@ impl State {
     pub fn served_arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<(usize, f64)> {
         let (record, ledger) = (self.experiments.get(&experiment)?, self.ledgers.get(&experiment)?);
         let (row, is_sticky) = (ledger.row(unit_hash)?, crate::optimizer::is_sticky(record));
+        if crate::optimizer::removed_arms(record).contains(&row.arm.into()) {
+            return None;
+        }
         let mut runs = &record.runs;
         if let Some(optimizer) = &record.optimizer {
             let is_moved = row.minute <= optimizer.override_minute.saturating_sub(ledger.base_minute);

@@ -30,6 +30,7 @@ pub fn without_model(state: &PolicyState) -> PolicyState {
         trials: state.trials.clone(),
         finalists: state.finalists.clone(),
         dropped_arms: state.dropped_arms.clone(),
+        removed_arms: state.removed_arms.clone(),
         fit_error: state.fit_error.clone(),
         ..*state
     }
@@ -127,8 +128,14 @@ impl State {
         if let (Some(before), Some(current)) = (&decision.policy_state_before, current) {
             let (version, trials) = (current.version.saturating_add(1), std::mem::take(&mut current.trials));
             let finalists = std::mem::take(&mut current.finalists);
-            // A revert starts a phase, in which every variant gets a new chance.
-            *current = PolicyState { version, trials, finalists, dropped_arms: Vec::new(), ..before.clone() };
+            // A revert starts a phase, in which every variant gets a new chance, except those removed before it.
+            *current = PolicyState {
+                version,
+                trials,
+                finalists,
+                dropped_arms: before.removed_arms.clone(),
+                ..before.clone()
+            };
         }
     }
 

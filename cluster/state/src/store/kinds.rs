@@ -35,6 +35,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ChangePolicy>(),
     RecordKind::of::<featureops_proto::v1::HistorySums>(),
     RecordKind::of::<featureops_proto::v1::LoadedEvent>(),
+    RecordKind::of::<featureops_proto::v1::LoadedExperiment>(),
     RecordKind::of::<featureops_proto::v1::GuardSettings>(),
     RecordKind::of::<featureops_proto::v1::ExperimentGuard>(),
     RecordKind::of::<featureops_proto::v1::GateSums>(),

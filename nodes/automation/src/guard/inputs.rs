@@ -238,9 +238,10 @@ pub struct Assessed {
 /// The policy that decides. A rollout or an experiment that started below feature level 7 keeps its rules.
 fn policy(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> Policy {
     let has_current_records = inputs.stage.as_ref().is_none_or(|stage| stage.course.is_some())
-        && state
-            .experiment_by_number(plan.experiment)
-            .is_none_or(|experiment| experiment.rules_version == state.rules_version());
+        && state.experiment_by_number(plan.experiment).is_none_or(|experiment| {
+            experiment.rules_version
+                >= state.rules_version().min(featureops_decision::internal::RULES_VERSION)
+        });
     let mut policy = match state.feature_level() {
         rollouts::RELEASE_LEVEL.. if has_current_records => Policy::LIVE,
         rollouts::COURSE_LEVEL.. if has_current_records => Policy::GUARD_4,

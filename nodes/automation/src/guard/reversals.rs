@@ -1,10 +1,12 @@
 //! Finds shipped variants that later evidence shows to be worse: late events, a guardrail's window, or a campaign's holdout.
+//! An experiment whose result a load has corrected after its end is reported in the same way.
 
-use featureops_decision::internal::result::{harm_text, judge};
+use featureops_decision::internal::result::{correction_text, harm_text, judge};
 use featureops_guard::text::SHIPPED;
-use featureops_proto::v1::{Campaign, Experiment, Incident, IncidentEvent};
+use featureops_proto::v1::{Campaign, Experiment, HistorySums, Incident, IncidentEvent};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
+use featureops_state::results::JudgedPhase;
 use featureops_text::format::percent_text;
 
 /// A shipped variant that is still its flag's default, and worse than what it replaced.
@@ -12,8 +14,8 @@ pub(super) struct Reversal {
     pub environment: String,
     pub flag: String,
     variant: String,
-    /// The variant that it is worse than.
-    baseline: String,
+    /// The variant that it is worse than. `None` if only the result was corrected.
+    baseline: Option<String>,
     shipped: IncidentEvent,
     evidence: String,
 }
@@ -22,11 +24,15 @@ impl Reversal {
     /// Fills in a new incident.
     pub fn describe(&self, incident: &mut Incident) {
         let Self { flag, variant, baseline, evidence, .. } = self;
-        incident.summary = format!(
-            "Flag {flag} serves '{variant}', which was shipped but is worse than '{baseline}': {evidence} No traffic was moved."
-        );
-        incident.next_actions =
-            vec![format!("To go back, run: featureops flag set {flag} --update --default {baseline}")];
+        incident.summary = match baseline {
+            Some(baseline) => format!(
+                "Flag {flag} serves '{variant}', which was shipped but is worse than '{baseline}': {evidence} No traffic was moved."
+            ),
+            None => format!("{evidence} No traffic was moved."),
+        };
+        let go_back =
+            |baseline| format!("To go back, run: featureops flag set {flag} --update --default {baseline}");
+        incident.next_actions = baseline.iter().map(go_back).collect();
         (incident.flag, incident.variant) = (flag.clone(), variant.clone());
         (incident.onset_time, incident.related) = (self.shipped.time, vec![self.shipped.clone()]);
     }
@@ -34,7 +40,7 @@ impl Reversal {
     fn is_new(&self, state: &State) -> bool {
         let flag = state.flag(&self.environment, &self.flag);
         let mut incidents = state.incidents_since(self.shipped.time.as_ref().map_or(0, unix_ms));
-        flag.is_some_and(|flag| flag.default_variant() == self.variant)
+        (self.baseline.is_none() || flag.is_some_and(|flag| flag.default_variant() == self.variant))
             && !incidents
                 .any(|old| old.environment == self.environment && old.value.related.contains(&self.shipped))
     }
@@ -59,8 +65,35 @@ pub(super) fn unreported(state: &State) -> Vec<Reversal> {
         let campaigns = state.stored_in::<Campaign>(&environment, "");
         found.extend(campaigns.filter_map(|stored| of_campaign(state, &environment, &stored.id)));
     }
+    for corrected in state.open_judged_phases().iter().filter_map(|phase| of_correction(state, phase)) {
+        if found.iter().all(|reversal| reversal.shipped != corrected.shipped) {
+            found.push(corrected);
+        }
+    }
     found.retain(|reversal| reversal.is_new(state));
     found
+}
+
+fn end_of(experiment: &Experiment, id: &str) -> IncidentEvent {
+    let description = match experiment.shipped_variant.as_str() {
+        "" => format!("experiment {id} ended"),
+        variant => format!("experiment {id} shipped {variant}"),
+    };
+    IncidentEvent { kind: SHIPPED.to_owned(), description, time: experiment.end_time }
+}
+
+fn of_correction(state: &State, phase: &JudgedPhase) -> Option<Reversal> {
+    let experiment =
+        state.experiment_by_number(phase.number).filter(|experiment| experiment.end_time.is_some())?;
+    let correction = correction_text(&state.stored::<HistorySums>(&phase.environment, &phase.id())?.value)?;
+    Some(Reversal {
+        environment: phase.environment.clone(),
+        shipped: end_of(&experiment, &phase.experiment),
+        flag: experiment.flag,
+        variant: experiment.shipped_variant,
+        baseline: None,
+        evidence: format!("The result of experiment {} no longer holds. {correction}", phase.experiment),
+    })
 }
 
 fn of_experiment(state: &State, experiment: &Experiment) -> Option<Reversal> {
@@ -77,12 +110,8 @@ fn of_experiment(state: &State, experiment: &Experiment) -> Option<Reversal> {
         environment: name.environment.to_owned(),
         flag: experiment.flag.clone(),
         variant: variant.clone(),
-        baseline: experiment.arms.first()?.variant.clone(),
-        shipped: IncidentEvent {
-            kind: SHIPPED.to_owned(),
-            description: format!("experiment {} shipped {variant}", name.id),
-            time: experiment.end_time,
-        },
+        baseline: Some(experiment.arms.first()?.variant.clone()),
+        shipped: end_of(experiment, name.id),
         evidence: format!(
             "with the events that have arrived by now in experiment {}, {}",
             name.id,
@@ -110,6 +139,6 @@ fn of_campaign(state: &State, environment: &str, id: &str) -> Option<Reversal> {
         ),
         flag: campaign.flag,
         variant: campaign.champion,
-        baseline: campaign.baseline,
+        baseline: Some(campaign.baseline),
     })
 }

@@ -8,9 +8,13 @@ use featureops_history::format::Table;
 use featureops_history::loads::{self, Overlap};
 use featureops_history::replaced::{Earlier, Replaced, Rows};
 use featureops_history::source::Source;
+use featureops_history::tables::changes::{Changes, Comparison};
+use featureops_history::tables::splits;
 use featureops_proto::log::HistoryPart;
-use featureops_proto::v1::{ReplacedRows, ReplacingLoad};
+use featureops_proto::unix_ms;
+use featureops_proto::v1::{Experiment, LoadedExperiment, ReplacedRows, ReplacingLoad};
 use featureops_state::State;
+use featureops_state::loads::exposures_id;
 use tonic::Status;
 
 use super::{History, add_buffer, parts, unavailable};
@@ -22,7 +26,6 @@ pub(super) fn replaced(state: &State) -> Replaced {
 }
 
 impl History {
-    /// One table of the wanted parts, and the buffer.
     /// See [`Rows::lacking`].
     ///
     /// # Errors
@@ -40,6 +43,41 @@ impl History {
         rows.lacking(&self.search(state, Table::Events, is_inside)?, load, period).map_err(unavailable)
     }
 
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn changed_rows(&self, state: &State, comparison: &Comparison<'_>) -> Result<Changes, Status> {
+        let period = &comparison.period;
+        let is_inside =
+            |part: &HistoryPart| part.max_event_ms >= period.start && part.min_event_ms < period.end;
+        comparison.run(&self.search(state, Table::Events, is_inside)?).map_err(unavailable)
+    }
+
+    /// What the exposures of an experiment that another system assigned show about it.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    #[doc(hidden)]
+    pub fn survey_exposures(
+        &self,
+        state: &State,
+        rows: &Rows<'_>,
+        experiment: &Experiment,
+    ) -> Result<LoadedExperiment, Status> {
+        let created_ms = experiment.create_time.as_ref().map_or(0, unix_ms);
+        let source = self.search(state, Table::Exposures, |part| part.last_ms >= created_ms)?;
+        let variants: Vec<String> = experiment.arms.iter().map(|arm| arm.variant.clone()).collect();
+        let end_ms = experiment
+            .external
+            .as_ref()
+            .and_then(|external| external.end_time.as_ref())
+            .map_or(i64::MAX, unix_ms);
+        let replaced = state.stored::<ReplacedRows>(rows.environment, &exposures_id(rows.name));
+        let periods = replaced.map(|stored| stored.value.periods).unwrap_or_default();
+        splits::survey(&source, rows, &variants, end_ms, &periods).map_err(unavailable)
+    }
+
+    /// One table of the wanted parts, and the buffer.
     fn search(
         &self,
         state: &State,

@@ -1,5 +1,6 @@
 //! Connects the event history's queries to a node: which files hold a period, and what is missing from them.
 
+mod coverage;
 mod holdout;
 pub(crate) mod ledger;
 mod loads;
@@ -7,13 +8,14 @@ mod question;
 pub mod samples;
 mod sums;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use featureops_core::refusal;
 use featureops_history::entries::{encode_entries, gap_of, is_pause};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
-use featureops_history::plan::Plan;
+use featureops_history::plan::{MetricPlan, Plan};
 use featureops_history::source::{Files, Progress, Source};
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{HistoryPart, history_part};
@@ -70,10 +72,18 @@ pub fn gaps(state: &State, since_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
 }
 
 /// The gaps that concern a plan. Loaded rows arrive at any time, and are not missed while the history takes nothing.
-fn gaps_of_plan(state: &State, plan: &Plan, until_ms: i64) -> Vec<HistoryGap> {
+fn gaps_of_plan(
+    state: &State,
+    plan: &Plan,
+    until_ms: i64,
+    callers_events: &BTreeSet<String>,
+) -> Vec<HistoryGap> {
     let subject = &plan.subject;
-    let live =
-        Vec::from_iter(plan.metrics.iter().filter(|own| own.loaded_ms.is_none()).map(|own| own.key.as_str()));
+    let is_live = |metric: &&MetricPlan| {
+        metric.loaded_ms.is_none()
+            && metric.measures.iter().any(|measure| !callers_events.contains(&measure.event))
+    };
+    let live: Vec<&str> = plan.metrics.iter().filter(is_live).map(|metric| metric.key.as_str()).collect();
     let until_ms = if subject.is_external { i64::MAX } else { until_ms };
     let mut gaps =
         gaps_of(state, subject.span.opened_ms, until_ms, !(subject.is_external && live.is_empty()));

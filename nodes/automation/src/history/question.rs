@@ -8,7 +8,7 @@ use featureops_core::ingest::fixed_point::scaled;
 use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
 use featureops_core::refusal;
 use featureops_decision::confidence::planned_for_pair;
-use featureops_decision::internal::result::tuned_users;
+use featureops_decision::internal::result::{gap_text, tuned_users};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::entries::encode_own;
@@ -29,7 +29,7 @@ use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
 use tonic::Status;
 
-use super::{History, gaps_of_plan, holdout, ledger, loads, parts, unavailable};
+use super::{History, coverage, gaps_of_plan, holdout, ledger, loads, parts, unavailable};
 
 const MAX_METRICS: usize = 16;
 /// Gaps that a refusal names.
@@ -175,6 +175,10 @@ pub(super) fn of_experiment(state: &State, name: Name<'_>, phase: u32) -> Result
     subject.covariates = experiment.covariates.iter().map(|own| own.attribute.clone()).collect();
     subject.is_external = experiment.external.is_some();
     subject.unit_attribute.clone_from(&experiment.unit_attribute);
+    subject.last_enrollment_ms = experiment.enrollment_close_time.as_ref().map(unix_ms);
+    if subject.unit_attribute.is_empty() {
+        subject.linking_events = coverage::linking_events(state, name.environment);
+    }
     subject.planned_users = planned_for_pair(tuned_users(&inputs), experiment.arms.len());
     Ok((subject, Phase { experiment, number: number as u32, is_last, inputs }))
 }
@@ -190,6 +194,7 @@ pub(super) fn new_plan(
         let events = metric.measures.iter().filter(|own| !replaced.contains(&own.event));
         metric.loaded_ms =
             events.filter_map(|own| complete_ms(state, &subject.environment, &own.event)).min();
+        metric.coverage = coverage::of(state, &subject, metric, replaced);
     }
     Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok())
 }
@@ -342,7 +347,19 @@ impl Question {
 
     pub(super) fn gaps(&self) -> Vec<HistoryGap> {
         let subject = &self.plan.subject;
-        gaps_of_plan(&self.state, &self.plan, subject.end_ms() + LATE_MS)
+        gaps_of_plan(&self.state, &self.plan, subject.end_ms() + LATE_MS, &self.own.names)
+    }
+
+    /// The periods that have to be loaded again.
+    fn load_gaps(&self) -> Vec<HistoryGap> {
+        let mut gaps = Vec::new();
+        for metric in &self.plan.metrics {
+            gaps.extend(metric.coverage.iter().flat_map(|coverage| &coverage.gaps).map(|gap| HistoryGap {
+                text: format!("{}: {}; load that period with --replace", metric.key, gap_text(gap)),
+                ..HistoryGap::default()
+            }));
+        }
+        gaps
     }
 
     /// Runs the query on this node. It blocks.
@@ -401,7 +418,7 @@ impl Question {
     /// A result that holds only SQL.
     #[must_use]
     pub fn printed(&self, sql: String, more: Vec<HistoryGap>) -> QueryResult {
-        let gaps = [self.gaps(), more].concat();
+        let gaps = [self.gaps(), self.load_gaps(), more].concat();
         QueryResult {
             name: self.request.name.clone(),
             sql,
@@ -460,6 +477,7 @@ impl Question {
         }
         (result.name, result.engine, result.phase) =
             (self.request.name.clone(), engine.to_owned(), self.phase_number());
+        result.gaps.extend(self.load_gaps());
         (result.complete, result.exploratory) = (result.gaps.is_empty(), self.is_exploratory());
         if result.rows.is_empty() {
             result.notes.push(note("no_users", "no user has enrolled, or none is left after the filters"));

@@ -61,8 +61,14 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
     }
     let optimizer = phase.inputs.optimizer.as_ref();
     let limit_seconds = optimizer.and_then(|own| own.follow_up.as_ref()?.limit_seconds);
-    let plan = new_plan(state, subject, plans, &Default::default());
-    if let Some(gap) = gaps_of_plan(state, &plan, plan.subject.end_ms()).into_iter().next() {
+    let mut plan = new_plan(state, subject, plans, &Default::default());
+    let planned = metrics.iter().filter(|(_, unavailable)| unavailable.is_none());
+    for (metric_plan, (metric, _)) in plan.metrics.iter_mut().zip(planned) {
+        metric_plan.wait_for_settled_rows(metric.role() == Role::Guardrail);
+    }
+    if let Some(gap) =
+        gaps_of_plan(state, &plan, plan.subject.end_ms(), &Default::default()).into_iter().next()
+    {
         return Err(Failure::Gap(gap.text));
     }
     let scorecard = Scorecard {

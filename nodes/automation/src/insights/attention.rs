@@ -10,6 +10,7 @@ use featureops_text::internal::result::{interval_text, metric_key};
 
 use super::Material;
 use super::outcome::{ends_by_itself, has_no_winner, is_exhausted};
+use crate::results::ABOUT_LOADS;
 
 /// An experiment without an end and without a verdict waits for a person after eight weeks.
 const LONGEST_MS: i64 = 56 * 86_400_000;
@@ -57,6 +58,11 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
                 "waits for a load",
                 format!("The events of {metrics} are no longer loaded. Run `featureops event load` again."),
             )
+        }
+        _ if found.incomplete_metrics().next().is_some() => {
+            let warnings =
+                result.warnings.iter().filter(|warning| ABOUT_LOADS.contains(&warning.id.as_str()));
+            ("waits for a load", Vec::from_iter(warnings.map(|warning| warning.text.as_str())).join(" "))
         }
         // A proposal is in the inbox already, and a campaign ends its own rounds.
         _ if is_proposed || optimizer.in_campaign => return None,

@@ -2,11 +2,15 @@
 
 use featureops_decision::hygiene::Finding;
 use featureops_decision::internal::as_ledger;
+use featureops_proto::v1::WeightRun;
+use featureops_proto::{timestamp, unix_ms};
 use featureops_state::{ExperimentView, State};
 use featureops_text::format::count_text;
 
 /// A larger share of users in two variants is reported.
 const CROSSED_SHARE_MAX: f64 = 0.01;
+/// The time of a change is an estimate, and the end of a ramp may be given as a date.
+const RAMP_SLACK_MS: i64 = 36 * 3_600_000;
 
 /// An experiment's view, with its users wherever they are kept.
 pub(super) fn view(state: &State, environment: &str, id: &str) -> Option<ExperimentView> {
@@ -19,8 +23,41 @@ pub(super) fn view(state: &State, environment: &str, id: &str) -> Option<Experim
         view.inputs = inputs;
         (view.inputs.exposed_units, view.inputs.sample_ratio) = (view.rows, None);
         view.verdicts.clear();
+        // Shares that were read from the rows cannot be checked against them.
+        view.inputs.allocation_version = view.inputs.allocation_version.max(runs(&view).len() as u32);
     }
     Some(view)
+}
+
+fn runs(view: &ExperimentView) -> &[WeightRun] {
+    view.inputs
+        .optimizer
+        .as_ref()
+        .and_then(|optimizer| optimizer.result.as_ref())
+        .map_or(&[], |result| &result.runs)
+}
+
+/// A split that changed blocks the result until someone says that it was meant to.
+fn changed_split(view: &ExperimentView) -> Option<Finding> {
+    let [_, .., last] = runs(view) else { return None };
+    let describe = |run: &WeightRun| {
+        let control = f64::from(run.weights_basis_points.first().copied().unwrap_or(0)) / 100.0;
+        format!("{control:.0}% from {}", timestamp(run.start_ms / 60_000 * 60_000))
+    };
+    let shares = Vec::from_iter(runs(view).iter().map(describe)).join(", ");
+    let ramp_end = view.experiment.external.as_ref()?.ramp_end_time;
+    if ramp_end.is_some_and(|time| last.start_ms <= unix_ms(&time) + RAMP_SLACK_MS) {
+        let text = format!(
+            "control's share of new users was {shares}. These shares come from the rows, so lost exposures would go unnoticed"
+        );
+        return Some(Finding { id: "loaded_ramp", text, blocks: false, arm: None });
+    }
+    let text = format!(
+        "the split changed: control's share of new users was {shares}. If that was a ramp, load the exposures again with \
+         --replace and --ramped-until {}; otherwise exposures of one variant are missing",
+        timestamp(last.start_ms)
+    );
+    Some(Finding { id: "changed_split", text, blocks: true, arm: None })
 }
 
 /// Replaces the findings that assume live traffic.
@@ -29,6 +66,7 @@ pub(super) fn adjust(view: &ExperimentView, findings: &mut Vec<Finding>) {
         return;
     }
     findings.retain(|own| !["no_traffic", "zombie"].contains(&own.id));
+    findings.extend(changed_split(view));
     let history = view.inputs.optimizer.iter().filter_map(|own| own.result.as_ref()?.history.as_ref());
     let crossed = history.flat_map(|own| &own.metrics).map(|own| own.crossed_users).max().unwrap_or(0);
     findings.extend((crossed as f64 > CROSSED_SHARE_MAX * view.rows as f64).then(|| Finding {

@@ -313,6 +313,10 @@ fn analyze(
     // A test for one look needs a size that was fixed in advance.
     let planned = if question.method == Method::Sequential {
         result.tuned_users
+    } else if view.experiment.external.as_ref().is_some_and(|external| external.end_time.is_some()) {
+        // The other system has ended it, so its size is that of its rows.
+        let smallest = result.metrics.iter().take(1).flat_map(|row| &row.cells).map(|cell| cell.users).min();
+        smallest.unwrap_or(0).max(1) * view.experiment.arms.len() as u64
     } else {
         view.experiment.planned_units
     };

@@ -93,14 +93,20 @@ pub(super) fn findings(
     if is_stopped && shipped.is_empty() {
         return Vec::new();
     }
-    let Some(obstacles) = Obstacles::of(core, environment, &experiment.flag) else { return Vec::new() };
+    let Some(mut obstacles) = Obstacles::of(core, environment, &experiment.flag) else { return Vec::new() };
     let finding = |id: &str, text| HygieneFinding { id: id.to_owned(), text, blocks: false };
     if is_stopped {
         let point = obstacles.shipping(shipped).filter(|point| point.open && obstacles.still_ships(shipped));
         return point.map(|point| finding("partly_shipped", point.text)).into_iter().collect();
     }
+    // The rules of `--for` keep users out on purpose.
+    let is_for_audience = |obstacle: &mut Obstacle| {
+        enrolled > 0 && matches!(&obstacle.cause, Cause::Rule(rule) if rule.id.starts_with("outside-"))
+    };
+    let has_audience = obstacles.found.extract_if(.., is_for_audience).count() > 0;
     let mut texts = obstacles.enrollment_warnings();
-    if texts.is_empty() && obstacles.enrolls_too_few(core, environment, experiment, enrolled) {
+    if texts.is_empty() && !has_audience && obstacles.enrolls_too_few(core, environment, experiment, enrolled)
+    {
         texts.extend(obstacles.unknown_text().map(|unknown| text::too_few(&obstacles, enrolled, &unknown)));
     }
     texts.into_iter().map(|text| finding("flag_obstacle", text)).collect()

@@ -22,7 +22,7 @@ const OUTLOOK_DAYS: [i64; 3] = [0, 7, 28];
 /// Results are refreshed at least hourly.
 const STALE_MS: i64 = 2 * 3_600_000;
 /// Findings that explain the numbers and ask for no action.
-const NOTES: [&str; 4] = ["diluted", "moved", "incomplete_windows", "outside_window"];
+const NOTES: [&str; 5] = ["loaded_ramp", "diluted", "moved", "incomplete_windows", "outside_window"];
 /// Findings about when events reached the ledger; the history goes by their own times.
 const OF_LEDGER: [&str; 3] = ["late", "waiting_full", "ahead_of_exposure"];
 /// Shares of fewer events say nothing.
@@ -84,7 +84,8 @@ impl Outcome {
 
 /// Whether a finding about the ledger's counts also concerns the result.
 fn applies(finding: &Finding, view: &ExperimentView, result: &ExperimentResult) -> bool {
-    let is_silent = |row: &MetricResult| row.cells.iter().all(|cell| cell.total == 0.0);
+    let is_silent =
+        |row: &MetricResult| row.unavailable.is_empty() && row.cells.iter().all(|cell| cell.total == 0.0);
     let is_guardrail =
         |row: &&MetricResult| row.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
     match finding.id {
@@ -229,6 +230,9 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (Phase::Stopped | Phase::Unspecified, _) => String::new(),
         (Phase::Tripped, _) => "Fix the cause and resume the flag, or stop the experiment.".to_owned(),
         (_, Reading::Blocked) => "Do not decide on these numbers. Fix the cause first.".to_owned(),
+        _ if found.incomplete_metrics().next().is_some() => {
+            "Load what the warnings name before you decide.".to_owned()
+        }
         _ if view.experiment.external.as_ref().is_some_and(|own| own.end_time.is_some()) => {
             "Once all of its events are loaded, stop the experiment. That keeps the result for later designs."
                 .to_owned()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::{self, Task};
 use featureops_decision::internal::result::awaits_fresh_sums;
+use featureops_proto::v1::ReplacedRows;
 use featureops_state::State;
 use featureops_state::results::JudgedPhase;
 
@@ -61,7 +62,7 @@ fn due(state: &State, finished: &mut BTreeSet<(u32, u32)>, may_scan: bool) -> Du
         }
         let sums = stored(state, &phase);
         let is_urgent = is_urgent || sums.as_ref().is_some_and(|own| own.position < phase.closed_position);
-        if sums.is_some_and(|sums| is_finished(&phase, &sums)) {
+        if sums.is_some_and(|sums| is_finished(state, &phase, &sums)) {
             finished.insert(id);
         } else if is_urgent {
             found.urgent.push(phase);
@@ -78,10 +79,15 @@ async fn run(automation: Arc<Automation>) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = cores.saturating_sub(1).clamp(1, SCAN_THREADS) as u64;
     let (mut finished, mut rest_until_ms) = (BTreeSet::new(), 0);
+    let mut last_replacement = 0;
     loop {
         supervisor::sleep(INTERVAL).await;
         if !automation.replica.health().leads || automation.accepts_writes().is_err() {
             continue;
+        }
+        let replacement = automation.replica.read(|state| state.stored_revision::<ReplacedRows>().1);
+        if std::mem::replace(&mut last_replacement, replacement) != replacement {
+            finished.clear();
         }
         let start_ms = automation.clock.monotonic_ms();
         let Due { urgent, routine } =

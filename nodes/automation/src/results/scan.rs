@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_history::source::Progress;
-use featureops_proto::v1::{HistorySums, LoadedEvent, MetricSums, ReplacedRows};
+use featureops_proto::v1::{HistorySums, LoadedEvent, LoadedExperiment, MetricSums, ReplacedRows};
 use featureops_state::results::JudgedPhase;
 use featureops_state::{AUTOPILOT_LEVEL, State};
 
-use super::{Need, is_finished, stored};
+use super::{Need, corrections, is_finished, stored};
 use crate::Automation;
 use crate::history::{Failure, Wanted};
 use crate::insights::{Material, skew};
@@ -27,13 +27,20 @@ fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
         let wanted = state.result_inputs(phase.number, phase.generation).map(|own| own.metrics);
         wanted.is_some_and(|wanted| sums.metrics.iter().filter_map(|own| own.metric.as_ref()).eq(&wanted))
     };
+    // A loaded experiment's settings and metrics can be edited, and every edit is audited.
+    let may_be_edited = || {
+        is_external(state, phase)
+            && state.audit(u64::MAX, 1).iter().any(|latest| latest.position > sums.position)
+    };
     // Windows complete by the minute.
     sums.time_ms / 60_000 == state.log_time_ms() / 60_000
         && sums.sequence == state.history_sequence()
         && sums.position >= erased.max(phase.closed_position)
         && sums.position
             >= state.stored_revision::<LoadedEvent>().1.max(state.stored_revision::<ReplacedRows>().1)
+        && sums.position >= state.stored_revision::<LoadedExperiment>().1
         && sums.unreadable.is_empty()
+        && !may_be_edited()
         && state.records_history()
         && (sums.is_final || (!is_closing(state, phase) && has_same_metrics()))
 }
@@ -50,7 +57,7 @@ fn is_closing(state: &State, phase: &JudgedPhase) -> bool {
 pub(super) fn is_due(state: &State, phase: &JudgedPhase, need: Need) -> bool {
     stored(state, phase).is_none_or(|sums| {
         let is_forced = matches!(need, Need::Analysis | Need::Decision);
-        !is_finished(phase, &sums) && (is_forced || !is_current(state, phase, &sums))
+        !is_finished(state, phase, &sums) && (is_forced || !is_current(state, phase, &sums))
     })
 }
 
@@ -67,6 +74,12 @@ fn update(
     sums: &mut HistorySums,
     found: Result<Vec<MetricSums>, Failure>,
 ) {
+    if let Ok(metrics) = &found {
+        corrections::note(state, phase, sums, metrics);
+    }
+    if sums.is_final {
+        return;
+    }
     let now_ms = state.log_time_ms();
     let gap = match found {
         Ok(metrics) => {
@@ -120,7 +133,10 @@ pub(super) fn read(
     };
     let phases: Vec<(JudgedPhase, Option<HistorySums>)> = phases.into_iter().filter_map(current).collect();
     let parts = |phase: &JudgedPhase, sums: &Option<HistorySums>| {
-        let until_stop = sums.as_ref().is_none_or(|own| !own.is_final).then_some(false);
+        let until_stop = sums
+            .as_ref()
+            .is_none_or(|sums| !sums.is_final || corrections::has_unread_rows(state, phase, sums))
+            .then_some(false);
         until_stop.into_iter().chain(phase.followed_until_ms.map(|_| true))
     };
     let wanted = phases.iter().flat_map(|(phase, sums)| {

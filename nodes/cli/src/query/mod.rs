@@ -12,6 +12,7 @@ use featureops_datafile::values::{Zone, event_time};
 use featureops_proto::v1::query_experiment_request::{Dialect, Since};
 use featureops_proto::{Collection, v1};
 use featureops_text::rule::parse_clause;
+use featureops_tools::facts::events::{Chosen, EventColumns};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::failure::{Failure, present};
@@ -83,6 +84,12 @@ pub struct QueryArgs {
     /// Join a table of users by its column user_id, so that --by and --where can use its other columns.
     #[arg(long, value_name = "FILE", conflicts_with = "sql")]
     users: Option<PathBuf>,
+    /// Column with the targeting key, in --events and --users [default: user_id].
+    #[arg(long, value_name = "COLUMN")]
+    user_column: Option<String>,
+    /// Column with the event's time, in --events [default: time or created_at].
+    #[arg(long, value_name = "COLUMN", requires = "events")]
+    time_column: Option<String>,
     /// Only users who had this event after their exposure. Choose one that the variant cannot affect.
     #[arg(long, value_name = "EVENT")]
     activated_by: Option<String>,
@@ -133,16 +140,25 @@ pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> 
         since: args.since.map(|text| since(text, args.time_zone.as_ref())).or(last),
     };
     let mut batches = match &args.events {
-        Some(path) => own_events::read(
-            path,
-            &args.table,
-            only_event(session, &args.metric).await?.as_deref(),
-            args.time_zone,
-        )?,
+        Some(path) => {
+            let chosen =
+                Chosen { user: args.user_column.clone(), time: args.time_column, ..Chosen::default() };
+            let mut columns = EventColumns::new(chosen).in_zone(args.time_zone);
+            columns.follow(&v1::Metric { filter: query.event_filter.clone(), ..v1::Metric::default() });
+            let mut keys = args.metric;
+            if keys.is_empty() && collection == Collection::Experiments {
+                keys.push(
+                    session.read(v1::GetExperimentRequest { name: query.name.clone() }).await?.primary_metric,
+                );
+            }
+            let event =
+                follow_metrics(session, keys, &mut columns).await?.filter(|_| !query.metrics.is_empty());
+            own_events::read(path, &args.table, event.as_deref(), columns)?
+        }
         None => Vec::new(),
     };
     if let Some(path) = &args.users {
-        batches.extend(own_users::read(path, &args.table, &query)?);
+        batches.extend(own_users::read(path, &args.table, args.user_column, &query)?);
     }
     let result = ask(session, query, batches).await?;
     if args.sql.is_some() && session.settings.output == Output::Table {
@@ -157,13 +173,21 @@ fn since(text: String, zone: Option<&Zone>) -> Since {
     time.map_or(Since::SinceShip(text), Since::SinceTime)
 }
 
-/// The event that all these metrics read, if it is one.
-async fn only_event(session: &Session, metrics: &[String]) -> Result<Option<String>, Failure> {
-    let (mut names, mut keys) = (Vec::new(), metrics.to_vec());
+/// Makes `columns` read a table as these metrics do. Returns the event that all of them read, if it is one.
+async fn follow_metrics(
+    session: &Session,
+    mut keys: Vec<String>,
+    columns: &mut EventColumns,
+) -> Result<Option<String>, Failure> {
+    let mut names = Vec::new();
     while let Some(key) = keys.pop() {
         match present(crate::metric::fetch(session, &key).await)? {
             Some(ratio) if !ratio.numerator.is_empty() => keys.extend([ratio.numerator, ratio.denominator]),
-            metric => names.push(metric.as_ref().map_or(key.as_str(), v1::Metric::event_name).to_owned()),
+            Some(metric) => {
+                columns.follow(&metric);
+                names.push(metric.event_name().to_owned());
+            }
+            None => names.push(key),
         }
     }
     names.dedup();

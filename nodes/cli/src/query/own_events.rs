@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use featureops_datafile::Table;
-use featureops_datafile::values::Zone;
 use featureops_proto::v1;
 use featureops_tools::facts::events::EventColumns;
 use prost::Message;
@@ -19,10 +18,11 @@ pub fn read(
     path: &Path,
     args: &TableArgs,
     default_name: Option<&str>,
-    zone: Option<Zone>,
+    mut columns: EventColumns,
 ) -> Result<Vec<Vec<u8>>, Failure> {
     let invalid = in_file(path);
-    let (mut columns, mut batches, mut rows) = (EventColumns::default().in_zone(zone), vec![Vec::new()], 0);
+    let mut batches = vec![Vec::new()];
+    let mut rows = 0;
     let mut table = Table::open(path, &columns.options(args.options())).map_err(invalid)?;
     let named = |mut event: v1::Outcome| {
         if event.metric.is_empty() {

@@ -18,9 +18,11 @@ use crate::table_args::{RowReport, TableArgs, in_file};
 pub fn read(
     path: &Path,
     args: &TableArgs,
+    user_column: Option<String>,
     query: &v1::QueryExperimentRequest,
 ) -> Result<Vec<Vec<u8>>, Failure> {
-    let (invalid, mut columns, mut batches) = (in_file(path), EventColumns::for_users(), Vec::new());
+    let (invalid, mut columns, mut batches) =
+        (in_file(path), EventColumns::for_users(user_column), Vec::new());
     let names: Vec<&String> = query
         .filter
         .iter()

@@ -37,6 +37,7 @@ pub fn content(event: &Outcome) -> u32 {
         match (featureops_evaluation::events::number(value), &value.kind) {
             (Some(own), _) => number(own, seed),
             (None, Some(Kind::StringValue(text))) => xxh3_64_with_seed(text.as_bytes(), seed),
+            // An empty cell has no kind, and so the fingerprint of empty text.
             _ => xxh3_64_with_seed(&value.encode_to_vec(), seed),
         }
     };

@@ -11,7 +11,7 @@ use super::count::{ARMS_MAX, Counter};
 use super::numeric_columns;
 use super::units::key_words;
 use crate::Table;
-use crate::values::is_missing_arm;
+use crate::values::{is_missing_arm, is_missing_category};
 
 /// Codes of rows that are left out.
 const NO_ARM: u64 = u64::MAX;
@@ -21,6 +21,8 @@ const OTHER_ARM: u64 = u64::MAX - 1;
 #[derive(Debug, Default)]
 struct Labels {
     column: usize,
+    /// All spellings of a missing value are one label.
+    joins_missing: bool,
     codes: BTreeMap<String, u64>,
     /// The first few short values, packed into integers that can be compared without branching.
     short: Vec<(u128, u64)>,
@@ -41,8 +43,9 @@ impl Labels {
         if let Some(code) = self.codes.get(text).copied().or_else(|| excluded(text)) {
             return code;
         }
-        let code = self.codes.len() as u64;
-        self.codes.insert(text.to_owned(), code);
+        let next = self.codes.len() as u64;
+        let label = if self.joins_missing && is_missing_category(text) { "" } else { text };
+        let code = *self.codes.entry(label.to_owned()).or_insert(next);
         self.short.extend(packed.filter(|_| code < 8).map(|key| (key, code)));
         code
     }
@@ -115,7 +118,11 @@ impl<'a> Tally<'a> {
             layout,
             arms: labels(&layout.arm)?,
             unit: layout.unit.as_ref().map(|name| table.column(name)).transpose()?,
-            segments: layout.segments.iter().map(labels).collect::<Result<_, _>>()?,
+            segments: layout
+                .segments
+                .iter()
+                .map(|name| labels(name).map(|labels| Labels { joins_missing: true, ..labels }))
+                .collect::<Result<_, _>>()?,
             numeric: numeric.collect::<Result<_, String>>()?,
             counter: Counter::new(layout),
             rows: 0,

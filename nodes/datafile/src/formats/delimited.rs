@@ -13,12 +13,22 @@ use crate::options::{Header, Options};
 /// On a tie the last one wins.
 const DELIMITERS: [u8; 4] = *b"|\t;,";
 
-fn reader<R: Read>(source: R, delimiter: u8, quoting: bool) -> Reader<R> {
+/// Whether quotes within a cell follow a backslash, as Spark writes them. Where quotes are doubled, one that follows a backslash
+/// is followed by another, or ends its cell.
+fn escapes_quotes(sample: &str, delimiter: u8) -> bool {
+    sample
+        .as_bytes()
+        .windows(3)
+        .any(|bytes| matches!(*bytes, [b'\\', b'"', next] if next != delimiter && !b"\"\r\n".contains(&next)))
+}
+
+fn reader<R: Read>(source: R, sample: &str, delimiter: u8, quoting: bool) -> Reader<R> {
     ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
         .delimiter(delimiter)
         .quoting(quoting)
+        .escape(escapes_quotes(sample, delimiter).then_some(b'\\'))
         .from_reader(source)
 }
 
@@ -34,7 +44,8 @@ fn names(record: &ByteRecord) -> Vec<String> {
 }
 
 fn sample_rows(sample: &str, delimiter: u8) -> Vec<Vec<String>> {
-    let records = reader(sample.as_bytes(), delimiter, true).into_byte_records().map_while(Result::ok);
+    let records =
+        reader(sample.as_bytes(), sample, delimiter, true).into_byte_records().map_while(Result::ok);
     records
         .filter(|record| !is_blank(record.as_slice()))
         .take(header::SAMPLE_ROWS)
@@ -100,7 +111,7 @@ pub fn read(text: &mut Decoded<'_>, sample: &str, sink: &mut Sink) -> Result<(),
     }
     let (delimiter, titles) = if has_header { detect(sample, &sink.options) } else { (0, 0) };
     sink.metadata.delimiter = Some(delimiter);
-    let mut reader = reader(text, delimiter, sink.options.header != Header::WholeLines);
+    let mut reader = reader(text, sample, delimiter, sink.options.header != Header::WholeLines);
     let mut header = ByteRecord::from(vec!["value"]);
     for row in (0..=titles).filter(|_| has_header) {
         let Some(line) = next(&mut reader, &mut header)? else { return Ok(()) };

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::commits::Commits;
 use super::message;
 
 const MAX_ENTRIES: usize = 100_000;
@@ -13,6 +14,7 @@ const COMPANIONS: [&str; 6] = ["crc", "md", "md5", "sha256", "readme", "manifest
 pub fn parts(folder: &Path) -> Result<Vec<PathBuf>, String> {
     let (mut parts, mut folders, mut entries) = (Vec::new(), vec![(folder.to_owned(), 0)], 0);
     while let Some((folder, depth)) = folders.pop() {
+        let commits = Commits::read(&folder)?;
         for entry in folder.read_dir().map_err(message)? {
             let entry = entry.map_err(message)?;
             let name = entry.file_name().to_string_lossy().to_lowercase();
@@ -24,12 +26,16 @@ pub fn parts(folder: &Path) -> Result<Vec<PathBuf>, String> {
                 return Err("is a Delta Lake table, whose files include deleted rows; export it to Parquet"
                     .to_owned());
             }
-            if name.starts_with(['_', '.']) || name.split('.').any(|piece| COMPANIONS.contains(&piece)) {
+            if name.starts_with(['_', '.'])
+                || name.ends_with("manifest")
+                || name.split('.').any(|piece| COMPANIONS.contains(&piece))
+            {
                 continue;
             }
             match entry.path() {
                 path if path.is_dir() => folders.push((path, depth + 1)),
-                path => parts.push(path),
+                path if commits.counts(&path) => parts.push(path),
+                _ => {}
             }
         }
     }

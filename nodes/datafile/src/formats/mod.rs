@@ -1,5 +1,6 @@
 //! Recognizes an input by its first bytes and runs the parser for its format.
 
+mod commits;
 mod delimited;
 mod dictionary;
 mod encoding;

@@ -185,6 +185,7 @@ impl Sink {
             }
         }
         batch.metadata = self.metadata.clone();
+        batch.metadata.is_sparse = self.header.is_none();
         self.batch.columns.resize_with(batch.columns.len(), Column::default);
         self.bytes = 0;
         self.sender.send(batch).map_err(|_| "the table was closed".to_owned())

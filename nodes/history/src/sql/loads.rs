@@ -57,6 +57,32 @@ impl Writer<'_> {
         };
         let is_of = |load| if load == 0 { of_phase.clone() } else { format!("phase = {load}") };
         let loaded = self.counted(Table::Exposures, name, "event_time", is_of);
-        joined([format!("({of_phase} and allocation_version > 0)")].into_iter().chain(loaded), "or", "")
+        let counted =
+            joined([format!("({of_phase} and allocation_version > 0)")].into_iter().chain(loaded), "or", "");
+        let end = subject
+            .last_exposure_ms()
+            .map(|ms| format!("{} <= {ms}", self.dialect.milliseconds("event_time")));
+        joined([counted].into_iter().chain(end), "and", "")
+    }
+
+    /// Selects the links in loaded rows, as `population::loaded_links` does.
+    pub(super) fn loaded_links(&self) -> Vec<String> {
+        let subject = &self.plan.subject;
+        let time = self.dialect.milliseconds("e.event_time");
+        let (from_ms, until_ms) = subject.period();
+        let select = |event: &String| {
+            [["user_hash", "anonymous_hash"], ["anonymous_hash", "user_hash"]].map(|[id, target]| {
+                format!(
+                    "select e.{id} as id, e.{target} as linked, -{time} as priority from {} as e\n  \
+                     where e.environment = {} and e.event = {} and e.anonymous_hash <> 0 and {time} between {from_ms} and {until_ms}\n  \
+                     and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled) and {}",
+                    self.dialect.files(&self.location.root, "events"),
+                    self.dialect.literal(&subject.environment),
+                    self.dialect.literal(event),
+                    self.counted_events(event)
+                )
+            })
+        };
+        subject.linking_events.iter().flat_map(select).collect()
     }
 }

@@ -126,16 +126,24 @@ impl Writer<'_> {
              {first}(attributes, case when attributes = '{{}}' then {} else {time} end) as traits\n  {}\n  group by unit_hash",
             i64::MAX, self.of_phase("exposures")
         ));
+        let mut links = self.loaded_links();
         if self.location.has_links {
+            links.push(format!(
+                "select user_hash as id, unit_hash as linked, log_position as priority {}\n  and unit_hash in (select unit from enrolled)",
+                self.of_phase("links")
+            ));
+        }
+        if self.has_identities() {
+            self.add("all_links", links.join("\n  union all "));
             self.add(
                 "identities",
-                format!(
-                    "select user_hash as id, {last}(unit_hash, log_position) as target {}\n  \
-                 and unit_hash in (select unit from enrolled) group by user_hash",
-                    self.of_phase("links")
-                ),
+                format!("select id, {last}(linked, priority) as target from all_links group by id"),
             );
         }
+    }
+
+    fn has_identities(&self) -> bool {
+        self.location.has_links || !self.plan.subject.linking_events.is_empty()
     }
 
     fn rule(&self, rule: &Rule) -> String {
@@ -152,7 +160,7 @@ impl Writer<'_> {
                 let mut ids = Vec::from_iter(ids);
                 ids.sort_unstable();
                 let list = joined(ids.into_iter().map(i64::to_string), ",", "");
-                if self.location.has_links {
+                if self.has_identities() {
                     format!("(unit in {list} or unit in (select target from identities where id in {list}))")
                 } else {
                     format!("(unit in {list})")
@@ -198,7 +206,7 @@ impl Writer<'_> {
     /// Appends earlier `identify` calls to each exposure's attributes, latest first: of a repeated name, the first is read. Returns the table.
     fn traits(&mut self) -> &'static str {
         let (dialect, subject) = (self.dialect, &self.plan.subject);
-        let (link, target) = if self.location.has_links {
+        let (link, target) = if self.has_identities() {
             ("\n  left join identities as i on i.id = e.user_hash", "i.target, ")
         } else {
             ("", "")
@@ -277,7 +285,7 @@ impl Writer<'_> {
         }
         .to_owned();
         let mut user = "e.user_hash";
-        if self.location.has_links {
+        if self.has_identities() {
             joins.push_str("\n  left join identities as i on i.id = e.user_hash");
             user = "i.target, e.user_hash";
         }

@@ -21,6 +21,8 @@ from .process import is_uwsgi_loader
 # Reads are "evaluations" if their context matters, and otherwise "counts", with a few "samples" of their contexts.
 Kind = Literal["evaluations", "samples", "counts", "outcomes"]
 PATH = "/featureops.v1.TrackingService/ReportActivity"
+# Starts the id of each batch, so that a server can learn this clock's offset. Forked workers share both.
+_SENDER = uuid.uuid4().hex
 BATCH_EVENTS = 1_000
 BATCH_BYTES = 128_000
 LINGER_SECONDS = 0.25
@@ -303,7 +305,7 @@ class Reporter:
         outcomes = [event.fields() for event in batch if event.kind == "outcomes"]
         request = {
             "environment": self._environment,
-            "batchId": batch_id,
+            "batchId": f"{_SENDER}~{batch_id}",
             "evaluations": [event.fields() for event in batch if event.kind != "outcomes"],
             "outcomes": outcomes,
         }

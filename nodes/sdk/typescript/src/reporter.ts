@@ -46,6 +46,8 @@ function randomId(): string {
 
 export class Reporter {
   dropped = 0;
+  /** Starts the id of each batch, so that a server can learn this clock's offset. */
+  private readonly sender = randomId();
   private readonly queue = new Map<string | number, Event>();
   private readonly sizes = { exposures: 0, samples: 0, counts: 0, outcomes: 0 };
   private readonly batches: Batch[] = [];
@@ -232,7 +234,7 @@ export class Reporter {
       size += bytes(body);
       if (size >= this.batchBytes || events.evaluations.length + events.outcomes.length >= BATCH_EVENTS) break;
     }
-    const batchId = randomId();
+    const batchId = `${this.sender}~${randomId()}`;
     return {
       fields: { environment: this.options.environment ?? "", batchId, ...events },
       events: events.evaluations.length + events.outcomes.length,

@@ -36,13 +36,14 @@ impl Decisions {
     }
 
     /// A proposal can wait for days, and the data can turn against it meanwhile.
-    fn check_promotion(&self, proposal: &Decision) -> Result<(), Status> {
+    async fn check_promotion(&self, proposal: &Decision) -> Result<(), Status> {
         let is_promotion =
             proposal.action() == decision::Action::Promote && proposal.policy == promotion::POLICY;
         if !is_promotion || proposal.status() != decision::Status::Proposed {
             return Ok(());
         }
         let Ok(name) = Name::parse(&proposal.experiment, Collection::Experiments) else { return Ok(()) };
+        featureops_automation::internal::freshen(&self.0.automation, name.environment, name.id).await;
         let view = self.0.replica.read(|state| state.experiment_view(name.environment, name.id));
         let Some(view) = view.filter(|view| view.experiment.state() == experiment::State::Running) else {
             return Ok(());
@@ -67,7 +68,7 @@ impl Decisions {
     ) -> Reply<Decision> {
         let found = self.find(&decision)?;
         if resolution == Resolution::Approve {
-            self.check_promotion(&found)?;
+            Box::pin(self.check_promotion(&found)).await?;
         }
         let command = entry::Command::ResolveDecision(log::ResolveDecision {
             name: decision.clone(),

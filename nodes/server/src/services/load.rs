@@ -1,6 +1,7 @@
 //! What a load of past events or exposures needs besides the event service.
 
 mod replacement;
+mod tables;
 
 use std::sync::Arc;
 
@@ -10,21 +11,19 @@ use featureops_automation::internal::load_warnings;
 use featureops_core::ingest::ids::{keyed_content, keyed_id};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::KEY_BYTES_MAX;
-use featureops_core::store;
 use featureops_history::loads::Overlap;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{
     BeginReplacementRequest, BeginReplacementResponse, CommitReplacementRequest, CommitReplacementResponse,
-    Experiment, FindEventsRequest, FindEventsResponse, GetOverlapRequest, GetOverlapResponse, LoadedEvent,
-    Metric, PrepareLoadRequest, PrepareLoadResponse, ReplacedRows, ReportLoadRequest, ReportLoadResponse,
+    Experiment, FindEventsRequest, FindEventsResponse, GetOverlapRequest, GetOverlapResponse, Metric,
+    PrepareLoadRequest, PrepareLoadResponse, ReplacedRows, ReportLoadRequest, ReportLoadResponse,
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_serving::history;
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::learning::DAY_MS;
-use featureops_state::loads::{LEVEL, complete_ms, record_id};
-use featureops_state::store::put_record;
+use featureops_state::loads::{LEVEL, TABLES_LEVEL};
 use tonic::{Request, Response, Status};
 
 use crate::host::Host;
@@ -109,6 +108,8 @@ impl LoadService for Loads {
             let now_ms = self.0.plausible_time_ms(state.log_time_ms());
             let retention_ms = i64::from(history::settings(state).retention_days) * DAY_MS;
             let metrics = state.metrics(environment, "", usize::MAX).into_iter();
+            let experiments = state.experiments(environment, "", usize::MAX);
+            let unit_attributes = experiments.iter().map(|experiment| experiment.unit_attribute.clone());
             Ok(Response::new(PrepareLoadResponse {
                 time: Some(timestamp(now_ms)),
                 oldest_time: Some(timestamp(now_ms - retention_ms)),
@@ -117,11 +118,9 @@ impl LoadService for Loads {
                     .stored_in::<ReplacedRows>(environment, "")
                     .map(|own| merged(own.value))
                     .collect(),
-                experiments: state
-                    .experiments(environment, "", usize::MAX)
-                    .into_iter()
-                    .filter_map(external)
-                    .collect(),
+                unit_attributes: unit_attributes.filter(|name| !name.is_empty()).collect(),
+                records_tables: state.feature_level() >= TABLES_LEVEL,
+                experiments: experiments.into_iter().filter_map(external).collect(),
                 kept_attributes: DEFAULT_KEEP
                     .iter()
                     .map(|&name| name.to_owned())
@@ -198,16 +197,15 @@ impl LoadService for Loads {
                 "must be in the past, and after 1970",
             ));
         }
-        for event in request.events.iter().cloned() {
-            let before = host.replica.read(|state| complete_ms(state, environment, &event));
-            let after = asked_ms.max(asked_ms.and(before));
-            if after != before {
-                let (id, complete_ms) = (record_id(&event), after.unwrap_or(0));
-                let command = put_record(environment, &id, &LoadedEvent { event, complete_ms }, "");
-                Box::pin(store::propose(&host.replica, "load", command)).await?;
-            }
+        tables::check_layout(request.added.as_ref().and_then(|added| added.table.as_ref()?.layout.as_ref()))?;
+        for event in &request.events {
+            Box::pin(tables::record_load(host, environment, event, request.added.as_ref(), asked_ms)).await?;
         }
-        let warnings = Box::pin(load_warnings(&host.automation, environment, &request.events)).await;
+        let mut warnings = Box::pin(load_warnings(&host.automation, environment, &request.events)).await;
+        if !request.experiment.is_empty() {
+            warnings
+                .extend(Box::pin(tables::record_exposures(host, environment, &request.experiment)).await?);
+        }
         Ok(Response::new(ReportLoadResponse { warnings }))
     }
 

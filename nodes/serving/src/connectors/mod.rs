@@ -25,6 +25,7 @@ use featureops_state::store::CLUSTER;
 
 use crate::host::Host;
 use crate::relay::Relay;
+use crate::services::clocks::Clocks;
 
 const REDIS: &str = "redis";
 /// A running connector writes its checkpoint more often than this.
@@ -68,6 +69,8 @@ pub struct Connectors {
     features: Option<Arc<FeatureStore>>,
     destination: Option<Destination>,
     relay: Option<Arc<Relay>>,
+    /// Of the providers and relays that report here.
+    pub(crate) clocks: Clocks,
 }
 
 impl Connectors {
@@ -80,14 +83,20 @@ impl Connectors {
         if let Some(store) = &features {
             store.check_connection().await;
         }
-        Ok(Self { settings: settings.clone(), features, destination, relay: None })
+        Ok(Self { settings: settings.clone(), features, destination, relay: None, clocks: Clocks::default() })
     }
 
     /// A relay's only connection is that to its cluster.
     #[doc(hidden)]
     #[must_use]
     pub fn of_relay(relay: Arc<Relay>) -> Self {
-        Self { settings: Settings::default(), features: None, destination: None, relay: Some(relay) }
+        Self {
+            settings: Settings::default(),
+            features: None,
+            destination: None,
+            relay: Some(relay),
+            clocks: Clocks::default(),
+        }
     }
 
     #[inline]

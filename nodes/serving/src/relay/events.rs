@@ -19,7 +19,6 @@ use super::Relay;
 use super::upstream::describe;
 use crate::host::Host;
 use crate::services::relay::MAX_BATCHES;
-use crate::services::tracking::correct_times;
 
 /// A relay that is killed loses the exposures of at most this time. They are also saved before every tracked event.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
@@ -107,7 +106,7 @@ impl Relay {
             return Err(refusal::invalid("environment", &activity.environment, fix));
         }
         let now_ms = host.clock.unix_ms();
-        correct_times(&mut activity, now_ms);
+        host.connectors.clocks.correct(&mut activity, now_ms);
         let times = activity.outcomes.iter_mut().map(|own| &mut own.event_time);
         for time in times.chain(activity.evaluations.iter_mut().map(|own| &mut own.event_time)) {
             time.get_or_insert(timestamp(now_ms));
@@ -155,6 +154,7 @@ pub(super) async fn send_oldest(relay: &Relay, host: &Host) -> Result<bool, Stri
             parent: relay.parent(),
             batches: oldest.batches,
             send_time,
+            sender: relay.name.clone(),
             ..Default::default()
         };
         match relay.upstream.report(report).await {

@@ -1,5 +1,6 @@
 //! The gRPC services that applications call: evaluations and events.
 
+pub(crate) mod clocks;
 pub mod evaluation;
 pub mod facts;
 pub(crate) mod relay;

@@ -24,13 +24,13 @@ use featureops_state::relays::LEVEL;
 use featureops_state::store::{delete_record, put_record};
 use futures_util::future::join_all;
 use prost::Message as _;
-use prost_types::{Struct, Timestamp};
+use prost_types::Struct;
 use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::evaluation::{Evaluations, response};
-use super::tracking::{Tracking, correct_times_after_transit, default_environment};
+use super::tracking::{Tracking, default_environment};
 use crate::fronts::changes::heartbeat;
 use crate::host::Host;
 use crate::transport::slice::Walk;
@@ -38,8 +38,6 @@ use crate::transport::slice::Walk;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The shortest time between two updates.
 const PACE: Duration = Duration::from_millis(250);
-/// After an outage, a large report can wait at a busy node for as long as the relay waits for the answer.
-const MAX_TRANSIT_MS: i64 = 20_000;
 /// Batches in one report.
 pub(crate) const MAX_BATCHES: usize = 256;
 /// Reads in one call.
@@ -102,16 +100,9 @@ impl Relays {
     }
 
     /// An error is one that a later attempt may not meet.
-    async fn record(
-        &self,
-        environment: &str,
-        batch: RelayedBatch,
-        sent: Option<Timestamp>,
-    ) -> Result<ReportRelayResponse, Status> {
+    async fn record(&self, environment: &str, batch: RelayedBatch) -> Result<ReportRelayResponse, Status> {
         let mut activity = batch.activity.unwrap_or_default();
-        (activity.environment, activity.send_time) = (environment.to_owned(), sent);
-        let now_ms = self.0.plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms());
-        correct_times_after_transit(&mut activity, now_ms, MAX_TRANSIT_MS);
+        environment.clone_into(&mut activity.environment);
         activity.send_time = None;
         let grant =
             Grant::of(&TokenRecord { definition: batch.caller, ..TokenRecord::default() }).map(Arc::new);
@@ -239,7 +230,7 @@ impl RelayService for Relays {
     }
 
     async fn report_relay(&self, request: Request<ReportRelayRequest>) -> Reply<ReportRelayResponse> {
-        let (_, extensions, report) = request.into_parts();
+        let (_, extensions, mut report) = request.into_parts();
         let environment = self.environment(&report.parent, &extensions)?;
         if report.batches.len() > MAX_BATCHES {
             return Err(refusal::invalid(
@@ -251,12 +242,12 @@ impl RelayService for Relays {
         if let Some(status) = &report.status {
             self.note(&environment, status, report.leaving).await?;
         }
+        let now_ms = self.0.plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms());
+        let activities = report.batches.iter_mut().flat_map(|batch| &mut batch.activity);
+        self.0.connectors.clocks.correct_all(&report.sender, report.send_time, activities, now_ms);
         let mut total = ReportRelayResponse::default();
         for batches in exposures_first(report.batches) {
-            for answer in
-                join_all(batches.into_iter().map(|own| self.record(&environment, own, report.send_time)))
-                    .await
-            {
+            for answer in join_all(batches.into_iter().map(|own| self.record(&environment, own))).await {
                 let answer = answer?;
                 total.rejected_events += answer.rejected_events;
                 if total.problem.is_empty() {

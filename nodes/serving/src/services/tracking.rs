@@ -14,12 +14,12 @@ use featureops_core::request::Reply;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, evaluate_flag};
+use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
     ReportActivityResponse,
 };
-use featureops_proto::{timestamp, unix_ms};
 use featureops_state::BATCH_ID_LEVEL;
 use featureops_state::loads::StoppedExperiment;
 use prost::Message as _;
@@ -112,40 +112,6 @@ fn note_identity(view: &View<'_>, local: &LocalEvaluation, envelope: &mut Envelo
     }
 }
 
-const MAX_TRANSIT_MS: i64 = 2_000;
-
-/// Moves times from the sender's clock to the node's.
-pub(crate) fn correct_times(request: &mut ReportActivityRequest, now_ms: i64) {
-    correct_times_after_transit(request, now_ms, MAX_TRANSIT_MS);
-}
-
-/// The same for a request that may have been under way for up to `max_transit_ms`.
-pub(super) fn correct_times_after_transit(
-    request: &mut ReportActivityRequest,
-    now_ms: i64,
-    max_transit_ms: i64,
-) {
-    let Some(skew_ms) = request.send_time.as_ref().map(|sent| now_ms.saturating_sub(unix_ms(sent))) else {
-        return;
-    };
-    let shift = |time: &mut prost_types::Timestamp, by_ms: i64| {
-        *time = timestamp(unix_ms(time).saturating_add(by_ms).min(now_ms))
-    };
-    request
-        .outcomes
-        .iter_mut()
-        .filter_map(|outcome| outcome.event_time.as_mut())
-        .for_each(|time| shift(time, skew_ms));
-    // A small difference may be time in transit. Adding it could move an exposure past an outcome from a faster request.
-    if !(0..=max_transit_ms).contains(&skew_ms) {
-        request
-            .evaluations
-            .iter_mut()
-            .filter_map(|local| local.event_time.as_mut())
-            .for_each(|time| shift(time, skew_ms));
-    }
-}
-
 /// Gives an outcome the user and attributes that its evaluations had, since guardrails evaluate flags for it again.
 fn apply_overlay(overlay: &Struct, outcome: &mut Outcome) {
     if let Some(unit) = Context::new(overlay).unit() {
@@ -201,7 +167,10 @@ impl Tracking {
         is_counted: bool,
     ) -> Result<ReportActivityResponse, Status> {
         self.validate(&mut request, grant)?;
-        correct_times(&mut request, self.0.plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms()));
+        self.0
+            .connectors
+            .clocks
+            .correct(&mut request, self.0.plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms()));
         let ReportActivityRequest { environment, batch_id, mut evaluations, mut outcomes, .. } = request;
         let environment = featureops_core::request::environment(&environment, "environment")?;
         evaluations.retain(|local| grant.is_none_or(|grant| grant.covers_flag(&local.flag)));

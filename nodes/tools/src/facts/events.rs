@@ -1,20 +1,26 @@
 //! Reads a team's own table of events, exposures or users, for loads and queries.
 
-use featureops_datafile::values::Zone;
-use featureops_datafile::{Options, Row, Table, same_name};
-use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
-use featureops_proto::v1;
-use prost_types::value::Kind;
-use serde_json::Value as Json;
+use std::collections::BTreeMap;
 
+use featureops_datafile::values::{Zone, has_zone};
+use featureops_datafile::{Options, Row, Table};
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
+use featureops_history::tables::coverage::VALUE;
+use featureops_proto::v1;
+
+use super::property::{Property, Type, without_fraction};
 use crate::render::value_of_json;
 
-const USER: &[&str] = &["user_id", "userId", "unit", "user", "targetingKey"];
-const NAME: &[&str] = &["event", "event_name", "eventName", "metric"];
-const TIME: &[&str] = &["time", "event_time", "eventTime", "timestamp", "created_at", "date"];
+/// A table without users is one of visitors.
+const USER: &[&str] = &["user_id", "unit", "user", "targeting_key", ANONYMOUS_ID_ATTRIBUTE];
+const VISITOR: &[&str] = &[ANONYMOUS_ID_ATTRIBUTE, "attribute.anonymousId", "attributes.anonymousId"];
+const NAME: &[&str] = &["event", "event_name", "metric"];
+const TIME: &[&str] = &["time", "event_time", "timestamp", "created_at", "date"];
 /// As in a Segment event, these stand in for a missing value.
 const AMOUNT: &[&str] = &["value", "revenue", "total"];
-const ID: &[&str] = &["id", "event_id", "eventId", "message_id", "messageId"];
+const ID: &[&str] = &["id", "event_id", "message_id"];
+/// Whether times name their zone is checked in one of so many rows.
+const ZONE_SAMPLE: u64 = 64;
 
 /// The columns that the user chose. Others are found by their usual names.
 #[derive(Debug, Clone, Default)]
@@ -24,19 +30,6 @@ pub struct Chosen {
     pub value: Option<String>,
     /// Together they are an event's id, and every row needs one and a time. Empty: the usual name. `None`: ids are not read.
     pub ids: Option<Vec<String>>,
-}
-
-/// What metrics take a property for. Text files do not say.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Type {
-    Unknown,
-    Text,
-    Boolean,
-    Number,
-    /// Text, in which `NULL` is none.
-    Id,
-    /// JSON, because a metric reads a property inside it.
-    Nested,
 }
 
 /// What a table's rows are for.
@@ -55,20 +48,26 @@ enum Purpose {
 pub struct EventColumns {
     chosen: Chosen,
     purpose: Purpose,
+    chosen_visitor: Option<String>,
     zone: Option<Zone>,
     /// Some metric reads the events' own values.
     needs_value: bool,
     /// A table or a row may lack an id.
     has_optional_ids: bool,
     count: usize,
-    user: usize,
+    user: Option<usize>,
+    visitor: Option<usize>,
     name: Option<usize>,
     value: Option<usize>,
     time: Option<usize>,
     ids: Vec<usize>,
-    properties: Vec<(String, usize, Type)>,
-    /// By the name of a property.
-    types: Vec<(String, Type)>,
+    /// With their columns.
+    properties: Vec<(Property, usize)>,
+    uses: Vec<Property>,
+    /// The rows that were observed, and by column those of them that had a value.
+    rows: u64,
+    filled_rows: Vec<u64>,
+    has_local_times: bool,
 }
 
 impl EventColumns {
@@ -81,14 +80,18 @@ impl EventColumns {
         Self { purpose: Purpose::Load, ..Self::new(chosen) }
     }
 
+    pub(super) fn with_visitor_column(self, chosen_visitor: Option<String>) -> Self {
+        Self { chosen_visitor, ..self }
+    }
+
     pub(super) fn needing_ids(self, are_needed: bool) -> Self {
         Self { has_optional_ids: !are_needed, ..self }
     }
 
     /// For a table in which all columns but the user's are attributes.
     #[doc(hidden)]
-    pub fn for_users() -> Self {
-        Self { purpose: Purpose::Users, ..Self::default() }
+    pub fn for_users(user: Option<String>) -> Self {
+        Self { purpose: Purpose::Users, ..Self::new(Chosen { user, ..Chosen::default() }) }
     }
 
     /// Reads times without a zone in this one.
@@ -98,15 +101,21 @@ impl EventColumns {
         Self { zone, ..self }
     }
 
-    /// Reads a column under this spelling, whatever its own letter case.
+    /// Reads a column under this spelling, whatever its own.
     #[doc(hidden)]
     pub fn spell(&mut self, name: &str) {
-        self.types.push((name.to_owned(), Type::Unknown));
+        self.uses.push(Property::new(name, Type::Unknown));
+    }
+
+    /// Reads columns under the names that the history keeps, and under those that experiments are randomized by.
+    pub(super) fn follow_node(&mut self, terms: &v1::PrepareLoadResponse) {
+        self.uses.extend(terms.kept_attributes.iter().map(|name| Property::new(name, Type::Unused)));
+        self.uses.extend(terms.unit_attributes.iter().map(|name| Property::new(name, Type::Id)));
     }
 
     /// The columns that are properties, with their places.
     pub(super) fn properties(&self) -> impl Iterator<Item = (&String, usize)> {
-        self.properties.iter().map(|(name, at, _)| (name, *at))
+        self.properties.iter().map(|(property, column)| (&property.name, *column))
     }
 
     /// Adds what identifies the header row.
@@ -132,18 +141,15 @@ impl EventColumns {
             name.map(|name| table.column(name)).transpose()
         };
         let missing = |name: &str, option: &str| {
-            let fix = if self.purpose == Purpose::Load {
-                format!("; name yours with {option}")
-            } else {
-                String::new()
-            };
-            format!("has no column {name}; it has: {:.500}{fix}", all.join(", "))
+            format!("has no column {name}; it has: {:.500}; name yours with {option}", all.join(", "))
         };
-        self.user = find(chosen.user.as_ref(), USER)?.ok_or_else(|| missing("user_id", "--user-column"))?;
+        self.user = find(chosen.user.as_ref(), USER)?;
         if self.purpose != Purpose::Users {
+            self.visitor = find(self.chosen_visitor.as_ref(), VISITOR)?;
             (self.name, self.time) = (find(None, NAME)?, find(chosen.time.as_ref(), TIME)?);
             self.value = find(chosen.value.as_ref(), if self.needs_value { AMOUNT } else { &["value"] })?;
         }
+        self.user.or(self.visitor).ok_or_else(|| missing("user_id", "--user-column"))?;
         if self.purpose == Purpose::Load {
             self.time.ok_or_else(|| missing("time", "--time-column"))?;
         }
@@ -158,24 +164,12 @@ impl EventColumns {
         }
         // A metric may read another value column by its name too.
         let own_value = self.value.filter(|at| chosen.value.is_none() && table.find("value") == Some(*at));
-        let taken = [Some(self.user), self.name, self.time, own_value];
+        let taken = [self.user, self.name, self.time, own_value];
         let others =
             all.iter().zip(0..).filter(|(name, at)| !(name.is_empty() || taken.contains(&Some(*at))));
-        let property = |(name, at): (&String, usize)| {
-            let bare = name.strip_prefix("attribute.").or_else(|| name.strip_prefix("attributes."));
-            let name = bare.unwrap_or(name);
-            let is_meant =
-                |own: &str| own == name || same_name(own, name) && !all.iter().any(|other| other == own);
-            match self
-                .types
-                .iter()
-                .filter(|(own, _)| is_meant(own))
-                .max_by_key(|(own, kind)| (*kind, own == name))
-            {
-                Some((own, kind)) => (own.clone(), at, *kind),
-                None if name == ANONYMOUS_ID_ATTRIBUTE => (name.to_owned(), at, Type::Id),
-                None => (name.to_owned(), at, Type::Unknown),
-            }
+        let property = |(name, column): (&String, usize)| match self.visitor {
+            Some(visitor) if visitor == column => (Property::new(ANONYMOUS_ID_ATTRIBUTE, Type::Id), column),
+            _ => (Property::of_column(name, all, &self.uses), column),
         };
         (self.properties, self.count) = (others.map(property).collect(), all.len());
         Ok(())
@@ -183,19 +177,12 @@ impl EventColumns {
 
     /// Reads properties as a metric does: under its spelling, and with the types that it compares or adds up.
     pub fn follow(&mut self, metric: &v1::Metric) {
-        let compared = metric.filter.iter().map(|condition| {
-            let kind = match condition.values.first().and_then(|value| value.kind.as_ref()) {
-                Some(Kind::StringValue(_)) => Type::Text,
-                Some(Kind::BoolValue(_)) => Type::Boolean,
-                _ => Type::Unknown,
-            };
-            (condition.attribute.clone(), kind)
-        });
-        let read: Vec<(String, Type)> =
-            compared.chain([(metric.value_property.clone(), Type::Number)]).collect();
-        let outer =
-            read.iter().filter_map(|(name, _)| Some((name.split_once('.')?.0.to_owned(), Type::Nested)));
-        self.types.extend(outer.chain(read.iter().cloned()));
+        let compared = metric.filter.iter().map(Property::of_condition);
+        for property in compared.chain([Property::new(&metric.value_property, Type::Number)]) {
+            self.uses
+                .extend(property.name.split_once('.').map(|(outer, _)| Property::new(outer, Type::Nested)));
+            self.uses.push(property);
+        }
         self.needs_value |= match metric.kind() {
             v1::metric::Kind::Mean => ["", "value"].contains(&metric.value_property.as_str()),
             v1::metric::Kind::Proportion => !metric.has_definition() || metric.value_property == "value",
@@ -203,25 +190,69 @@ impl EventColumns {
         };
     }
 
-    fn property(&self, row: Row<'_>, &(_, column, kind): &(String, usize, Type)) -> Result<Json, String> {
-        let raw = row.raw(column);
-        let guess = || {
-            // A number in the file's own notation, such as 1.234,5. An id with leading zeros stays text, and so does the
-            // country NO if it is stored.
-            let is_padded = raw.starts_with('0') && raw.bytes().all(|byte| byte.is_ascii_digit());
-            let is_word = self.purpose != Purpose::Query && !raw.bytes().any(|byte| byte.is_ascii_digit());
-            let number = (!is_padded && !is_word).then(|| row.number(column).ok().flatten()).flatten();
-            number.map_or_else(|| row.json(column), Into::into)
+    pub(super) fn has_value_column(&self) -> bool {
+        self.value.is_some()
+    }
+
+    pub(super) fn user<'a>(&self, row: Row<'a>) -> Option<&'a str> {
+        row.text(self.user?)
+    }
+
+    /// The user's id, or else the visitor's.
+    pub(super) fn unit<'a>(&self, row: Row<'a>) -> Option<&'a str> {
+        self.user(row).or_else(|| row.text(self.visitor?)).map(without_fraction)
+    }
+
+    /// Counts a row for [`Self::layout`].
+    pub(super) fn observe(&mut self, row: Row<'_>) {
+        if self.rows.is_multiple_of(ZONE_SAMPLE) && !self.has_local_times {
+            self.has_local_times =
+                self.time.and_then(|column| row.text(column)).is_some_and(|text| !has_zone(text));
+        }
+        self.rows += 1;
+        self.filled_rows.resize(self.count, 0);
+        for (column, filled) in self.filled_rows.iter_mut().enumerate() {
+            *filled += u64::from(row.text(column).is_some());
+        }
+    }
+
+    /// How the observed rows were read. `None` if there were none.
+    pub(super) fn layout(&self, table: &Table) -> Option<v1::TableLayout> {
+        let name = |column: Option<usize>| {
+            column.and_then(|column| table.columns().get(column).cloned()).unwrap_or_default()
         };
-        Ok(match kind {
-            Type::Number => row.number(column)?.into(),
-            Type::Nested => serde_json::from_str(raw).unwrap_or_else(|_| row.json(column)),
-            _ if !row.is_untyped(column) => row.json(column),
-            Type::Text => raw.into(),
-            Type::Id => row.text(column).into(),
-            Type::Boolean => row.boolean(column)?.into(),
-            Type::Unknown => guess(),
+        let mut columns: BTreeMap<&str, usize> =
+            self.properties().map(|(name, column)| (name.as_str(), column)).collect();
+        columns.extend(self.value.map(|column| (VALUE, column)));
+        let rows_per_value = |(name, column): (&&str, &usize)| {
+            let filled = *self.filled_rows.get(*column).filter(|filled| **filled < self.rows)?;
+            Some(((*name).to_owned(), self.rows / filled.max(1)))
+        };
+        let zone = self.zone.as_ref().map_or_else(|| "UTC".to_owned(), Zone::to_string);
+        (self.rows > 0).then(|| v1::TableLayout {
+            properties: columns.keys().map(|name| (*name).to_owned()).collect(),
+            rows_per_value: columns.iter().filter_map(rows_per_value).collect(),
+            omits_nulls: table.is_sparse(),
+            user_column: name(self.user),
+            visitor_column: name(self.visitor),
+            time_column: name(self.time),
+            value_column: name(self.value),
+            id_columns: self.ids.iter().map(|column| name(Some(*column))).collect(),
+            time_zone: if self.has_local_times { zone } else { String::new() },
         })
+    }
+
+    fn attributes(&self, row: Row<'_>) -> Result<BTreeMap<String, prost_types::Value>, String> {
+        let mut attributes = BTreeMap::new();
+        for (property, column) in self.properties.iter().filter(|(_, column)| row.has(*column)) {
+            let cell = property.read(row, *column, self.purpose != Purpose::Query)?;
+            // A loaded row's fingerprint includes its empty cells.
+            if self.purpose == Purpose::Load || cell.as_ref().is_some_and(|cell| !cell.is_null()) {
+                attributes
+                    .insert(property.name.clone(), cell.as_ref().map(value_of_json).unwrap_or_default());
+            }
+        }
+        Ok(attributes)
     }
 
     /// The event's name is empty if the row has none.
@@ -231,18 +262,16 @@ impl EventColumns {
             let zoned = self.zone.as_ref().zip(row.text(column)).map(|(zone, text)| zone.apply(text, time));
             zoned.unwrap_or(Ok(time)).map_err(|reason| format!("its time {reason}"))
         });
-        let present = self.properties.iter().filter(|(_, column, _)| row.has(*column));
-        let properties = present.map(|own| Ok((own.0.clone(), value_of_json(&self.property(row, own)?))));
         let ids = self
             .ids
             .iter()
             .map(|column| row.text(*column).map(str::trim).map(without_fraction).ok_or("has no id"));
         Ok(v1::Outcome {
-            unit: row.text(self.user).map(without_fraction).ok_or("has no user id")?.to_owned(),
+            unit: self.unit(row).ok_or("has no user id")?.to_owned(),
             metric: self.name.and_then(|column| row.text(column)).unwrap_or_default().trim().to_owned(),
             value: self.value.map(|column| row.number(column)).transpose()?.flatten(),
             event_time: event_time.transpose()?,
-            attributes: properties.collect::<Result<_, String>>()?,
+            attributes: self.attributes(row)?,
             receipt: String::new(),
             id: match ids.collect::<Result<Vec<_>, _>>() {
                 Err(_) if self.has_optional_ids => String::new(),
@@ -250,9 +279,4 @@ impl EventColumns {
             },
         })
     }
-}
-
-/// A data frame writes the id 17 as `17.0` on a night when the column has a gap.
-fn without_fraction(text: &str) -> &str {
-    text.strip_suffix(".0").filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(text)
 }

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use featureops_api::internal::unary;
-use featureops_datafile::values::excerpt;
+use featureops_datafile::values::{excerpt, is_missing_arm};
 use featureops_datafile::{Table, same_name};
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Experiment, Exposure};
 use featureops_proto::{Collection, timestamp, unix_ms};
@@ -16,24 +17,23 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Facts;
 use super::events::{Chosen, EventColumns};
+use super::loaded_experiment::{FirstRows, Settings};
 use super::period::{PeriodArgs, Times};
 use super::spool::Spool;
-use super::{replace, spool_failure};
-use crate::client::new_request_id;
+use super::{layout, replace, spool_failure};
+use crate::client::{Intent, new_request_id};
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::count_text;
 use crate::session::Session;
 use crate::table_args::{RowReport, TableArgs, in_file};
 
-const VARIANT: &[&str] = &["variant", "variant_key", "variation", "variation_id", "arm", "group"];
-const EXPERIMENT: &[&str] = &["experiment", "experiment_id", "experiment_key"];
-const CONTROL: &[&str] = &["control", "baseline", "off"];
+const VARIANT: &[&str] =
+    &["variant", "variant_key", "variation", "variation_id", "arm", "group", "variant_name"];
+const EXPERIMENT: &[&str] = &["experiment", "experiment_id", "experiment_key", "experiment_name"];
 const MAX_VARIANTS: usize = 32;
 /// Results read events from this long before the start.
 const BEFORE_START_MS: i64 = 3 * 86_400_000;
-/// Intervals are tuned for at least this many users.
-const PLANNED_USERS_MIN: u64 = 200;
 /// Users are counted among one in this many, once there are more than `COUNTED_USERS`.
 const USER_SAMPLE: u64 = 64;
 const COUNTED_USERS: usize = 100_000;
@@ -44,7 +44,7 @@ const COUNTED_USERS: usize = 100_000;
 columns are the users' attributes. A user counts once, for the variant and time of their first exposure.
 
 The first load creates the experiment, which has no flag and moves no traffic. Later loads add later exposures, or replace
-those of a period.
+those of a period. Their options change the experiment, except for --control.
 
 Examples:
   featureops exposure load exposures.csv --experiment checkout-2026 --metric revenue --control old
@@ -56,33 +56,17 @@ pub struct LoadArgs {
     /// The experiment's key.
     #[arg(long, value_name = "KEY")]
     experiment: String,
-    /// The metric that decides. The first load needs it.
-    #[arg(long)]
-    metric: Option<String>,
-    /// A further metric to show. Repeatable.
-    #[arg(long, value_name = "METRIC")]
-    secondary: Vec<String>,
-    /// A metric that must not get worse. Repeatable.
-    #[arg(long, value_name = "METRIC")]
-    guardrail: Vec<String>,
-    /// The variant that the others are compared with [default: the one named control, baseline or off].
-    #[arg(long, value_name = "VARIANT")]
-    control: Option<String>,
-    /// The share of users that a variant was meant to get, as in new=10. Repeatable; the others share the rest [default: even].
-    #[arg(long, value_name = "VARIANT=PERCENT", value_parser = parse_share)]
-    share: Vec<(String, u32)>,
-    /// When the other system stopped serving the variants. Later exposures and events do not count.
-    #[arg(long, value_name = "TIME")]
-    ended: Option<String>,
-    /// A column to keep for breakdowns, besides common ones such as country. Repeatable.
-    #[arg(long, value_name = "COLUMN")]
-    dimension: Vec<String>,
-    /// What was changed and why, for people and for the search of past experiments.
-    #[arg(long, value_name = "TEXT")]
-    hypothesis: Option<String>,
+    #[command(flatten)]
+    settings: Settings,
     /// Column with the targeting key [default: user_id].
     #[arg(long, value_name = "COLUMN")]
     user_column: Option<String>,
+    /// Column with the visitor's id from before a sign-in [default: anonymous_id].
+    #[arg(long, value_name = "COLUMN")]
+    visitor_column: Option<String>,
+    /// What the column experiment calls this experiment [default: its key].
+    #[arg(long, value_name = "NAME")]
+    named: Option<String>,
     /// Column with the exposure's time [default: time or created_at].
     #[arg(long, value_name = "COLUMN")]
     time_column: Option<String>,
@@ -101,15 +85,6 @@ pub struct LoadArgs {
     table: TableArgs,
 }
 
-fn parse_share(text: &str) -> Result<(String, u32), String> {
-    let share = text.rsplit_once('=').and_then(|(variant, percent)| {
-        let percent =
-            percent.trim_end_matches('%').parse::<f64>().ok().filter(|own| (0.01..100.0).contains(own))?;
-        Some((variant.to_owned(), (percent * 100.0).round() as u32))
-    });
-    share.ok_or_else(|| "write a variant and its percentage of the users, as in new=10".to_owned())
-}
-
 #[derive(Default)]
 struct Report {
     rows: u64,
@@ -122,6 +97,9 @@ struct Report {
     users: HashSet<u64>,
     is_sampled: bool,
     not_kept: BTreeSet<String>,
+    /// Some rows name a visitor and no user.
+    has_visitors: bool,
+    layout: Option<v1::TableLayout>,
 }
 
 impl Report {
@@ -135,20 +113,32 @@ impl Report {
     }
 }
 
-/// `end_ms` is when the other system stopped serving the variants.
+/// When the other system stopped serving the variants.
+fn end_ms(experiment: &Experiment) -> i64 {
+    let stated = experiment.external.as_ref().and_then(|external| external.end_time);
+    stated.or(experiment.end_time).as_ref().map_or(i64::MAX, unix_ms)
+}
+
+/// `experiment` has no variants before its first load.
 fn read(
     args: &LoadArgs,
     terms: &v1::PrepareLoadResponse,
-    (known, end_ms): (Option<&Experiment>, i64),
+    experiment: &Experiment,
     times: &mut Times,
 ) -> Result<(Spool, Report), Failure> {
     let (invalid, mut report, mut spool) = (in_file(&args.file), Report::default(), Spool::new(""));
     let chosen =
         Chosen { user: args.user_column.clone(), time: args.time_column.clone(), ..Chosen::default() };
-    let mut columns = EventColumns::for_load(chosen).in_zone(args.period.time_zone.clone());
-    let dimensions = known.map_or(&args.dimension, |own| &own.dimensions);
-    let kept: BTreeSet<&String> = terms.kept_attributes.iter().chain(dimensions).collect();
-    kept.iter().for_each(|name| columns.spell(name));
+    let mut columns = EventColumns::for_load(chosen)
+        .with_visitor_column(args.visitor_column.clone())
+        .in_zone(args.period.time_zone.clone());
+    let known = Some(experiment).filter(|experiment| !experiment.arms.is_empty());
+    let end_ms = end_ms(experiment);
+    let mut kept: BTreeSet<&str> =
+        terms.kept_attributes.iter().chain(&experiment.dimensions).map(String::as_str).collect();
+    kept.extend(terms.records_tables.then_some(ANONYMOUS_ID_ATTRIBUTE));
+    columns.follow_node(terms);
+    experiment.dimensions.iter().for_each(|name| columns.spell(name));
     let mut table = Table::open(&args.file, &columns.options(args.table.options())).map_err(invalid)?;
     let replaced = terms.replaced.iter().find(|own| own.experiment == args.experiment);
     let start_ms = known.and_then(|own| own.external.as_ref()?.start_time.as_ref()).map_or(0, unix_ms);
@@ -169,7 +159,9 @@ fn read(
             places =
                 (variant.or_else(|| usual(VARIANT)).ok_or_else(|| invalid(missing()))?, usual(EXPERIMENT));
         }
-        if places.1.is_some_and(|column| row.raw(column).trim() != args.experiment) {
+        if places.1.is_some_and(|column| {
+            !same_name(row.raw(column).trim(), args.named.as_ref().unwrap_or(&args.experiment))
+        }) {
             report.of_others += 1;
             return Ok(Ok(()));
         }
@@ -180,9 +172,10 @@ fn read(
             if time_ms > end_ms || !times.admits(time_ms, replaced.map_or(&[], |own| &own.periods))? {
                 return Ok(None);
             }
-            if variant.is_empty()
-                || known.is_some_and(|own| own.arms.iter().all(|arm| arm.variant != variant))
-            {
+            if known.map_or_else(
+                || is_missing_arm(variant),
+                |known| known.arms.iter().all(|arm| arm.variant != variant),
+            ) {
                 return Err(format!(
                     "has the variant '{}', which is none of the experiment's",
                     excerpt(variant)
@@ -201,6 +194,8 @@ fn read(
             other => return Ok(other.map(drop)),
         };
         times.add(time_ms);
+        columns.observe(row);
+        report.has_visitors |= columns.user(row).is_none();
         report.add_user(&event.unit);
         *report.variants.entry(variant.clone()).or_default() += 1;
         if report.variants.len() > MAX_VARIANTS {
@@ -208,7 +203,7 @@ fn read(
                 "has more than 32 variants; name the right column with --variant-column".to_owned(),
             ));
         }
-        event.attributes.retain(|name, _| kept.contains(name));
+        event.attributes.retain(|name, value| value.kind.is_some() && kept.contains(name.as_str()));
         let (experiment, v1::Outcome { unit, event_time, attributes, .. }) = (args.experiment.clone(), event);
         let exposure = Exposure { experiment, unit, variant, event_time, attributes, ..Exposure::default() };
         spool.push(row.line(), &exposure).map(Ok).map_err(spool_failure)
@@ -216,17 +211,22 @@ fn read(
     columns.update(&table).map_err(invalid)?;
     rows.check(&args.file, args.skip_malformed)?;
     (report.rows, report.malformed) = (rows.rows, rows.malformed);
-    if let Some(name) = args.dimension.iter().find(|name| table.find(name).is_none()) {
+    report.layout = columns.layout(&table);
+    if let Some(name) = args.settings.dimension.iter().find(|name| table.find(name).is_none()) {
         return Err(invalid(format!("has no column {name}; it has: {:.500}", table.columns().join(", "))));
     }
     let others = columns.properties().filter(|(_, at)| *at != places.0 && Some(*at) != places.1);
     report.not_kept = others
         .map(|(name, _)| name.clone())
-        .filter(|name| !kept.contains(name) && !same_name(name, "id"))
+        .filter(|name| !kept.contains(name.as_str()) && !same_name(name, "id"))
         .collect();
     if spool.events == 0 && (known.is_none() || report.rows > 0 && !args.period.allow_removal) {
         let mut failure = invalid(format!("has no rows of the experiment '{}' to load", args.experiment));
         failure.notes = warnings(&report, times);
+        failure.notes.extend(
+            (report.of_others > 0)
+                .then(|| "if the table has another name for it, add --named NAME".to_owned()),
+        );
         return Err(failure);
     }
     Ok((spool, report))
@@ -242,110 +242,6 @@ fn warnings(report: &Report, times: &Times) -> Vec<String> {
         .collect()
 }
 
-/// The variants with control first, and their weights. Empty weights are even.
-fn arms(args: &LoadArgs, mut variants: Vec<String>) -> Result<(Vec<v1::Arm>, Vec<u32>), Failure> {
-    let listed = variants.join(", ");
-    let is_control = |name: &String| match &args.control {
-        Some(control) => name == control,
-        None => CONTROL.iter().any(|usual| usual.eq_ignore_ascii_case(name)),
-    };
-    if variants.len() < 2 || variants.iter().filter(|name| is_control(name)).count() != 1 {
-        return Err(Failure::usage(format!(
-            "a result needs a control and another variant, and the file has: {listed}; name the control with --control"
-        )));
-    }
-    variants.sort_by_key(|name| !is_control(name));
-    let stated =
-        |name: &String| args.share.iter().find(|(variant, _)| variant == name).map(|(_, points)| *points);
-    let (sum, others) = (
-        variants.iter().filter_map(stated).sum::<u32>(),
-        variants.iter().filter(|name| stated(name).is_none()).count() as u32,
-    );
-    let rest =
-        10_000_u32.checked_sub(sum).filter(|rest| if others == 0 { *rest < 3 } else { *rest >= others });
-    let Some(rest) = rest.filter(|_| args.share.len() + others as usize == variants.len()) else {
-        return Err(Failure::usage(format!("--share takes each of {listed} at most once, and 100% in all")));
-    };
-    let mut weights: Vec<u32> =
-        variants.iter().map(|name| stated(name).unwrap_or(rest / others.max(1))).collect();
-    let missing = 10_000 - weights.iter().sum::<u32>();
-    weights.iter_mut().take(1).for_each(|control| *control += missing);
-    weights.retain(|_| !args.share.is_empty());
-    Ok((variants.into_iter().map(|variant| v1::Arm { variant, established: true }).collect(), weights))
-}
-
-fn definition(
-    args: &LoadArgs,
-    name: String,
-    (report, times): (&Report, &Times),
-    end_ms: Option<i64>,
-) -> Result<Experiment, Failure> {
-    let (arms, weights_basis_points) = arms(args, report.variants.keys().cloned().collect())?;
-    let start_time = times.span.map(|(first_ms, _)| timestamp(first_ms / 1_000 * 1_000));
-    let users = report.users.len() as u64 * if report.is_sampled { USER_SAMPLE } else { 1 };
-    Ok(Experiment {
-        name,
-        arms,
-        primary_metric: args.metric.clone().unwrap_or_default(),
-        secondary_metrics: args.secondary.clone(),
-        guardrails: args
-            .guardrail
-            .iter()
-            .map(|metric| v1::Guardrail { metric: metric.clone(), ..Default::default() })
-            .collect(),
-        hypothesis: args.hypothesis.clone().unwrap_or_default(),
-        dimensions: args.dimension.clone(),
-        // Intervals are tightest at this size. An experiment that goes on will have more users.
-        planned_units: if end_ms.is_some() {
-            users.max(PLANNED_USERS_MIN)
-        } else {
-            (2 * users).max(10 * PLANNED_USERS_MIN)
-        },
-        external: Some(v1::ExternalAssignment {
-            start_time,
-            end_time: end_ms.map(timestamp),
-            weights_basis_points,
-        }),
-        ..Experiment::default()
-    })
-}
-
-/// A nightly job may repeat the options of the first load, but cannot change them.
-fn check_unchanged(args: &LoadArgs, known: &Experiment, end_ms: Option<i64>) -> Result<(), Failure> {
-    let external = known.external.clone().unwrap_or_default();
-    let weight = |variant: &String| {
-        known.arms.iter().zip(&external.weights_basis_points).find(|own| own.0.variant == *variant)
-    };
-    let differences = [
-        ("--metric", args.metric.as_ref().is_some_and(|own| *own != known.primary_metric)),
-        ("--secondary", args.secondary.iter().any(|own| !known.secondary_metrics.contains(own))),
-        (
-            "--guardrail",
-            args.guardrail.iter().any(|own| known.guardrails.iter().all(|other| other.metric != *own)),
-        ),
-        (
-            "--control",
-            args.control
-                .as_ref()
-                .is_some_and(|own| known.arms.first().is_some_and(|arm| arm.variant != *own)),
-        ),
-        (
-            "--share",
-            args.share
-                .iter()
-                .any(|(variant, points)| weight(variant).is_none_or(|own| own.1.abs_diff(*points) > 32)),
-        ),
-        ("--ended", end_ms.is_some() && end_ms != external.end_time.as_ref().map(unix_ms)),
-        ("--dimension", args.dimension.iter().any(|own| !known.dimensions.contains(own))),
-    ];
-    let Some((option, _)) = differences.into_iter().find(|(_, differs)| *differs) else { return Ok(()) };
-    Err(Failure::refused(format!(
-        "the experiment '{}' exists with another {option}, which cannot change",
-        args.experiment
-    ))
-    .note("leave the option out, or load the file under a new --experiment"))
-}
-
 /// Exposures have no ids, so added rows could repeat or contradict earlier ones unnoticed.
 async fn check_new_period(session: &Session, key: &str, span: (i64, i64)) -> Result<(), Failure> {
     let earlier = replace::rows_between(session, Rows::Experiment(key.to_owned()), span).await?;
@@ -359,6 +255,43 @@ async fn check_new_period(session: &Session, key: &str, span: (i64, i64)) -> Res
     ))
 }
 
+fn check_edit(
+    known: &Experiment,
+    edited: &Experiment,
+    terms: &v1::PrepareLoadResponse,
+    times: &Times,
+) -> Result<(), Failure> {
+    if !terms.records_tables || known.state() == v1::experiment::State::Stopped {
+        let message = "the experiment exists with other options, which cannot change after its stop or below feature level 8";
+        return Err(
+            Failure::refused(message).note("leave them out, or load the file under a new --experiment")
+        );
+    }
+    let start_ms = known.start_time.as_ref().map_or(0, unix_ms);
+    if edited.dimensions != known.dimensions
+        && times.period.as_ref().is_none_or(|period| period.start > start_ms)
+    {
+        let fix = format!("load all exposures with --replace --from {} --until now", timestamp(start_ms));
+        return Err(
+            Failure::refused("the earlier exposures were stored without the new --dimension").note(fix)
+        );
+    }
+    Ok(())
+}
+
+/// Applies the options to the whole definition, of which a load's terms have only a part.
+async fn update(session: &Session, args: &LoadArgs, name: &str, validate_only: bool) -> Result<(), Failure> {
+    let stored = session.read(v1::GetExperimentRequest { name: name.to_owned() }).await?;
+    let request_id = new_request_id()?;
+    let request = v1::UpdateExperimentRequest {
+        etag: stored.etag.clone(),
+        experiment: Some(args.settings.applied_to(stored, &args.period)?),
+        request_id: request_id.clone(),
+        validate_only,
+    };
+    session.client.write(&request_id, request, unary).await.map(drop)
+}
+
 #[inline(never)]
 pub fn run(session: &Session, args: LoadArgs) -> crate::Running<'_> {
     Box::pin(load(session, args))
@@ -369,34 +302,44 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let terms = session.read(v1::PrepareLoadRequest { parent: session.parent() }).await?;
     let (known, mut times) =
         (terms.experiments.iter().find(|own| own.name == name), args.period.times(&args.file, &terms)?);
-    let stated_end_ms = args.ended.as_ref().map(|text| args.period.time_ms("--ended", text)).transpose()?;
-    match known {
-        Some(known) => check_unchanged(&args, known, stated_end_ms)?,
-        None if args.metric.is_some() => {}
-        None => {
-            return Err(Failure::usage(format!(
-                "no exposures were loaded for '{key}' yet; add --metric to create that experiment"
-            ))
-            .note("for an experiment that featureops assigns, use: featureops exposure send"));
-        }
+    if known.is_none() && args.settings.metric.is_none() {
+        return Err(Failure::usage(format!(
+            "no exposures were loaded for '{key}' yet; add --metric to create that experiment"
+        ))
+        .note("for an experiment that featureops assigns, use: featureops exposure send"));
     }
-    let end_ms = known
-        .and_then(|own| own.external.as_ref()?.end_time.or(own.end_time))
-        .map(|time| unix_ms(&time))
-        .or(stated_end_ms);
-    let (spool, report) = read(&args, &terms, (known, end_ms.unwrap_or(i64::MAX)), &mut times)?;
+    let before = known.cloned().unwrap_or_else(|| Experiment { name, ..Experiment::default() });
+    let experiment = args.settings.applied_to(before, &args.period)?;
+    let is_edited = known.is_some_and(|known| *known != experiment);
+    if let Some(known) = known.filter(|_| is_edited) {
+        check_edit(known, &experiment, &terms, &times)?;
+        update(session, &args, &experiment.name, true).await?;
+    }
+    // Exposures that were loaded before the end was known stay, and do not count.
+    if let Some(period) = times.period.as_mut().filter(|period| period.contains(&end_ms(&experiment))) {
+        period.end = (end_ms(&experiment) / 1_000 + 1) * 1_000;
+    }
+    let (spool, report) = read(&args, &terms, &experiment, &mut times)?;
     if let Some(span) = times.span.filter(|_| known.is_some() && times.period.is_none()) {
         check_new_period(session, key, span).await?;
     }
     if known.is_none() {
-        let (experiment, request_id) =
-            (Some(definition(&args, name, (&report, &times), end_ms)?), new_request_id()?);
+        let rows = FirstRows {
+            variants: report.variants.keys().cloned().collect(),
+            users: report.users.len() as u64 * if report.is_sampled { USER_SAMPLE } else { 1 },
+            first_ms: times.span.map(|(first_ms, _)| first_ms),
+            by_visitor: report.has_visitors && terms.records_tables,
+        };
+        let experiment = Some(args.settings.with_rows(experiment, rows)?);
+        let request_id = new_request_id()?;
         let request = v1::CreateExperimentRequest {
             experiment,
             request_id: request_id.clone(),
             validate_only: args.dry_run,
         };
         session.client.write(&request_id, request, unary).await?;
+    } else if is_edited && !args.dry_run {
+        update(session, &args, &experiment.name, false).await?;
     }
     if known.is_none() && args.dry_run {
         times.period = None;
@@ -406,9 +349,18 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         allow_removal: args.period.allow_removal,
         allow_overlap: false,
         dry_run: args.dry_run,
+        layout: None,
+        settling_ms: None,
+        shifts_times: false,
     };
     let sent = replace::send(session, spool, Facts::Exposures, &times, options).await?;
-    let warnings = Vec::from_iter(warnings(&report, &times).into_iter().chain(sent.removal_warning()));
+    let mut warnings = Vec::from_iter(warnings(&report, &times).into_iter().chain(sent.removal_warning()));
+    if terms.records_tables && !args.dry_run {
+        let request =
+            v1::ReportLoadRequest { parent: session.parent(), experiment: key.clone(), ..Default::default() };
+        warnings
+            .extend(session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?.warnings);
+    }
     let time = |ms| timestamp(ms).to_string();
     let json = serde_json::json!({
         "rows": report.rows,
@@ -421,6 +373,8 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         "variants": report.variants,
         "notKept": report.not_kept,
         "created": known.is_none() && !args.dry_run,
+        "edited": is_edited && !args.dry_run,
+        "columns": report.layout.as_ref().map(layout::json),
         "firstTime": times.span.map(|span| time(span.0)),
         "lastTime": times.span.map(|span| time(span.1)),
         "warnings": warnings,
@@ -435,6 +389,8 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let lines = [
         (!variants.is_empty()).then(|| format!("rows by variant: {}", variants.join(", "))),
         times.span_text(),
+        report.layout.as_ref().map(layout::text),
+        (is_edited && !args.dry_run).then(|| format!("changed the settings of '{key}'")),
         sent.erased_text(),
         (!report.not_kept.is_empty()).then(|| {
             let names = Vec::from_iter(report.not_kept.iter().map(String::as_str)).join(", ");

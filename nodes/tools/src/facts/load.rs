@@ -11,6 +11,8 @@ use clap::Args;
 use featureops_api::internal::unary;
 use featureops_datafile::Table;
 use featureops_evaluation::events::{EventReader, Reading, nested, with_list_fields};
+use featureops_history::tables::coverage::needed_properties;
+use featureops_history::tables::layouts::{has_property, with_empty_columns};
 use featureops_proto::log::event_log::Source;
 use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Outcome, Verdict};
@@ -28,7 +30,7 @@ use super::repeats::{Ids, Repeats};
 use super::replace::{self, Batches, PART_BYTES, Sent, count, find, is_loaded};
 use super::sender::{self, Summary};
 use super::spool::Spool;
-use super::{MAX_SHOWN, spool_failure};
+use super::{MAX_SHOWN, layout, spool_failure};
 use crate::client::Intent;
 use crate::failure::Failure;
 use crate::page::Tone;
@@ -47,8 +49,8 @@ const TWIN_MS: i64 = 60_000;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Columns: id, user_id and time; event, unless --event is given; optionally value, revenue or total. Others are
-properties.
+    after_help = "Columns: id, user_id and time; event, unless --event is given; optionally anonymous_id, and value, revenue or
+total. Others are properties.
 
 With --replace, the file is the truth for its period: corrected rows change, and rows that it lacks are removed. It needs no ids,
 but with them it notices a row whose time has moved in from another period.
@@ -71,6 +73,9 @@ pub struct LoadArgs {
     /// Column with the targeting key [default: user_id].
     #[arg(long, value_name = "COLUMN")]
     user_column: Option<String>,
+    /// Column with the visitor's id from before a sign-in [default: anonymous_id].
+    #[arg(long, value_name = "COLUMN")]
+    visitor_column: Option<String>,
     /// Column with the event's time [default: time or created_at].
     #[arg(long, value_name = "COLUMN")]
     time_column: Option<String>,
@@ -80,6 +85,9 @@ pub struct LoadArgs {
     /// The source has every event up to this time. Results follow users only until then [default: --until, or the start of the load].
     #[arg(long, value_name = "TIME")]
     complete_until: Option<String>,
+    /// With --replace: the age from which this event's rows no longer change, such as 2d. It is remembered [default: learned from consecutive loads].
+    #[arg(long, value_name = "SPAN", requires = "replace", value_parser = featureops_text::span::parse_span)]
+    settles: Option<std::time::Duration>,
     /// These events also arrive as they happen, so results do not wait for the next load.
     #[arg(long, conflicts_with = "complete_until")]
     backfill: bool,
@@ -92,6 +100,9 @@ pub struct LoadArgs {
     /// Skip malformed rows and load the rest.
     #[arg(long)]
     skip_malformed: bool,
+    /// Skip rows that name neither a user nor a visitor, such as guests' orders.
+    #[arg(long)]
+    skip_guests: bool,
     /// Check the file, count the rows that were loaded before, and load nothing.
     #[arg(long)]
     dry_run: bool,
@@ -105,6 +116,8 @@ pub struct LoadArgs {
 struct Reader {
     metric: String,
     reader: EventReader,
+    /// The properties that it reads, until the table turns out to have them.
+    lacking_columns: Vec<String>,
     read: u64,
     missing: u64,
     filtered: u64,
@@ -121,6 +134,8 @@ struct Named {
 struct Report {
     rows: u64,
     malformed: usize,
+    guests: u64,
+    layout: Option<v1::TableLayout>,
     names: BTreeMap<String, Named>,
     /// Of the rows to load. They are distinct.
     ids: Vec<u64>,
@@ -137,13 +152,15 @@ struct Report {
 }
 
 impl Named {
-    fn add(&mut self, event: &Outcome) -> Result<(), String> {
+    /// With `may_lack_values`, a metric that needs a value does not keep the row from the other metrics.
+    fn add(&mut self, event: &Outcome, may_lack_values: bool) -> Result<(), String> {
+        let needs_value = !may_lack_values || self.readers.len() == 1;
         let flattened = with_list_fields(&event.attributes);
         let properties = |name: &str| nested(flattened.as_ref().unwrap_or(&event.attributes), name);
         for own in &mut self.readers {
             // As from Kafka, an absent value is not 1.
             match own.reader.read(Source::Kafka, event.value, &properties) {
-                Reading::MissingValue if own.reader.is_plain() => {
+                Reading::MissingValue if own.reader.is_plain() && needs_value => {
                     return Err(format!(
                         "has no value, which the metric {} needs; fill the column value, or name yours with --value-column",
                         own.metric
@@ -159,7 +176,47 @@ impl Named {
     }
 }
 
+fn earlier_layouts<'a>(terms: &'a v1::PrepareLoadResponse, event: &str) -> &'a [v1::TablePeriod] {
+    terms.replaced.iter().find(|rows| rows.event == event).map_or(&[], |rows| &rows.layouts)
+}
+
 impl Report {
+    fn find_lacking_columns(&mut self, terms: &v1::PrepareLoadResponse) {
+        let Some(layout) = &self.layout else { return };
+        for (event, named) in self.names.iter_mut().filter(|(_, named)| named.rows > 0) {
+            let layout = with_empty_columns(layout.clone(), named.rows, earlier_layouts(terms, event));
+            for reader in &mut named.readers {
+                reader.lacking_columns.retain(|name| !has_property(&layout, name));
+            }
+        }
+    }
+
+    /// Describes a load that only adds rows.
+    fn added_rows(&self, start_ms: Option<i64>, times: &Times) -> v1::AddedRows {
+        let table = |(first_ms, last_ms): (i64, i64)| v1::TablePeriod {
+            start_ms: first_ms,
+            end_ms: last_ms + 1,
+            layout: self.layout.clone(),
+        };
+        v1::AddedRows {
+            table: times.span.map(table),
+            rows: self.names.values().map(|named| named.rows).filter(|rows| *rows > 0).min().unwrap_or(0),
+            start_time: start_ms.map(timestamp),
+        }
+    }
+
+    /// Whether the rows have ids, and were read in another zone than some that they replace.
+    fn shifts_times(&self, earlier: &[v1::TablePeriod], times: &Times) -> bool {
+        let (Some(layout), Some(period)) = (&self.layout, &times.period) else { return false };
+        let replaced =
+            earlier.iter().filter(|table| table.start_ms < period.end && period.start < table.end_ms);
+        let zones: Vec<&String> =
+            replaced.flat_map(|table| &table.layout).map(|earlier| &earlier.time_zone).collect();
+        let is_first_in_zone = zones.is_empty() && layout.time_zone != "UTC";
+        !(layout.id_columns.is_empty() || layout.time_zone.is_empty())
+            && (is_first_in_zone || zones.iter().any(|zone| !zone.is_empty() && **zone != layout.time_zone))
+    }
+
     fn unmatched(&self) -> impl Iterator<Item = (&String, u64)> {
         let names = self.names.iter().filter(|(_, own)| own.readers.is_empty() && own.rows > 0);
         names.map(|(name, own)| (name, own.rows))
@@ -209,12 +266,21 @@ impl Report {
                 plural(equal + different, "row")
             )
         }));
-        let lacking = self.names.values().flat_map(|own| &own.readers).filter(|own| own.missing > 0);
+        let loaded = self.names.values().filter(|named| named.rows > 0).flat_map(|named| &named.readers);
+        let (readers, unavailable): (Vec<_>, Vec<_>) =
+            loaded.partition(|reader| reader.lacking_columns.is_empty());
+        warnings.extend(unavailable.iter().map(|reader| {
+            format!(
+                "the file has no column {}, so the metric {} cannot be computed for this period",
+                reader.lacking_columns.join(" or "),
+                reader.metric
+            )
+        }));
+        let lacking = readers.iter().filter(|reader| reader.missing > 0);
         warnings.extend(lacking.map(|own| {
             format!("the metric {} finds no number in {}", own.metric, plural(own.missing, "row"))
         }));
-        let readers = self.names.values().flat_map(|own| &own.readers);
-        let unmet = readers.filter(|own| own.filtered > 0 && own.read + own.missing == 0);
+        let unmet = readers.iter().filter(|own| own.filtered > 0 && own.read + own.missing == 0);
         warnings.extend(unmet.map(|own| format!("no row meets the filter of the metric {}", own.metric)));
         warnings
     }
@@ -231,7 +297,8 @@ fn read(
         let reader = EventReader::new(metric).map_err(|error| Failure::internal(error.to_string()))?;
         let key = id_of(&metric.name, Collection::Metrics).to_owned();
         let named = report.names.entry(metric.event_name().to_owned()).or_default();
-        named.readers.push(Reader { metric: key, reader, read: 0, missing: 0, filtered: 0 });
+        let lacking_columns = needed_properties(metric).into_iter().map(str::to_owned).collect();
+        named.readers.push(Reader { metric: key, reader, lacking_columns, read: 0, missing: 0, filtered: 0 });
     }
     let chosen = Chosen {
         user: args.user_column.clone(),
@@ -239,13 +306,16 @@ fn read(
         value: args.value_column.clone(),
         ids: (!(args.period.replace && args.allow_overlap)).then(|| args.id_column.clone()),
     };
-    let columns = EventColumns::for_load(chosen).in_zone(args.period.time_zone.clone());
+    let columns = EventColumns::for_load(chosen)
+        .with_visitor_column(args.visitor_column.clone())
+        .in_zone(args.period.time_zone.clone());
     let (mut columns, mut ids) = (columns.needing_ids(!args.period.replace), Ids::default());
     // With --event, the metrics of other events must not decide what its columns are.
     let is_other = |metric: &&v1::Metric| args.event.as_ref().is_some_and(|own| own != metric.event_name());
     let mut table = Table::open(&args.file, &columns.options(args.table.options())).map_err(invalid)?;
     let has_names = EventColumns::has_names(&table);
     terms.metrics.iter().filter(|own| has_names || !is_other(own)).for_each(|own| columns.follow(own));
+    columns.follow_node(terms);
     let most_names = report.names.len() + MAX_NAMES;
     let rows = RowReport::read(&mut table, &args.file, |row| {
         columns.update(row.table()).map_err(invalid)?;
@@ -253,6 +323,11 @@ fn read(
             return Err(invalid(
                 "has 1,000 or more event names without a metric; check the column event".to_owned(),
             ));
+        }
+        if columns.unit(row).is_none() {
+            report.guests += u64::from(args.skip_guests);
+            let malformed = || "has no user id; to leave out guests, add --skip-guests".to_owned();
+            return Ok(args.skip_guests.then_some(()).ok_or_else(malformed));
         }
         let mut check = || {
             let mut event = columns.event(row)?;
@@ -274,12 +349,13 @@ fn read(
                 return Ok(None);
             }
             let named = report.names.entry(event.metric.clone()).or_default();
-            named.add(&event)?;
+            named.add(&event, terms.records_tables && !columns.has_value_column())?;
             Ok((args.keep_unmatched || !named.readers.is_empty()).then_some((event, time_ms)))
         };
         match check() {
             Ok(Some((event, ms))) => {
                 times.add(ms);
+                columns.observe(row);
                 if !(args.period.replace && event.id.is_empty()) {
                     ids.add(&event, row.line());
                 }
@@ -302,18 +378,21 @@ fn read(
             .note("nothing was loaded; name the columns that together identify a row, as in --id-column id --id-column line")
             .note("a load with --replace needs no ids"));
     }
-    let mut readers = report.names.values().flat_map(|own| &own.readers);
-    let is_absent = |own: &&Reader| {
-        let is_column = |name: &str| table.find(name.split('.').next().unwrap_or(name)).is_some();
-        own.missing > 0 && own.read == 0 && !own.reader.names().last().is_some_and(is_column)
-    };
-    if let Some(own) = readers.find(is_absent) {
+    report.layout = columns.layout(&table);
+    report.find_lacking_columns(terms);
+    let has_no_number =
+        |reader: &&Reader| reader.missing > 0 && reader.read == 0 && !reader.lacking_columns.is_empty();
+    let is_of_no_use =
+        |named: &&Named| !terms.records_tables || named.readers.iter().all(|reader| has_no_number(&reader));
+    if let Some(own) =
+        report.names.values().filter(is_of_no_use).flat_map(|named| &named.readers).find(has_no_number)
+    {
         return Err(invalid(format!("no row has the number that the metric {} reads", own.metric))
             .note(format!("its columns are {:.500}", table.columns().join(", ")))
             .note("nothing was loaded; name the column as the metric's --value, or use --value-column"));
     }
     let is_emptied = args.period.allow_removal && report.unmatched().next().is_none();
-    if spool.events == 0 && (report.rows > 0 || args.event.is_none()) && !is_emptied {
+    if spool.events == 0 && (report.rows > report.guests || args.event.is_none()) && !is_emptied {
         let mut failure = invalid("has no rows to load".to_owned());
         failure.notes = report.warnings(args, terms, times);
         return Err(failure);
@@ -461,6 +540,10 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         return Err(Failure::usage("--replace needs --event, the name of the event whose rows it replaces"));
     }
     let terms = session.read(v1::PrepareLoadRequest { parent: parent.clone() }).await?;
+    if args.settles.is_some() && !terms.records_tables {
+        return Err(Failure::refused("--settles needs feature level 8; see 'featureops upgrade plan'"));
+    }
+    let start_ms = args.period.from.as_ref().map(|text| args.period.time_ms("--from", text)).transpose()?;
     let mut times = args.period.times(&args.file, &terms)?;
     let complete_time = complete_ms(&args, &times)?.map(timestamp);
     let (spool, mut report) = read(&args, &terms, &mut times)?;
@@ -472,7 +555,16 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let mut of_node = Vec::new();
     if let Some(event) = replaced {
         let LoadArgs { allow_overlap, dry_run, period: PeriodArgs { allow_removal, .. }, .. } = args;
-        let options = replace::Options { rows: Rows::Event(event), allow_removal, allow_overlap, dry_run };
+        let options = replace::Options {
+            shifts_times: terms.records_tables
+                && report.shifts_times(earlier_layouts(&terms, &event), &times),
+            layout: report.layout.clone(),
+            settling_ms: args.settles.map(|span| i64::try_from(span.as_millis()).unwrap_or(i64::MAX)),
+            rows: Rows::Event(event),
+            allow_removal,
+            allow_overlap,
+            dry_run,
+        };
         report.ids = Vec::new();
         report.sent = replace::send(session, spool, Facts::Outcomes, &times, options).await?;
     } else {
@@ -480,8 +572,13 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         of_node = add_new(session, spool, args.dry_run, &mut report).await?;
     }
     for events in events.chunks(MAX_NAMES).filter(|_| !args.dry_run && report.refused == 0) {
-        let request =
-            v1::ReportLoadRequest { parent: parent.clone(), events: events.to_vec(), complete_time };
+        let request = v1::ReportLoadRequest {
+            parent: parent.clone(),
+            events: events.to_vec(),
+            complete_time,
+            added: (!args.period.replace).then(|| report.added_rows(start_ms, &times)),
+            experiment: String::new(),
+        };
         of_node
             .extend(session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?.warnings);
     }
@@ -516,6 +613,8 @@ fn show(
         "erased": sent.erased,
         "refused": report.refused,
         "malformed": report.malformed,
+        "guests": report.guests,
+        "columns": report.layout.as_ref().map(layout::json),
         "tooOld": times.too_old,
         "outsidePeriod": times.outside,
         "unmatched": report.unmatched().collect::<BTreeMap<_, _>>(),
@@ -539,7 +638,9 @@ fn show(
     });
     session.show_value(&json, |page| {
         page.line(Tone::Good, sent.replaced_text(times, dry_run).unwrap_or_else(added));
-        [uncompared, times.span_text(), sent.erased_text()]
+        let guests =
+            (report.guests > 0).then(|| format!("skipped {} of guests", plural(report.guests, "row")));
+        [uncompared, times.span_text(), report.layout.as_ref().map(layout::text), guests, sent.erased_text()]
             .into_iter()
             .flatten()
             .for_each(|text| page.line(Tone::Plain, text));

@@ -13,8 +13,11 @@ pub mod batch;
 pub mod events;
 #[doc(hidden)]
 pub mod exposure_load;
+mod layout;
 pub mod load;
+mod loaded_experiment;
 mod period;
+mod property;
 mod repeats;
 mod replace;
 mod rows;

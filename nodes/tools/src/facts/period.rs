@@ -22,9 +22,9 @@ pub(super) struct PeriodArgs {
     /// The file has all rows from --from to --until, and replaces the rows that were loaded for that period. Needs the role load.
     #[arg(long, requires_all = ["from", "until"])]
     pub replace: bool,
-    /// With --replace: the start of the period.
-    #[arg(long, value_name = "TIME", requires = "replace")]
-    from: Option<String>,
+    /// The start of the period of which the file has all rows.
+    #[arg(long, value_name = "TIME")]
+    pub from: Option<String>,
     /// With --replace: the end of the period, which is not included, or `now`.
     #[arg(long, value_name = "TIME", requires = "replace")]
     until: Option<String>,

@@ -114,6 +114,10 @@ pub(super) struct Options {
     pub allow_removal: bool,
     pub allow_overlap: bool,
     pub dry_run: bool,
+    pub layout: Option<v1::TableLayout>,
+    pub settling_ms: Option<i64>,
+    /// The rows may have other times than before, so only their ids can show that some are missing.
+    pub shifts_times: bool,
 }
 
 async fn send_all<T: Message + Default>(
@@ -183,11 +187,18 @@ pub(super) async fn send<T: Message + Default>(
             rows_by_day: times.by_day.clone(),
             first_time: times.span.map(|(first, _)| timestamp(first)),
             last_time: times.span.map(|(_, last)| timestamp(last)),
-            allow_removal: options.allow_removal,
+            allow_removal: options.allow_removal || options.shifts_times,
             allow_overlap: options.allow_overlap,
         };
         sent.replaced = Some(session.read(request).await?);
-        sent.removed = sent.replaced.filter(|_| !options.allow_removal).map_or(0, |own| own.removed_rows);
+        let removed = |found: v1::BeginReplacementResponse| {
+            if options.shifts_times {
+                found.earlier_rows.saturating_sub(sent.loaded)
+            } else {
+                found.removed_rows
+            }
+        };
+        sent.removed = sent.replaced.filter(|_| !options.allow_removal).map_or(0, removed);
     }
     if options.dry_run {
         return Ok(sent);
@@ -206,7 +217,15 @@ pub(super) async fn send<T: Message + Default>(
     sent.loaded -= sent.erased;
     if load.is_some() {
         let (parent, rows, check_earlier_rows) = (session.parent(), sent.loaded, !options.allow_removal);
-        let request = v1::CommitReplacementRequest { parent, replacement, load, rows, check_earlier_rows };
+        let request = v1::CommitReplacementRequest {
+            parent,
+            replacement,
+            load,
+            rows,
+            check_earlier_rows,
+            layout: options.layout,
+            settling_ms: options.settling_ms,
+        };
         session.client.call(Intent::Write { repeat_with: "" }, request, unary).await?;
     }
     Ok(sent)

@@ -81,6 +81,12 @@ fn score(options: &Options, scenario: &Scenario, counts: &mut String) -> Result<
         let share = |holds: fn(&Outcome) -> bool| {
             runs.iter().filter(|own| holds(own)).count() as f64 / runs.len() as f64
         };
+        if scenario.half_life_days.is_some() {
+            // A gain that fades has no true lift, and no best variant.
+            let ships = 100.0 * share(|run| run.ship.is_some());
+            println!("{:<33}{:<26}{ships:>7.1}%", scenario.name, "autopilot");
+            continue;
+        }
         let errors = [share(|own| own.misses), share(|own| own.is_wrong), share(|own| own.drops_winner)];
         let (verdict, lost) = (
             median(runs.iter().map(|own| own.verdict)),

@@ -42,6 +42,8 @@ pub struct Scenario {
     pub strategies: &'static [Strategy],
     /// The most days that the autopilot should take, as a share of the even split's.
     pub target: Option<f64>,
+    /// The days in which a treatment's gain halves. `None`: it lasts.
+    pub half_life_days: Option<f64>,
 }
 
 impl Scenario {
@@ -61,6 +63,7 @@ impl Scenario {
             duration_days: 0,
             strategies: &[Strategy::EvenSplit, Strategy::Autopilot],
             target: None,
+            half_life_days: None,
         }
     }
 
@@ -77,6 +80,13 @@ impl Scenario {
     /// How many times as often as a newcomer the average user of this minute converts.
     pub fn eagerness(&self, minute: u32) -> f64 {
         1.0 + 2.0 * self.regulars_at(minute)
+    }
+
+    /// A variant as the users of this minute find it.
+    pub fn faded(&self, variant: Variant, control_rate: f64, minute: u32) -> Variant {
+        let Some(days) = self.half_life_days else { return variant };
+        let remaining = 0.5_f64.powf(f64::from(minute) / DAY_MINUTES / days);
+        Variant { rate: control_rate + (variant.rate - control_rate) * remaining, ..variant }
     }
 
     /// The minutes until a new user converts, if they do.
@@ -126,6 +136,11 @@ pub fn built_in() -> Vec<Scenario> {
         sooner("A/A, sooner, regulars first", Regulars::Fading),
         sooner("A/A, sooner, a week of regulars", Regulars::FirstWeek),
     ]);
+    all.extend([3.0, 7.0, 14.0].map(|days| Scenario {
+        half_life_days: Some(days),
+        strategies: &[Strategy::Autopilot],
+        ..one(&format!("+30% that halves in {days} days"), 0.3)
+    }));
     all
 }
 

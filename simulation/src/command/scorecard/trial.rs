@@ -158,7 +158,8 @@ impl Trial<'_> {
             let exposure =
                 log::ExposureFact { experiment: NUMBER, arm: arm as u32, unit_hash, ..Default::default() };
             exposures.push(log::ExposureFact { minute: start_minute + minute, ..exposure });
-            if let Some(delay) = self.scenario.conversion(*variant, minute, &mut self.rng) {
+            let variant = self.scenario.faded(*variant, self.rate(0), minute);
+            if let Some(delay) = self.scenario.conversion(variant, minute, &mut self.rng) {
                 let event = log::OutcomeFact {
                     metric: NUMBER,
                     unit_hash,

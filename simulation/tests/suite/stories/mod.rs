@@ -1,9 +1,11 @@
 //! Stories: a real node and the command line, in this process on a controlled clock.
 
 mod changes;
+mod generated;
 mod harness;
 mod rollouts;
 mod switches;
+mod tables;
 mod timed_changes;
 
 use featureops_proto::v1;

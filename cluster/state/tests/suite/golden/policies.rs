@@ -24,6 +24,7 @@ fn model() -> v1::ContextModel {
 fn state() -> v1::PolicyState {
     let interval = |value| Some(v1::PolicyInterval { value, lower: 0.125, upper: 0.875 });
     v1::PolicyState {
+        removed_arms: Vec::new(),
         version: 3,
         model: Some(model()),
         trials: vec![v1::PolicyTrial { values: vec![0.25], retired: true }],

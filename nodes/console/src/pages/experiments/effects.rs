@@ -42,7 +42,7 @@ fn expectation(result: &v1::ExperimentResult) -> Markup {
 /// The table of all metrics. Its counts, intervals and method show on demand.
 pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
     let is_about_lifts =
-        |note: &&v1::ResultNote| matches!(note.id.as_str(), "reallocated" | "omitted" | "cuped");
+        |note: &&v1::ResultNote| matches!(note.id.as_str(), "coverage" | "reallocated" | "omitted" | "cuped");
     let source = match result.source() {
         Source::Unspecified => "",
         Source::Ledger => "Live counts",
@@ -51,7 +51,7 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
     html! {
         section.card.result.untrusted[result.reading() == Reading::Blocked] {
             (metrics(&result.metrics))
-            // These explain why a change is not the ratio of the two values beside it.
+            // These say what the data cover, and why a change is not the ratio of the two values beside it.
             @for note in result.notes.iter().filter(is_about_lifts) { small { (ui::prose(&note.text)) } }
             details.more {
                 summary { "Show counts, intervals and method" @if !source.is_empty() { small { (source) ", " (cx.time(result.data_time)) } } }

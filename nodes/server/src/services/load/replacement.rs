@@ -25,6 +25,7 @@ use featureops_state::store::{ABSENT, put_record};
 use featureops_text::format::{count_text, plural};
 use tonic::{Code, Request, Status};
 
+use super::tables::Description;
 use super::{EARLY_MS, check_history};
 use crate::host::{Host, Write};
 use crate::refusal;
@@ -38,7 +39,7 @@ const MISSING_AT_AN_END: u64 = 3;
 const MAX_NAME_BYTES: usize = 200;
 const MAX_PERIODS: usize = 12_000;
 /// Other loads of the same event may commit at the same moment.
-const COMMIT_ATTEMPTS: u32 = 5;
+pub(super) const COMMIT_ATTEMPTS: u32 = 5;
 
 #[derive(Clone)]
 struct Target {
@@ -213,6 +214,7 @@ fn committed(
     state: &State,
     target: &Target,
     load: ReplacingLoad,
+    description: Option<&Description>,
 ) -> Result<Option<(ReplacedRows, String)>, Status> {
     let (id, empty) = target.record();
     let stored = state.stored::<ReplacedRows>(&target.environment, &id);
@@ -232,11 +234,16 @@ fn committed(
     }
     let oldest_ms =
         state.log_time_ms() - i64::from(history::settings(state).retention_days) * DAY_MS - 2 * PRE_PERIOD_MS;
+    if let Some(description) = description {
+        description.add_to(&mut record);
+    }
+    let exported_ms = description.map_or(0, |description| description.exported_ms);
     record.periods = with_period(
         &record.periods,
-        ReplacedPeriod { start_ms, end_ms, load: load.id, position: load.position },
+        ReplacedPeriod { start_ms, end_ms, load: load.id, position: load.position, exported_ms },
     );
     record.periods.retain(|own| own.end_ms > oldest_ms || own.load == load.id);
+    record.layouts.retain(|period| period.end_ms > oldest_ms);
     if record.periods.len() > MAX_PERIODS {
         return Err(unavailable(
             "its rows come from more than 12,000 loads; replace a longer period at once",
@@ -253,16 +260,20 @@ pub(super) async fn commit(
     let from = Sent { metadata, hash: None, grant: granted(&extensions).cloned() };
     let load = required(request.load.filter(|own| REPLACING_LOAD_IDS.contains(&own.id)), "load")?;
     freshness::publish(host).await?;
-    let target = host.replica.read(|state| Target::new(host, state, &request.parent, request.replacement))?;
+    let target =
+        host.replica.read(|state| Target::new(host, state, &request.parent, request.replacement.clone()))?;
     let (turn, counted) = (Arc::clone(&host.history.searches).acquire_owned().await, target.clone());
-    offload(host, move |host| {
+    let description = offload(host, move |host| {
         let _turn = turn;
-        check_rows(host, &counted, load, request.rows, request.check_earlier_rows)
+        check_rows(host, &counted, load, request.rows, request.check_earlier_rows)?;
+        Description::of(host, counted.rows(), &counted.period, &request)
     })
     .await?;
     let mut attempts = 0;
     loop {
-        let Some((record, etag)) = host.replica.read(|state| committed(state, &target, load))? else {
+        let Some((record, etag)) =
+            host.replica.read(|state| committed(state, &target, load, description.as_ref()))?
+        else {
             return Ok(());
         };
         let command = put_record(&target.environment, &target.record().0, &record, &etag);

@@ -1,0 +1,49 @@
+//! `removal/1`: takes a variant that breaches a guardrail out of the autopilot, while the others keep their evidence.
+//!
+//! Its users get control's variant at once. The last treatment is never removed; the flag trips instead.
+
+use featureops_proto::v1;
+
+use super::evidence::Evidence;
+use super::{bandit, trip};
+use crate::assessment::Assessment;
+use crate::error::InputError;
+use crate::harms::Guardrails;
+use crate::inputs::{is_dropped, treatments, variant};
+use crate::records::{reallocation, sentence};
+
+/// Name and version in the records.
+pub(crate) const POLICY: &str = "removal/1";
+
+pub(crate) fn decide(
+    inputs: &v1::DecisionInputs,
+    assessment: &Assessment,
+    guardrails: Guardrails,
+) -> Result<Option<v1::Decision>, InputError> {
+    let trip = trip::decide(inputs, &assessment.harms, guardrails).filter(|trip| !trip.needs_approval);
+    let (Some(trip), Some(evidence)) = (trip, Evidence::of(inputs, assessment)) else { return Ok(None) };
+    let can_go_on = |arm: usize| {
+        !(is_dropped(inputs, arm) || assessment.harms.iter().any(|harm| harm.arm == arm && harm.trips()))
+    };
+    let harmful = treatments(inputs).find(|arm| variant(inputs, *arm) == trip.variant);
+    let Some(harmful) = harmful.filter(|_| treatments(inputs).any(can_go_on)) else { return Ok(None) };
+
+    let mut state = evidence.state.clone();
+    state.removed_arms.push(harmful as u32);
+    if !is_dropped(inputs, harmful) {
+        state.dropped_arms.push(harmful as u32);
+    }
+    let mut proposal = evidence.unchanged(format!("remove {}: {}", trip.variant, trip.reason));
+    let freed = proposal.shares.get_mut(harmful).map_or(0.0, std::mem::take);
+    if let Some(control) = proposal.shares.first_mut() {
+        *control += freed;
+    }
+    let weights = bandit::bounded(inputs, assessment, &proposal.shares)?;
+    let decision = evidence.record((POLICY, reallocation), proposal, weights, state)?;
+    let mut narrative = trip.narrative;
+    narrative.push(sentence(
+        format!("The users of '{}' now get control, and the other variants go on.", trip.variant),
+        &[],
+    ));
+    Ok(Some(v1::Decision { narrative, statistics: trip.statistics, thresholds: trip.thresholds, ..decision }))
+}

@@ -1,0 +1,186 @@
+//! Checks a metric against the loads of its events.
+
+use std::ops::Range;
+
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
+use featureops_proto::v1::load_gap::Cause;
+use featureops_proto::v1::metric::Kind;
+use featureops_proto::v1::{
+    LoadCoverage, LoadGap, LoadedEvent, Metric, ReplacedRows, TableLayout, TablePeriod,
+};
+
+use super::layouts::has_property;
+use super::settling::{self, Estimate};
+use crate::plan::{MetricPlan, Subject};
+
+/// Stands for an event's own value among a layout's properties.
+pub const VALUE: &str = "value";
+
+/// The properties without which a metric cannot be computed.
+#[must_use]
+pub fn needed_properties(metric: &Metric) -> Vec<&str> {
+    let value = match (metric.kind(), metric.value_property.as_str()) {
+        (Kind::Mean, "") => Some(VALUE),
+        (Kind::Count, _) | (_, "") => None,
+        (_, name) => Some(name),
+    };
+    metric.filter.iter().map(|condition| condition.attribute.as_str()).chain(value).collect()
+}
+
+/// All that is recorded about the loads of one event.
+#[derive(Debug, Default)]
+pub struct Loads {
+    pub added: LoadedEvent,
+    pub replaced: ReplacedRows,
+    /// Loads added rows before any replaced them, so it may be unknown where the rows begin.
+    pub began_by_adding: bool,
+}
+
+fn range(period: &TablePeriod) -> Range<i64> {
+    period.start_ms..period.end_ms
+}
+
+/// The parts of `whole` that lie in none of the periods, which are sorted by their start.
+fn outside(whole: Range<i64>, periods: &[Range<i64>]) -> Vec<Range<i64>> {
+    let mut parts = Vec::new();
+    let mut start = whole.start;
+    for period in periods {
+        parts.push(start..period.start.min(whole.end));
+        start = start.max(period.end);
+    }
+    parts.push(start..whole.end);
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
+/// The shortest period that holds all of these, as far as they lie within `span`.
+fn hull(periods: impl IntoIterator<Item = Range<i64>>, span: &Range<i64>) -> Option<Range<i64>> {
+    let within = periods.into_iter().map(|period| period.start.max(span.start)..period.end.min(span.end));
+    within.filter(|period| !period.is_empty()).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))
+}
+
+impl Loads {
+    fn replaced_periods(&self) -> Vec<Range<i64>> {
+        self.replaced.periods.iter().map(|period| period.start_ms..period.end_ms).collect()
+    }
+
+    /// Sorted by their start.
+    fn covered_periods(&self) -> Vec<Range<i64>> {
+        let mut periods = self.replaced_periods();
+        periods.extend(self.added.covered.iter().map(range));
+        periods.sort_by_key(|period| period.start);
+        periods
+    }
+
+    /// The layouts of the rows that count.
+    fn layouts(&self) -> Vec<(Range<i64>, &TableLayout)> {
+        let replaced = self.replaced_periods();
+        let added =
+            self.added.layouts.iter().flat_map(|period| {
+                outside(range(period), &replaced).into_iter().map(move |part| (part, period))
+            });
+        let all = added.chain(self.replaced.layouts.iter().map(|period| (range(period), period)));
+        all.filter_map(|(part, period)| Some((part, period.layout.as_ref()?))).collect()
+    }
+
+    /// Whether some of its rows may name both a user and a visitor.
+    #[must_use]
+    pub fn has_visitors(&self) -> bool {
+        let mut layouts =
+            self.added.layouts.iter().chain(&self.replaced.layouts).flat_map(|period| &period.layout);
+        layouts.any(|layout| has_property(layout, ANONYMOUS_ID_ATTRIBUTE))
+    }
+
+    /// The periods that no load has covered, although later ones were.
+    fn skipped(&self) -> Vec<Range<i64>> {
+        let covered = self.covered_periods();
+        let (Some(first), Some(last), true) = (covered.first(), covered.last(), self.added.complete_ms != 0)
+        else {
+            return Vec::new();
+        };
+        let mut skipped =
+            outside(if self.began_by_adding { first.start } else { i64::MIN }..last.start, &covered);
+        skipped.retain(|period| period.start + super::SEAM_MS < period.end);
+        skipped
+    }
+
+    /// The periods whose rows were too young when they were last loaded. The next load will bring those of the latest one again.
+    fn unsettled(&self, estimate: &Estimate) -> impl Iterator<Item = Range<i64>> {
+        let periods = &self.replaced.periods;
+        let latest_ms = periods.last().map_or(0, |period| period.exported_ms.min(period.end_ms));
+        let left_behind = periods.iter().filter(move |period| (1..latest_ms).contains(&period.exported_ms));
+        left_behind.map(|period| {
+            period.start_ms.max(period.exported_ms - estimate.mostly_settled_age_ms)..period.end_ms
+        })
+    }
+
+    fn gaps(
+        &self,
+        metric: &Metric,
+        subject: &Subject,
+        span: &Range<i64>,
+        estimate: &Estimate,
+    ) -> Vec<LoadGap> {
+        let mut layouts = self.layouts();
+        layouts.retain(|(period, _)| period.start < span.end && span.start < period.end);
+        // Rows find their users through these columns, so if one load had them, all need them.
+        let ids = [ANONYMOUS_ID_ATTRIBUTE, &subject.unit_attribute];
+        let ids = ids.into_iter().filter(|name| layouts.iter().any(|(_, layout)| has_property(layout, name)));
+        let mut found = vec![(Cause::NotLoaded, "", hull(self.skipped(), span))];
+        for name in needed_properties(metric).into_iter().chain(ids) {
+            let lacking = layouts.iter().filter(|(_, layout)| !has_property(layout, name));
+            found.push((Cause::MissingColumn, name, hull(lacking.map(|(period, _)| period.clone()), span)));
+        }
+        found.push((Cause::Unsettled, "", hull(self.unsettled(estimate), span)));
+        let gap = |(cause, column, period): (Cause, &str, Option<Range<i64>>)| {
+            let Range { start: start_ms, end: end_ms } = period?;
+            let event = metric.event_name().to_owned();
+            Some(LoadGap {
+                cause: cause.into(),
+                event,
+                start_ms,
+                end_ms,
+                column: column.to_owned(),
+                ..LoadGap::default()
+            })
+        };
+        found.into_iter().filter_map(gap).collect()
+    }
+}
+
+/// What loads cover of a metric. `None` if `loads_of` knows none of its events.
+pub fn of(
+    metric: &MetricPlan,
+    subject: &Subject,
+    loads_of: &dyn Fn(&str) -> Option<Loads>,
+) -> Option<LoadCoverage> {
+    let last_window_ms =
+        subject.last_enrollment_ms.map_or(i64::MAX, |ms| ms + metric.window_minutes() * crate::MINUTE_MS);
+    let span = subject.span.opened_ms.max(subject.since_ms).max(subject.shipped_ms)
+        ..subject.end_ms().min(last_window_ms);
+    let mut found: Option<LoadCoverage> = None;
+    for measure in &metric.measures {
+        let Some(loads) = loads_of(&measure.event) else { continue };
+        let coverage = found.get_or_insert_default();
+        let settling = loads.replaced.settling.as_ref().filter(|_| loads.added.complete_ms != 0);
+        let estimate = settling.map(|settling| settling::estimate(settling, span.start)).unwrap_or_default();
+        let is_start_known = !(loads.began_by_adding && loads.added.covered.is_empty());
+        let start_ms =
+            loads.covered_periods().first().filter(|_| is_start_known).map_or(0, |period| period.start);
+        coverage.start_ms = coverage.start_ms.max(start_ms);
+        coverage.end_ms = metric.loaded_ms.unwrap_or(0);
+        if estimate.settled_age_ms >= coverage.settling_ms {
+            coverage.settling_ms = estimate.settled_age_ms;
+            coverage.set_basis(estimate.basis);
+        }
+        if estimate.changes_at_edge {
+            coverage.event_with_short_period.clone_from(&measure.event);
+        }
+        for gap in loads.gaps(&measure.metric, subject, &span, &estimate) {
+            if !coverage.gaps.contains(&gap) {
+                coverage.gaps.push(gap);
+            }
+        }
+    }
+    found
+}

@@ -1,0 +1,11 @@
+//! What loads record about their tables, and what follows from that for a metric.
+
+pub mod changes;
+pub mod coverage;
+pub mod layouts;
+pub mod settling;
+pub mod splits;
+
+const HOUR_MS: i64 = 3_600_000;
+/// A seam this short between two periods, as after an end at 23:59:59, makes no metric unavailable.
+const SEAM_MS: i64 = crate::MINUTE_MS;

@@ -1,0 +1,105 @@
+//! Reads a cell as the metrics that use its column expect it. Text files do not say what type a cell has.
+
+use featureops_datafile::values::{is_missing, is_missing_category};
+use featureops_datafile::{Row, same_name};
+use featureops_proto::v1;
+use prost_types::value::Kind;
+use serde_json::Value as Json;
+
+/// Where a column has several uses, the last of these decides.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Type {
+    /// Nothing reads it yet.
+    #[default]
+    Unused,
+    Unknown,
+    /// A filter asks whether it has a value.
+    Optional,
+    Text,
+    Boolean,
+    Number,
+    Id,
+    /// JSON, because a metric reads a property inside it.
+    Nested,
+}
+
+/// A name under which a column is read, and what it is taken for.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Property {
+    pub name: String,
+    kind: Type,
+    /// Texts that a filter compares it with, although they usually stand for a missing value.
+    literals: Vec<String>,
+}
+
+impl Property {
+    pub fn new(name: &str, kind: Type) -> Self {
+        Self { name: name.to_owned(), kind, literals: Vec::new() }
+    }
+
+    pub fn of_condition(condition: &v1::Condition) -> Self {
+        let values = || condition.values.iter().filter_map(|value| value.kind.as_ref());
+        let kind = match values().next() {
+            None => Type::Optional,
+            Some(Kind::StringValue(_)) => Type::Text,
+            Some(Kind::BoolValue(_)) => Type::Boolean,
+            Some(_) => Type::Unknown,
+        };
+        let literals = values().filter_map(|value| match value {
+            Kind::StringValue(text) if is_missing(text) => Some(text.clone()),
+            _ => None,
+        });
+        Self { name: condition.attribute.clone(), kind, literals: literals.collect() }
+    }
+
+    /// The use of a column. It takes another spelling unless a column has exactly that.
+    pub fn of_column(column: &str, all_columns: &[String], uses: &[Self]) -> Self {
+        let name = column
+            .strip_prefix("attribute.")
+            .or_else(|| column.strip_prefix("attributes."))
+            .unwrap_or(column);
+        let is_meant = |used: &&Self| {
+            used.name == name || same_name(&used.name, name) && !all_columns.contains(&used.name)
+        };
+        let best = uses
+            .iter()
+            .filter(is_meant)
+            .max_by_key(|used| (used.kind, used.name == name, used.name.eq_ignore_ascii_case(name)));
+        let literals = uses.iter().filter(is_meant).flat_map(|used| used.literals.clone()).collect();
+        Self { literals, ..best.cloned().unwrap_or_else(|| Self::new(name, Type::Unused)) }
+    }
+
+    /// `None` for text that stands for a missing value. With `keeps_words`, the country `NO` is not taken for a boolean.
+    pub fn read(&self, row: Row<'_>, column: usize, keeps_words: bool) -> Result<Option<Json>, String> {
+        let raw = row.raw(column);
+        let guess = || {
+            // A number in the file's own notation, such as 1.234,5. An id with leading zeros stays text.
+            let is_padded = raw.starts_with('0') && raw.bytes().all(|byte| byte.is_ascii_digit());
+            let is_word = keeps_words && !raw.bytes().any(|byte| byte.is_ascii_digit());
+            let number = (!is_padded && !is_word).then(|| row.number(column).ok().flatten()).flatten();
+            number.map_or_else(|| row.json(column), Into::into)
+        };
+        let stands_for_none =
+            if self.kind == Type::Optional { is_missing(raw) } else { is_missing_category(raw) };
+        Ok(Some(match self.kind {
+            Type::Number => row.number(column)?.into(),
+            Type::Id if row.is_untyped(column) => row.text(column).map(without_fraction).into(),
+            Type::Boolean if row.is_untyped(column) => row.boolean(column)?.into(),
+            _ if stands_for_none
+                && row.is_untyped(column)
+                && !self.literals.iter().any(|text| text == raw) =>
+            {
+                return Ok(None);
+            }
+            Type::Nested => serde_json::from_str(raw).unwrap_or_else(|_| row.json(column)),
+            _ if !row.is_untyped(column) => row.json(column),
+            Type::Text => raw.into(),
+            _ => guess(),
+        }))
+    }
+}
+
+/// A data frame writes the id 17 as `17.0` on a night when the column has a gap.
+pub(super) fn without_fraction(text: &str) -> &str {
+    text.strip_suffix(".0").filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit())).unwrap_or(text)
+}

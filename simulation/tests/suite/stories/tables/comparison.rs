@@ -1,0 +1,109 @@
+//! Compares an experiment's result with the shop's table.
+
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{self, ExperimentResult, MetricCell};
+
+use super::DAY_MS;
+use super::shop::{Metric, Order};
+use super::team::{Load, Team};
+
+/// A settling time is estimated from a few dozen changes, so it can miss this many rows.
+const UNSETTLED_ROWS_MAX: usize = 5;
+
+impl Team<'_> {
+    fn loaded_until_ms(&self) -> i64 {
+        self.loads.iter().map(|load| load.period.end).max().unwrap()
+    }
+
+    fn last_load_of(&self, time_ms: i64) -> Option<&Load> {
+        self.loads.iter().rfind(|load| load.period.contains(&time_ms))
+    }
+
+    /// The load that last brought each order of the experiment's time, if one did.
+    fn deliveries(&self) -> impl Iterator<Item = (&Order, Option<&Load>)> {
+        let period = self.start_ms..self.loaded_until_ms();
+        let orders = self.shop.orders.iter().filter(move |order| period.contains(&order.time_ms));
+        orders.map(|order| (order, self.last_load_of(order.time_ms)))
+    }
+
+    /// Whether the node has reason to doubt a metric: it lacks rows or columns, or rows left the export sooner than usual.
+    fn may_doubt(&self, metric: Metric) -> bool {
+        let latest_ms = self.loaded_until_ms();
+        self.deliveries().any(|(order, load)| {
+            load.is_none_or(|load| {
+                let left_early =
+                    load.period.end < latest_ms && load.period.end - order.time_ms < 2 * DAY_MS - 600_000;
+                (self.shop.setting.replaces && left_early)
+                    || metric.columns().iter().any(|column| !load.columns.contains(column))
+            })
+        })
+    }
+
+    /// A result counts a variant's oldest users.
+    fn compare_cell(&self, metric: Metric, cell: &MetricCell, is_verdict: bool) -> Result<(), String> {
+        let users = (0..self.shop.exposures.len())
+            .filter(|user| self.shop.is_in_variant(*user, cell.variant == "on"));
+        let counted: Vec<usize> = users.take(cell.users as usize).collect();
+        let latest_ms = self.loaded_until_ms();
+        let truth_ms = if is_verdict { i64::MAX } else { latest_ms };
+        let mut total = 0.0;
+        let mut unsettled = 0;
+        for (order, load) in self.deliveries().filter(|(order, _)| counted.binary_search(&order.user).is_ok())
+        {
+            let value = metric.value(order, load.map_or(latest_ms, |load| load.period.end));
+            total += value;
+            unsettled += usize::from(value != metric.value(order, truth_ms));
+        }
+        if counted.len() as u64 != cell.users || (cell.total - total).abs() > 1e-6 {
+            let MetricCell { variant, users, total: shown, .. } = cell;
+            return Err(format!(
+                "{metric:?} of {users} users on '{variant}' is {shown}, and {total} in the table"
+            ));
+        }
+        if unsettled > UNSETTLED_ROWS_MAX {
+            return Err(format!(
+                "{metric:?} rests on {unsettled} rows that had not settled; a verdict: {is_verdict}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the result names something that a metric is missing.
+    fn compare_result(&self, result: &ExperimentResult) -> Result<bool, String> {
+        let is_verdict = matches!(result.reading(), Reading::Better | Reading::Worse | Reading::Mixed);
+        let mut names_something = false;
+        assert_eq!(result.metrics.len(), self.metrics.len());
+        for (metric, row) in self.metrics.iter().zip(&result.metrics) {
+            if row.unavailable.is_empty() {
+                assert_eq!(row.cells.len(), 2);
+                row.cells.iter().try_for_each(|cell| self.compare_cell(*metric, cell, is_verdict))?;
+            } else if self.may_doubt(*metric) {
+                names_something = true;
+            } else {
+                return Err(format!("{metric:?} is missing nothing, but {}", row.unavailable));
+            }
+        }
+        // One fair split in a thousand looks broken at each look.
+        let block = result.warnings.iter().find(|warning| warning.blocks && warning.id != "sample_ratio");
+        match block {
+            Some(block) if !names_something => Err(format!("nothing is missing, but {}", block.text)),
+            _ => Ok(names_something),
+        }
+    }
+
+    pub fn compare(&mut self) -> Result<(), String> {
+        let status = super::status(self.story);
+        let experiment = status.experiment.unwrap();
+        self.has_ended = experiment.state() != v1::experiment::State::Running;
+        if !self.has_ended {
+            self.is_missing_something = self.compare_result(&status.result.unwrap())?;
+        } else if experiment.shipped_variant != "on" {
+            return Err("the experiment ended without shipping its winner".to_owned());
+        } else if self.is_missing_something
+            && status.result.unwrap().metrics.iter().any(|row| !row.unavailable.is_empty())
+        {
+            return Err("the autopilot shipped while a metric was missing something".to_owned());
+        }
+        Ok(())
+    }
+}

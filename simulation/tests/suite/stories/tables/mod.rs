@@ -1,0 +1,68 @@
+//! The table is the truth. Generated stories of a table's life compare results with a plain computation on the table.
+
+mod autopilot;
+mod comparison;
+mod corrections;
+mod export;
+mod loaded;
+mod shop;
+mod steps;
+mod team;
+
+use featureops_proto::v1;
+use featureops_simulation::story::Story;
+use prost_types::Struct;
+
+use self::steps::{Setting, Step};
+use self::team::Team;
+use super::generated::{self, Failure};
+
+const HOUR_MS: i64 = 3_600_000;
+const DAY_MS: i64 = 24 * HOUR_MS;
+
+const EXPERIMENT: &str = "environments/production/experiments/test";
+
+fn status(story: &Story) -> v1::ExperimentStatus {
+    story.operator().call(v1::GetExperimentStatusRequest { name: EXPERIMENT.to_owned() }).unwrap()
+}
+
+/// The primary metric's total in each variant.
+fn totals(story: &Story) -> Vec<f64> {
+    status(story).result.unwrap().metrics[0].cells.iter().map(|cell| cell.total).collect()
+}
+
+/// Evaluates the flag `checkout`.
+fn evaluate(story: &Story, unit: &str) -> v1::EvaluateResponse {
+    let request = v1::EvaluateRequest {
+        environment: "production".into(),
+        flag: "checkout".into(),
+        context: Some(Struct { fields: [("targetingKey".into(), unit.into())].into() }),
+        ..Default::default()
+    };
+    story.operator().call(request).unwrap()
+}
+
+fn csv(story: &Story, header: &str, rows: impl IntoIterator<Item = String>) -> String {
+    story.file("table.csv", format!("{header}\n{}\n", Vec::from_iter(rows).join("\n")))
+}
+
+fn play(seed: u64, steps: &[Step]) -> Result<(), Failure> {
+    Story::play(seed, |story| {
+        let setting = Setting::draw(seed);
+        let mut team = Team::new(story, setting, seed);
+        let failure = |steps_played, cause| Failure {
+            steps_played,
+            transcript: format!("{setting:?}\n{:?}\n=> {cause}", &steps[..steps_played]),
+        };
+        team.start().map_err(|cause| failure(0, cause))?;
+        for (index, step) in steps.iter().enumerate() {
+            team.take(*step).map_err(|cause| failure(index + 1, cause))?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn results_equal_the_table_or_name_what_is_missing() {
+    generated::check(featureops_testkit::count(16, 500), steps::draw, play);
+}

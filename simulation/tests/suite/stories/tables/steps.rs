@@ -1,0 +1,98 @@
+//! What a story is set in, and its steps. Each is drawn independently of the others.
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::export::Exporter;
+use super::shop::{Column, Metric};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Experiment {
+    EvenSplit,
+    WithDuration,
+    Autopilot,
+    Loaded,
+    LoadedWithRamp,
+}
+
+/// Where the ids of a visitor and of the same person as a user appear together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Links {
+    NoVisitors,
+    OnEveryOrder,
+    OnFirstOrder,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Setting {
+    pub experiment: Experiment,
+    pub exporter: Exporter,
+    /// Otherwise rows never change, and the job adds those of the last day.
+    pub replaces: bool,
+    /// How long orders under the variant stay pending.
+    pub payment_hours: i64,
+    pub links: Links,
+}
+
+impl Setting {
+    pub fn draw(seed: u64) -> Self {
+        use Experiment::{Autopilot, EvenSplit, Loaded, LoadedWithRamp, WithDuration};
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        let replaces = rng.gen_bool(0.75);
+        Self {
+            experiment: *[EvenSplit, WithDuration, Autopilot, Loaded, LoadedWithRamp].choose(rng).unwrap(),
+            exporter: *Exporter::ALL.choose(rng).unwrap(),
+            replaces,
+            payment_hours: if replaces && rng.gen_bool(0.5) { rng.gen_range(1..=40) } else { 0 },
+            links: *[Links::NoVisitors, Links::NoVisitors, Links::OnEveryOrder, Links::OnFirstOrder]
+                .choose(rng)
+                .unwrap(),
+        }
+    }
+
+    pub fn is_loaded(self) -> bool {
+        matches!(self.experiment, Experiment::Loaded | Experiment::LoadedWithRamp)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Step {
+    Night,
+    MissNights(u32),
+    /// The job fails halfway through an export, and loads it all the same.
+    LoadHalfAFile,
+    DropColumn(Column),
+    RenameColumn(Column),
+    ExportAllColumns,
+    SwitchExporter(Exporter),
+    AddMetric(Metric),
+    DefineUnusedMetric,
+    /// Prices under the variant were wrong, so the team corrects and reloads them.
+    CorrectPrices,
+    ReloadEverything,
+    RestartNode,
+}
+
+pub fn draw(seed: u64) -> Vec<Step> {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let count = rng.gen_range(10..=30);
+    let step = |_| {
+        let column = *Column::ALL.choose(rng).unwrap();
+        match rng.gen_range(0..30) {
+            0 | 1 => Step::MissNights(rng.gen_range(1..=4)),
+            2 => Step::LoadHalfAFile,
+            3 => Step::DropColumn(column),
+            4 => Step::RenameColumn(column),
+            5 | 6 => Step::ExportAllColumns,
+            7 => Step::SwitchExporter(*Exporter::ALL.choose(rng).unwrap()),
+            8..=10 => Step::AddMetric(*Metric::ALL[1..].choose(rng).unwrap()),
+            11 => Step::DefineUnusedMetric,
+            12 => Step::CorrectPrices,
+            13 | 14 => Step::ReloadEverything,
+            15 => Step::RestartNode,
+            _ => Step::Night,
+        }
+    };
+    (0..count).map(step).collect()
+}
