@@ -241,13 +241,18 @@ class Loads(LoadTest):
         self.load("id,user_id,time,Total,paid,zip,country\n" + "\n".join(rows))
         self.assertEqual(self.result_totals(metric="paid"), [3, 5])
 
+    def test_a_missing_amount_is_refused_only_if_no_metric_can_use_the_rows(self):
+        text = f"id,user_id,time,amount\n1,u,{stamp(self.now - HOUR)},1\n"
+        self.assertIn("the metric revenue cannot be computed", self.load(text)["warnings"][0])
+        self.node.run("metric set tips --event tip --value total")
+        self.assertIn("no row has the number that the metric tips reads", self.refused(text, "- --event tip"))
+
     def test_bad_input_loads_nothing(self):
         at = stamp(self.now - HOUR)
         good = f"{HEADER}1,u,{at},1\n"
         for text, cause in (
             (good.replace("id,user", "number,user"), "--id-column"),
             (good.replace("time", "when"), "--time-column"),
-            (good.replace("total", "amount"), "no row has the number that the metric revenue reads"),
             (good + f",u,{at},1\n", "line 3: has no id"),
             (good + f"2,u,{at},#VALUE!\n", "is not a number"),
             (good + "2,u,17,1\n", "'17' is not a time"),

@@ -213,9 +213,8 @@ class Corrections(TableTest):
         load(9, 0)
         Exposures.load_exposures(self, exposures)
         for period in ((40, 20), (12, 9)):
-            self.assertIn(
-                f"until {stamp(self.now - period[1] * DAY)[:10]}", warnings(self.result("past"))["skipped_load"]
-            )
+            # The named period holds all that is missing, so that one load is enough.
+            self.assertIn(f"until {stamp(self.now - 9 * DAY + 59)[:16]}", warnings(self.result("past"))["skipped_load"])
             load(*period)
         self.assertNotIn("skipped_load", warnings(self.result("past")))
 
@@ -373,11 +372,25 @@ class Exposures(TableTest):
         self.load_exposures(uneven, "--metric revenue --share new=33.3", "stated")
         self.assertEqual(warnings(self.result("stated")), {})
         self.assertIn(
-            "another --metric", self.node.error(f"exposure load {self.file(uneven)} --experiment past --metric orders")
+            "another --control", self.node.error(f"exposure load {self.file(uneven)} --experiment past --control new")
         )
         crossed = [row | {"variant": "new"} if at % 20 == 1 else row for at, row in enumerate(exposures)]
         self.load_exposures(crossed, key="crossed")
         self.assertIn("200 of 2,000 users", warnings(self.result("crossed"))["loaded_in_two_variants"])
+
+    def test_a_table_of_sign_ins_links_visitors_on_the_node_and_in_sql(self):
+        start = self.now - 20 * DAY
+        visitors = [{"user_id": f"v{n}", "time": stamp(start), "variant": ("control", "new")[n % 2]} for n in range(40)]
+        self.load_exposures(visitors)
+        self.replace([{"user_id": n, "time": stamp(start + HOUR), "total": 5} for n in range(40)])
+        sign_ins = [{"user_id": n, "anonymous_id": f"v{n}", "time": stamp(start + 60)} for n in range(20)]
+        self.replace(sign_ins, "--keep-unmatched", "sign-in")
+        self.assertEqual(totals(self.node.query("", "past")), [(20, 50), (20, 50)])
+        self.assert_sql_agrees(key="past")
+
+        self.replace(sign_ins[:10], "--keep-unmatched --allow-removal", "sign-in")
+        self.assertEqual(totals(self.node.query("", "past")), [(20, 25), (20, 25)])
+        self.assert_sql_agrees(key="past")
 
     def test_its_end_ends_the_follow_up(self):
         end = self.now - 10 * DAY

@@ -94,18 +94,20 @@ fn of_metric(job: &Job<'_>, metric: &MetricPlan, figures: &Figures) -> MetricSum
         sums.groups
             .iter_mut()
             .for_each(|own| own.followed_minutes = own.followed_minutes.saturating_sub(lag));
+        let mut coverage = metric.coverage.clone();
+        if let Some(coverage) = &mut coverage {
+            coverage.gaps.extend(job.link_gaps(metric));
+        }
         return MetricSums {
             loaded_ms: metric.loaded_ms.unwrap_or(0),
             piled_events: figures.tallies.iter().filter_map(crate::scan::Tally::piled).sum(),
             crossed_users: job.selection.crossed,
-            unavailable: metric
-                .coverage
+            unavailable: coverage
                 .iter()
                 .flat_map(|coverage| &coverage.gaps)
                 .next()
-                .map(gap_text)
-                .unwrap_or(sums.unavailable),
-            coverage: metric.coverage.clone(),
+                .map_or(sums.unavailable, gap_text),
+            coverage,
             ..sums
         };
     };

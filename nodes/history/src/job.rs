@@ -1,6 +1,9 @@
 //! One plan's way through the stages of a query, and the memory that it needs.
 
+use std::collections::BTreeSet;
+
 use featureops_decision::analysis::sketch::Sketch;
+use featureops_proto::v1::LoadGap;
 use parking_lot::Mutex;
 
 use crate::MINUTE_MS;
@@ -56,6 +59,8 @@ pub struct Job<'a> {
     rows: Size,
     /// It does not fit in the budget.
     pub is_too_large: bool,
+    /// As in its population.
+    linking_events: BTreeSet<String>,
 }
 
 fn is_quantile(metric: &MetricPlan) -> bool {
@@ -79,6 +84,7 @@ impl<'a> Job<'a> {
             complete: vec![vec![0; plan.subject.variants.len()]; plan.metrics.len()],
             rows: Size::default(),
             is_too_large: false,
+            linking_events: BTreeSet::new(),
         }
     }
 
@@ -91,6 +97,11 @@ impl<'a> Job<'a> {
 
     pub fn rows(&self) -> Size {
         self.rows
+    }
+
+    /// What is missing from the tables through which a metric's events find their users.
+    pub fn link_gaps(&self, metric: &MetricPlan) -> impl Iterator<Item = LoadGap> {
+        metric.link_gaps.iter().filter(|gap| self.linking_events.contains(&gap.event)).cloned()
     }
 
     fn is_selective(&self) -> bool {
@@ -199,6 +210,7 @@ impl<'a> Job<'a> {
         self.selection.assign(plan, population);
         if stage == Stage::Sum {
             self.selection.count(population);
+            self.linking_events.extend(population.linking_events.iter().cloned());
         }
         let population = &*population;
         let listener = |(metric, figures): (&'s MetricPlan, &'s mut Figures)| Listener {

@@ -4,7 +4,7 @@ use featureops_evaluation::events::EventReader;
 use featureops_proto::log::GenerationRecord;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::result_metric::Form;
-use featureops_proto::v1::{Condition, LoadCoverage, Metric, ResultMetric, WeightRun};
+use featureops_proto::v1::{Condition, LoadCoverage, LoadGap, Metric, ResultMetric, WeightRun};
 use featureops_proto::{Collection, id_of};
 
 use crate::audience::Audience;
@@ -187,6 +187,9 @@ pub struct MetricPlan {
     pub loaded_ms: Option<i64>,
     #[doc(hidden)]
     pub coverage: Option<LoadCoverage>,
+    /// Of the other tables that link ids.
+    #[doc(hidden)]
+    pub link_gaps: Vec<LoadGap>,
     /// Users count as followed for so much less, because their latest rows may still change.
     settling_ms: i64,
 }
@@ -246,8 +249,16 @@ impl MetricPlan {
             (capped.cap, capped.cap_quantile) = (Some(cap), None);
         }
         let lower_is_better = metric.direction() == Direction::LowerIsBetter;
-        let mut plan =
-            Self { key, shape, measures, lower_is_better, loaded_ms: None, coverage: None, settling_ms: 0 };
+        let mut plan = Self {
+            key,
+            shape,
+            measures,
+            lower_is_better,
+            loaded_ms: None,
+            coverage: None,
+            link_gaps: Vec::new(),
+            settling_ms: 0,
+        };
         if shape == Shape::Ratio && metric.cap_quantile > 0.0 {
             plan.measures.iter_mut().for_each(|part| part.cap_quantile = Some(metric.cap_quantile));
         }

@@ -6,7 +6,7 @@ mod activation;
 mod loaded_links;
 pub mod traits;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -91,6 +91,8 @@ pub struct Population {
     pub activated: Vec<bool>,
     /// Of an experiment that another system assigned: the units with exposures to two variants.
     pub crossed: IdSet,
+    /// The loaded events whose rows linked a user to an enrolled visitor.
+    pub linking_events: BTreeSet<String>,
     directory: Directory,
     is_holdout: bool,
 }

@@ -50,6 +50,10 @@ pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
     for (metric, figures) in plan.metrics.iter().zip(&job.figures) {
         answer.result.notes.extend(metric_notes(plan, metric, figures));
         write_rows(&job, metric, figures, &mut answer.result);
+        answer
+            .result
+            .gaps
+            .extend(job.link_gaps(metric).map(|gap| crate::tables::coverage::in_query(metric, &gap)));
         for (measure, tally) in metric.measures.iter().zip(&figures.tallies) {
             describe(measure, tally, &mut answer.result);
             answer.ledger_causes.entry(metric.key.clone()).or_default().extend(ledger_causes(tally));

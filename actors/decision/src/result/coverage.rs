@@ -10,8 +10,9 @@ use super::text::percent;
 
 const MINUTE_MS: i64 = 60_000;
 
+/// Whether a loaded metric cannot be computed until a period is loaded again.
 pub(crate) fn has_gaps(sums: &MetricSums) -> bool {
-    sums.coverage.as_ref().is_some_and(|coverage| !coverage.gaps.is_empty())
+    sums.coverage.is_some() && !sums.unavailable.is_empty()
 }
 
 /// Whether a metric lacks rows, columns or corrections that a load could bring.
@@ -69,6 +70,17 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
         ResultNote { id: id.to_owned(), text, blocks: metric.role() != Role::Secondary }
     };
     let mut warnings: Vec<ResultNote> = coverage.gaps.iter().map(warning).collect();
+    if warnings.is_empty() && has_gaps(sums) {
+        let text = format!(
+            "The metric {} cannot be computed, because {}. Load that period with 'featureops event load --replace'.",
+            metric.metric, sums.unavailable
+        );
+        warnings.push(ResultNote {
+            id: "missing_column".to_owned(),
+            text,
+            blocks: metric.role() != Role::Secondary,
+        });
+    }
     if !coverage.event_with_short_period.is_empty() {
         let text = format!(
             "Rows of '{}' still change when they leave the period that your job replaces, so later changes are lost and automatic \

@@ -117,11 +117,10 @@ pub(super) fn warnings(
             && (is_read || metric.replaced && !is_from_history(inputs))
             && !own.unavailable.is_empty()
         {
-            let fix = match own.coverage {
-                Some(_) => "Load the experiment's period again with 'featureops event load --replace'",
-                None => "Correct it and start a new experiment",
-            };
-            let text = format!("The metric {name} cannot be computed: {}. {fix}.", own.unavailable);
+            let text = format!(
+                "The metric {name} cannot be computed: {}. Correct it and start a new experiment.",
+                own.unavailable
+            );
             say("unavailable", true, text);
         } else if metric.needs_history && own.unavailable.is_empty() && !is_from_history(inputs) {
             let text = format!(

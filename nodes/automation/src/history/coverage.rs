@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use featureops_history::plan::{MetricPlan, Subject};
 use featureops_history::tables::coverage::{self, Loads};
 use featureops_proto::v1::load_gap::Cause;
-use featureops_proto::v1::{LoadCoverage, LoadGap, LoadedEvent, LoadedExperiment, ReplacedRows};
+use featureops_proto::v1::{LoadGap, LoadedEvent, LoadedExperiment, ReplacedRows};
 use featureops_state::State;
 use featureops_state::loads::{TABLES_LEVEL, record_id};
 
@@ -51,21 +51,21 @@ fn skipped_exposures(state: &State, subject: &Subject) -> Option<LoadGap> {
 }
 
 /// `callers_events` come with the query, so their loads do not matter.
-pub(super) fn of(
+pub(super) fn add(
     state: &State,
     subject: &Subject,
-    metric: &MetricPlan,
+    metric: &mut MetricPlan,
     callers_events: &BTreeSet<String>,
-) -> Option<LoadCoverage> {
+) {
     if state.feature_level() < TABLES_LEVEL {
-        return None;
+        return;
     }
     let loads = |event: &str| {
         loads_of(state, &subject.environment, event).filter(|_| !callers_events.contains(event))
     };
-    let mut coverage = coverage::of(metric, subject, &loads);
+    metric.coverage = coverage::of(metric, subject, &loads);
+    metric.link_gaps = coverage::link_gaps(metric, subject, &loads);
     if let Some(gap) = skipped_exposures(state, subject) {
-        coverage.get_or_insert_default().gaps.push(gap);
+        metric.coverage.get_or_insert_default().gaps.push(gap);
     }
-    coverage
 }

@@ -8,7 +8,7 @@ use featureops_core::ingest::fixed_point::scaled;
 use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
 use featureops_core::refusal;
 use featureops_decision::confidence::planned_for_pair;
-use featureops_decision::internal::result::{gap_text, tuned_users};
+use featureops_decision::internal::result::tuned_users;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::entries::encode_own;
@@ -17,6 +17,7 @@ use featureops_history::plan::{MetricPlan, Plan, Subject};
 use featureops_history::query::{self, Answer, note};
 use featureops_history::source::{Progress, Source};
 use featureops_history::sql::{self, Dialect, Location};
+use featureops_history::tables::coverage::in_query;
 use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{
@@ -194,7 +195,7 @@ pub(super) fn new_plan(
         let events = metric.measures.iter().filter(|own| !replaced.contains(&own.event));
         metric.loaded_ms =
             events.filter_map(|own| complete_ms(state, &subject.environment, &own.event)).min();
-        metric.coverage = coverage::of(state, &subject, metric, replaced);
+        coverage::add(state, &subject, metric, replaced);
     }
     Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok())
 }
@@ -354,10 +355,9 @@ impl Question {
     fn load_gaps(&self) -> Vec<HistoryGap> {
         let mut gaps = Vec::new();
         for metric in &self.plan.metrics {
-            gaps.extend(metric.coverage.iter().flat_map(|coverage| &coverage.gaps).map(|gap| HistoryGap {
-                text: format!("{}: {}; load that period with --replace", metric.key, gap_text(gap)),
-                ..HistoryGap::default()
-            }));
+            gaps.extend(
+                metric.coverage.iter().flat_map(|coverage| &coverage.gaps).map(|gap| in_query(metric, gap)),
+            );
         }
         gaps
     }

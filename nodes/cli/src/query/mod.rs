@@ -90,6 +90,9 @@ pub struct QueryArgs {
     /// Column with the event's time, in --events [default: time or created_at].
     #[arg(long, value_name = "COLUMN", requires = "events")]
     time_column: Option<String>,
+    /// Skip the rows of --events that name neither a user nor a visitor.
+    #[arg(long, requires = "events")]
+    skip_guests: bool,
     /// Only users who had this event after their exposure. Choose one that the variant cannot affect.
     #[arg(long, value_name = "EVENT")]
     activated_by: Option<String>,
@@ -151,9 +154,8 @@ pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> 
                     session.read(v1::GetExperimentRequest { name: query.name.clone() }).await?.primary_metric,
                 );
             }
-            let event =
-                follow_metrics(session, keys, &mut columns).await?.filter(|_| !query.metrics.is_empty());
-            own_events::read(path, &args.table, event.as_deref(), columns)?
+            let event = follow_metrics(session, keys, &mut columns).await?;
+            own_events::read(path, &args.table, event.as_deref(), columns, args.skip_guests)?
         }
         None => Vec::new(),
     };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use featureops_datafile::Table;
 use featureops_proto::v1;
-use featureops_tools::facts::events::EventColumns;
+use featureops_tools::facts::events::{EventColumns, GUEST};
 use prost::Message;
 
 use crate::failure::Failure;
@@ -19,6 +19,7 @@ pub fn read(
     args: &TableArgs,
     default_name: Option<&str>,
     mut columns: EventColumns,
+    skip_guests: bool,
 ) -> Result<Vec<Vec<u8>>, Failure> {
     let invalid = in_file(path);
     let mut batches = vec![Vec::new()];
@@ -33,6 +34,9 @@ pub fn read(
     };
     let report = RowReport::read(&mut table, path, |row| {
         columns.update(row.table()).map_err(invalid)?;
+        if columns.unit(row).is_none() {
+            return Ok(skip_guests.then_some(()).ok_or_else(|| GUEST.to_owned()));
+        }
         rows += 1;
         if rows > MAX_ROWS {
             return Err(invalid(

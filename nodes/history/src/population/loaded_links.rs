@@ -45,13 +45,17 @@ impl Loading<'_> {
                 .then_some(Read::Numbers)
         };
         let shared = Mutex::new(self);
-        source.each(Table::Events, &wanted, &|_, columns| {
+        source.each(Table::Events, &wanted, &|key, columns| {
             let mut loading = shared.lock();
             if !loading.is_full {
                 let linking = columns
                     .rows()
                     .filter(|row| row.other != 0 && (from_ms..=until_ms).contains(&row.event_time));
+                let known = loading.links.len();
                 linking.for_each(|row| loading.add_links_of_row(&row, outward));
+                if loading.links.iter().skip(known).any(|link| link.is_user) {
+                    loading.population.linking_events.insert(key.name.clone());
+                }
                 loading.check_room();
             }
         })?;

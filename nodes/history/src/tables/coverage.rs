@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use featureops_decision::internal::result::gap_text;
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::v1::load_gap::Cause;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
-    LoadCoverage, LoadGap, LoadedEvent, Metric, ReplacedRows, TableLayout, TablePeriod,
+    HistoryGap, LoadCoverage, LoadGap, LoadedEvent, Metric, ReplacedRows, TableLayout, TablePeriod,
 };
 
 use super::layouts::has_property;
@@ -15,6 +16,8 @@ use crate::plan::{MetricPlan, Subject};
 
 /// Stands for an event's own value among a layout's properties.
 pub const VALUE: &str = "value";
+/// A table that links ids may be loaded a night later than the others.
+const LINKS_BEHIND_MS: i64 = 36 * super::HOUR_MS;
 
 /// The properties without which a metric cannot be computed.
 #[must_use]
@@ -109,9 +112,19 @@ impl Loads {
         let periods = &self.replaced.periods;
         let latest_ms = periods.last().map_or(0, |period| period.exported_ms.min(period.end_ms));
         let left_behind = periods.iter().filter(move |period| (1..latest_ms).contains(&period.exported_ms));
-        left_behind.map(|period| {
-            period.start_ms.max(period.exported_ms - estimate.mostly_settled_age_ms)..period.end_ms
-        })
+        // The learned age may still grow, and one repair should be enough.
+        let safe_age_ms = estimate.settled_age_ms.max(estimate.usual_overlap_ms);
+        let too_young =
+            left_behind.filter(|period| period.exported_ms - estimate.mostly_settled_age_ms < period.end_ms);
+        too_young.map(move |period| period.start_ms.max(period.exported_ms - safe_age_ms)..period.end_ms)
+    }
+
+    /// For a table that links ids: the period of an experiment that its loads have skipped or not reached.
+    fn link_gap(&self, span: &Range<i64>) -> Option<Range<i64>> {
+        let complete_ms = self.added.complete_ms;
+        let behind =
+            (complete_ms != 0 && complete_ms + LINKS_BEHIND_MS < span.end).then_some(complete_ms..span.end);
+        hull(self.skipped().into_iter().chain(behind), span)
     }
 
     fn gaps(
@@ -131,6 +144,24 @@ impl Loads {
             let lacking = layouts.iter().filter(|(_, layout)| !has_property(layout, name));
             found.push((Cause::MissingColumn, name, hull(lacking.map(|(period, _)| period.clone()), span)));
         }
+        // A value that now comes from another column is another quantity, unless the earlier column is gone.
+        let latest = layouts
+            .iter()
+            .max_by_key(|(period, _)| period.end)
+            .filter(|_| needed_properties(metric).contains(&VALUE));
+        if let Some((_, latest)) = latest.filter(|(_, latest)| !latest.value_column.is_empty()) {
+            let is_other = |column: &str| {
+                !column.eq_ignore_ascii_case(&latest.value_column)
+                    && column != VALUE
+                    && has_property(latest, column)
+            };
+            let others = layouts.iter().filter(|(_, layout)| is_other(&layout.value_column));
+            found.push((
+                Cause::MissingColumn,
+                &latest.value_column,
+                hull(others.map(|(period, _)| period.clone()), span),
+            ));
+        }
         found.push((Cause::Unsettled, "", hull(self.unsettled(estimate), span)));
         let gap = |(cause, column, period): (Cause, &str, Option<Range<i64>>)| {
             let Range { start: start_ms, end: end_ms } = period?;
@@ -148,16 +179,43 @@ impl Loads {
     }
 }
 
+/// The time in which a metric's events can count.
+fn span(metric: &MetricPlan, subject: &Subject) -> Range<i64> {
+    let last_window_ms =
+        subject.last_enrollment_ms.map_or(i64::MAX, |ms| ms + metric.window_minutes() * crate::MINUTE_MS);
+    subject.span.opened_ms.max(subject.since_ms).max(subject.shipped_ms)..subject.end_ms().min(last_window_ms)
+}
+
+/// What the other tables that link ids are missing, if loads bring a metric's events. Such a gap matters only to an experiment
+/// whose users that table links.
+pub fn link_gaps(
+    metric: &MetricPlan,
+    subject: &Subject,
+    loads_of: &dyn Fn(&str) -> Option<Loads>,
+) -> Vec<LoadGap> {
+    let whole = span(metric, subject);
+    let gap = |event: &String| {
+        let loaded = whole.start..whole.end.min(metric.loaded_ms?);
+        let Range { start: start_ms, end: end_ms } = loads_of(event)?.link_gap(&loaded)?;
+        Some(LoadGap {
+            cause: Cause::NotLoaded.into(),
+            event: event.clone(),
+            start_ms,
+            end_ms,
+            ..LoadGap::default()
+        })
+    };
+    let is_other = |event: &&String| metric.measures.iter().all(|measure| measure.event != **event);
+    subject.linking_events.iter().filter(is_other).filter_map(gap).collect()
+}
+
 /// What loads cover of a metric. `None` if `loads_of` knows none of its events.
 pub fn of(
     metric: &MetricPlan,
     subject: &Subject,
     loads_of: &dyn Fn(&str) -> Option<Loads>,
 ) -> Option<LoadCoverage> {
-    let last_window_ms =
-        subject.last_enrollment_ms.map_or(i64::MAX, |ms| ms + metric.window_minutes() * crate::MINUTE_MS);
-    let span = subject.span.opened_ms.max(subject.since_ms).max(subject.shipped_ms)
-        ..subject.end_ms().min(last_window_ms);
+    let span = span(metric, subject);
     let mut found: Option<LoadCoverage> = None;
     for measure in &metric.measures {
         let Some(loads) = loads_of(&measure.event) else { continue };
@@ -183,4 +241,13 @@ pub fn of(
         }
     }
     found
+}
+
+/// A gap as a query lists it.
+#[must_use]
+pub fn in_query(metric: &MetricPlan, gap: &LoadGap) -> HistoryGap {
+    HistoryGap {
+        text: format!("{}: {}; load that period with --replace", metric.key, gap_text(gap)),
+        ..HistoryGap::default()
+    }
 }

@@ -82,25 +82,31 @@ pub fn replace(layouts: &mut Vec<TablePeriod>, new: TablePeriod) {
 /// The period that a load of new rows has covered. It reaches to its neighbors, unless rows must have been between them.
 fn covered_period(record: &LoadedEvent, added: &AddedRows, complete_ms: i64) -> TablePeriod {
     let declared_ms = added.start_time.as_ref().map(unix_ms);
-    let Some(table) = added.table.as_ref().filter(|_| declared_ms.is_none()) else {
-        return TablePeriod {
-            start_ms: declared_ms.unwrap_or(record.complete_ms),
-            end_ms: complete_ms,
-            layout: None,
-        };
+    let known_ms = record.covered.last().map_or(0, |period| period.end_ms);
+    let Some(table) = &added.table else {
+        return TablePeriod { start_ms: declared_ms.unwrap_or(known_ms), end_ms: complete_ms, layout: None };
     };
     let ms_per_row =
         table.end_ms.saturating_sub(table.start_ms).max(DAY_MS) as f64 / added.rows.max(1) as f64;
     let quiet_ms = ((ms_per_row * EXPECTED_VALUES as f64) as i64).max(QUIET_MS);
     let is_near = |from_ms: i64, until_ms: i64| (0..=quiet_ms).contains(&until_ms.saturating_sub(from_ms));
-    let previous = record.covered.iter().find(|period| is_near(period.end_ms, table.start_ms));
-    let next = record.covered.iter().rfind(|period| is_near(table.end_ms, period.start_ms));
-    let is_latest = table.end_ms.saturating_add(quiet_ms) >= record.complete_ms;
-    TablePeriod {
-        start_ms: previous.map_or(table.start_ms, |period| period.end_ms),
-        end_ms: if is_latest { complete_ms } else { next.map_or(table.end_ms, |period| period.start_ms) },
-        layout: None,
-    }
+    let first_ms = declared_ms.unwrap_or(table.start_ms);
+    let start_ms = if declared_ms.is_some_and(|ms| ms > record.complete_ms) {
+        first_ms
+    } else if first_ms.abs_diff(record.complete_ms) <= quiet_ms.unsigned_abs() {
+        // The table begins where the last load said that it was complete.
+        first_ms.min(known_ms)
+    } else {
+        record
+            .covered
+            .iter()
+            .map(|period| period.end_ms)
+            .find(|end_ms| is_near(*end_ms, first_ms))
+            .unwrap_or(first_ms)
+    };
+    let later = record.covered.iter().map(|period| period.start_ms).chain([complete_ms]);
+    let end_ms = later.filter(|time_ms| is_near(table.end_ms, *time_ms)).max().unwrap_or(table.end_ms);
+    TablePeriod { start_ms, end_ms, layout: None }
 }
 
 /// Records a load that only added rows, before `record.complete_ms` moves on. `None`: the events also arrive live.
@@ -112,10 +118,8 @@ pub fn add(record: &mut LoadedEvent, added: &AddedRows, complete_ms: Option<i64>
     }
     let Some(complete_ms) = complete_ms else { return record.covered.clear() };
     // Earlier loads that recorded nothing here, such as those of an earlier release, said only how far they reach.
-    let known_ms = record.covered.last().map_or(0, |period| period.end_ms);
-    if known_ms < record.complete_ms {
-        let start_ms = if known_ms == 0 { 0 } else { record.complete_ms };
-        record.covered.push(TablePeriod { start_ms, end_ms: record.complete_ms, layout: None });
+    if record.covered.is_empty() && record.complete_ms != 0 {
+        record.covered.push(TablePeriod { start_ms: 0, end_ms: record.complete_ms, layout: None });
     }
     record.covered.push(covered_period(record, added, complete_ms));
     record.covered.sort_by_key(|period| period.start_ms);

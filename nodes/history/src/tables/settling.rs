@@ -22,6 +22,8 @@ const LATE_CHANGES_SHARE: f64 = 0.01;
 const UNSETTLED_ROWS_SHARE: f64 = 0.02;
 /// Changes beyond this part of the overlap are at its edge.
 const EDGE: f64 = 0.95;
+/// Where changes are few, the oldest may be this far within it.
+const SPARSE_EDGE: f64 = 0.8;
 /// An overlap below this part of the usual one means that a load was missed.
 const SHORT_OVERLAP: f64 = 0.7;
 
@@ -76,6 +78,7 @@ pub(super) struct Estimate {
     /// Rows that were last loaded at a lower age have to be loaded again.
     pub mostly_settled_age_ms: i64,
     pub changes_at_edge: bool,
+    pub usual_overlap_ms: i64,
 }
 
 /// The highest and the second highest of the days' ages.
@@ -83,6 +86,24 @@ fn highest_two(settling: &Settling, age_ms: fn(&SettlingDay) -> i64) -> [i64; 2]
     let mut ages: Vec<i64> = settling.days.iter().map(age_ms).collect();
     ages.sort_unstable();
     [ages.pop().unwrap_or(0), ages.pop().unwrap_or(0)]
+}
+
+/// Whether changes probably go on beyond the overlap. The more the days' oldest changes scatter, the further beyond them lies
+/// the age at which changes end.
+fn reach_edge(settling: &Settling, overlap_ms: i64) -> bool {
+    let usual_days =
+        settling.days.iter().filter(|day| day.overlap_ms as f64 >= SHORT_OVERLAP * overlap_ms as f64);
+    let mut ages: Vec<f64> = usual_days
+        .map(|day| day.settled_age_ms as f64 / overlap_ms as f64)
+        .filter(|age| *age > 0.0)
+        .collect();
+    ages.sort_by(f64::total_cmp);
+    let ([.., recurring, _], Some(low)) =
+        (ages.as_slice(), ages.get(ages.len().div_ceil(4).min(ages.len().saturating_sub(2))))
+    else {
+        return false;
+    };
+    *recurring >= SPARSE_EDGE && recurring + (recurring - low) >= EDGE
 }
 
 /// For an experiment that started at `start_ms`.
@@ -93,20 +114,19 @@ pub(super) fn estimate(settling: &Settling, start_ms: i64) -> Estimate {
             basis: Basis::Declared,
             settled_age_ms: age_ms,
             mostly_settled_age_ms,
-            changes_at_edge: false,
+            ..Estimate::default()
         };
     }
     let Some(latest) = settling.days.last() else { return Estimate::default() };
     // Changes to old rows on a single day are a correction.
     let learned_ms = |[highest, second]: [i64; 2]| highest.min(WATCH_MAX_MS).max(second);
     let usual_ms = usual_overlap_ms(settling);
-    let settled = highest_two(settling, |day| day.settled_age_ms);
-    let [_, recurring_ms] = settled;
     let mut estimate = Estimate {
         basis: Basis::Learned,
-        settled_age_ms: learned_ms(settled),
+        settled_age_ms: learned_ms(highest_two(settling, |day| day.settled_age_ms)),
         mostly_settled_age_ms: learned_ms(highest_two(settling, |day| day.mostly_settled_age_ms)),
-        changes_at_edge: recurring_ms as f64 >= EDGE * usual_ms.max(latest.overlap_ms) as f64,
+        changes_at_edge: reach_edge(settling, usual_ms.max(latest.overlap_ms)),
+        usual_overlap_ms: usual_ms,
     };
     let watch_ms = usual_ms.min(WATCH_MAX_MS);
     let short_ms = (SHORT_OVERLAP * watch_ms as f64) as i64;
@@ -119,4 +139,40 @@ pub(super) fn estimate(settling: &Settling, start_ms: i64) -> Estimate {
         estimate.mostly_settled_age_ms = estimate.mostly_settled_age_ms.max(short_ms);
     }
     estimate
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_decision::chance::Chance;
+
+    use super::*;
+
+    /// Of 200 jobs with an overlap of 51 hours, how many are asked for a longer period after two weeks.
+    fn asked(changes_per_night: usize, last_change_hours: f64) -> usize {
+        let is_asked = |seed: &u64| {
+            let mut chance = Chance::from_seed(*seed);
+            let mut settling = Settling::default();
+            for end_ms in (10..24).map(|night| night * DAY_MS) {
+                let age_ms = |_| (chance.unit() * last_change_hours * HOUR_MS as f64) as i64;
+                let mut times_ms: Vec<i64> =
+                    (0..changes_per_night).map(age_ms).map(|age_ms| end_ms - age_ms).collect();
+                times_ms.sort_unstable();
+                observe(
+                    &mut settling,
+                    &(end_ms - 51 * HOUR_MS..end_ms),
+                    end_ms + DAY_MS,
+                    &Changes { rows: 200, times_ms },
+                );
+            }
+            estimate(&settling, 0).changes_at_edge
+        };
+        (0..200).filter(is_asked).count()
+    }
+
+    #[test]
+    fn even_few_changes_show_whether_they_outlast_the_overlap() {
+        assert!(asked(4, 51.0) >= 190, "{}", asked(4, 51.0));
+        assert_eq!(asked(100, 51.0), 200);
+        assert_eq!((asked(4, 36.0), asked(100, 46.0)), (0, 0));
+    }
 }

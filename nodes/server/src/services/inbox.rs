@@ -112,6 +112,17 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 stored.value.create_time,
             );
         }
+        // An experiment that another system assigned has no flag.
+        let experiments = state.experiments(environment, "", if prefix.is_empty() { usize::MAX } else { 0 });
+        for loaded in experiments
+            .into_iter()
+            .filter(|experiment| experiment.external.is_some() && experiment.state() == Running)
+        {
+            if let Some((problem, detail)) = attention::of(state, environment, key_of(&loaded.name)) {
+                let summary = format!("{} {problem}", key_of(&loaded.name));
+                add(Kind::Experiment, loaded.name, summary, detail, loaded.start_time);
+            }
+        }
         let mut waiting_edits = crate::changes::file::waiting_edits(state, environment);
         for record in state.environment_flags(environment).filter(|own| own.flag.starts_with(prefix)) {
             if let Some(edits) = waiting_edits.remove(&record.flag).filter(|_| !record.archived) {

@@ -19,6 +19,9 @@ const TIME: &[&str] = &["time", "event_time", "timestamp", "created_at", "date"]
 /// As in a Segment event, these stand in for a missing value.
 const AMOUNT: &[&str] = &["value", "revenue", "total"];
 const ID: &[&str] = &["id", "event_id", "message_id"];
+/// What is wrong with a row that names neither a user nor a visitor.
+#[doc(hidden)]
+pub const GUEST: &str = "has no user id; to leave out guests, add --skip-guests";
 /// Whether times name their zone is checked in one of so many rows.
 const ZONE_SAMPLE: u64 = 64;
 
@@ -199,7 +202,8 @@ impl EventColumns {
     }
 
     /// The user's id, or else the visitor's.
-    pub(super) fn unit<'a>(&self, row: Row<'a>) -> Option<&'a str> {
+    #[doc(hidden)]
+    pub fn unit<'a>(&self, row: Row<'a>) -> Option<&'a str> {
         self.user(row).or_else(|| row.text(self.visitor?)).map(without_fraction)
     }
 

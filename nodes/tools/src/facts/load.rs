@@ -24,7 +24,7 @@ use featureops_text::span::moment_text;
 use prost::Message as _;
 
 use super::batch::{BATCH_EVENTS, Facts};
-use super::events::{Chosen, EventColumns};
+use super::events::{Chosen, EventColumns, GUEST};
 use super::period::{EARLY_MS, PeriodArgs, Times};
 use super::repeats::{Ids, Repeats};
 use super::replace::{self, Batches, PART_BYTES, Sent, count, find, is_loaded};
@@ -256,7 +256,7 @@ impl Report {
         let Repeats { equal, different, .. } = self.in_file;
         warnings.extend((equal > 0 && args.period.replace).then(|| {
             format!(
-                "the file repeats {} exactly, with the id, and each copy counts; if a join has doubled them, correct the export and load it again",
+                "the file repeats {} exactly, with the id, and each copy counts; if a join has doubled them, correct the export and load it with --allow-removal",
                 plural(equal, "row")
             )
         }));
@@ -326,8 +326,7 @@ fn read(
         }
         if columns.unit(row).is_none() {
             report.guests += u64::from(args.skip_guests);
-            let malformed = || "has no user id; to leave out guests, add --skip-guests".to_owned();
-            return Ok(args.skip_guests.then_some(()).ok_or_else(malformed));
+            return Ok(args.skip_guests.then_some(()).ok_or_else(|| GUEST.to_owned()));
         }
         let mut check = || {
             let mut event = columns.event(row)?;
@@ -389,7 +388,10 @@ fn read(
     {
         return Err(invalid(format!("no row has the number that the metric {} reads", own.metric))
             .note(format!("its columns are {:.500}", table.columns().join(", ")))
-            .note("nothing was loaded; name the column as the metric's --value, or use --value-column"));
+            .note(format!(
+                "nothing was loaded; export the column as {}. For a metric without --value, --value-column works too",
+                own.lacking_columns.join(" and ")
+            )));
     }
     let is_emptied = args.period.allow_removal && report.unmatched().next().is_none();
     if spool.events == 0 && (report.rows > report.guests || args.event.is_none()) && !is_emptied {

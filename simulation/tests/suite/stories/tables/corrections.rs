@@ -115,8 +115,7 @@ fn rows_that_change_at_the_edge_of_the_period_ask_for_a_longer_one() {
         assert_says(&outputs[3], "Replace a longer period");
         assert_says(&operator.run("status"), "waits for a load");
 
-        assert_says(&load(7, 5, ""), "Replace a longer period");
-        assert_says(&load(8, 5, ""), "were last loaded while they could still change");
+        assert_says(&load(7, 5, ""), "were last loaded while they could still change");
         assert!(!load(9, 9, "").contains("warning"));
         assert_says(&operator.run("experiment analyze test"), "Verdicts wait until rows are 60 hours old");
 

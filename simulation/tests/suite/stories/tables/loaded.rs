@@ -144,3 +144,52 @@ fn local_times_and_guests_are_named_and_can_be_loaded_again() {
         assert_eq!(totals(story), [1_200.0, 1_200.0]);
     });
 }
+
+#[test]
+fn a_table_of_sign_ins_must_be_complete_only_where_it_links_users() {
+    for (prefix, is_needed) in [("v", true), ("", false)] {
+        Story::play(1, |story| {
+            let operator = story.operator();
+            load_orders(story, |user| user % 4 < 2);
+            let exposure =
+                |user| format!("{prefix}{user},{},{}", timestamp(time_ms(user)), variant(user % 2 == 1));
+            let file = csv(story, "user_id,time,variant", (0..800).map(exposure));
+            operator.run(&format!("exposure load {file} --experiment test --metric revenue"));
+            let is_blocked_after = |from: &str, until: &str| {
+                let file = csv(
+                    story,
+                    "user_id,anonymous_id,time",
+                    (0..800).map(|user| format!("{user},v{user},{}", timestamp(time_ms(user)))),
+                );
+                operator.run(&format!("event load {file} --event sign-in --keep-unmatched --replace --from {from} --until {until}"));
+                operator.run("experiment analyze test").contains("covered 'sign-in'")
+            };
+            assert_eq!(is_blocked_after("2025-12-01", "2025-12-02"), is_needed);
+            assert_eq!(is_blocked_after("2025-12-03", "now"), is_needed);
+            assert!(!is_blocked_after("2025-12-02", "2025-12-03"));
+            assert_eq!(totals(story), [2_000.0, 2_000.0]);
+        });
+    }
+}
+
+#[test]
+fn past_files_show_a_skipped_day_and_a_value_from_another_column() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set revenue --event order --kind mean --window 1d");
+        load_exposures(story, |user| user % 2 == 1, "");
+        let load_day = |day: i64, last_column: &str| {
+            let rows = (200 * day..200 * (day + 1))
+                .map(|user| format!("{user},{user},{},10,8", timestamp(time_ms(user))));
+            operator.run(&format!(
+                "event load {} --event order",
+                csv(story, &format!("id,user_id,time,total,{last_column}"), rows)
+            ))
+        };
+        load_day(0, "items");
+        assert_says(&load_day(2, "items"), "no load has covered 'order' from 2025-12-01T23:52:00Z");
+        load_day(1, "items");
+        assert_eq!(totals(story), [3_000.0, 3_000.0]);
+        assert_says(&load_day(3, "revenue"), "were loaded without the column revenue");
+    });
+}
