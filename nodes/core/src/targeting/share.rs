@@ -120,10 +120,13 @@ impl Target {
         let is_exclusion = |rule: &Rule| !rule.conditions.is_empty() && serves(rule, &self.other);
         let id = new_rule_id(&flag.rules, self.highest_rule_number);
         // What an end has left of this audience's earlier share gives way to the new one.
-        flag.rules.retain(|rule| {
-            conditions.is_empty()
-                || !(rule.id.starts_with(KEPT_RULE_PREFIX) && covers(conditions, &rule.conditions))
-        });
+        let is_left_over = |rule: &Rule| {
+            !conditions.is_empty()
+                && rule.id.starts_with(KEPT_RULE_PREFIX)
+                && covers(conditions, &rule.conditions)
+        };
+        let vacated = flag.rules.iter().position(is_left_over);
+        flag.rules.retain(|rule| !is_left_over(rule));
         let mut existing = flag.rules.iter().position(|rule| same_conditions(conditions, &rule.conditions));
         let held = existing.map(|at| flag.rules.remove(at));
         // A lifted exclusion gives up its place, which may be ahead of other exclusions.
@@ -142,7 +145,15 @@ impl Target {
             !matches!(own.serve, Some(Serve::Ramp(_)))
                 && share(flag, own, &self.variant, 0) == self.basis_points
         });
-        if lifts && is_enough && !self.is_one_rule && self.attribute.is_empty() && self.split.is_empty() {
+        // A full share stays the audience's own, whether everyone else has theirs from the default or from a rule.
+        let is_own = self.basis_points == ALL && donor.is_some_and(|rule| rule.conditions.is_empty());
+        if lifts
+            && is_enough
+            && !is_own
+            && !self.is_one_rule
+            && self.attribute.is_empty()
+            && self.split.is_empty()
+        {
             return;
         }
         rule.serve = Some(self.serve(donor.unwrap_or(&rule).serve.as_ref()));
@@ -152,13 +163,14 @@ impl Target {
             ["targetingKey", "email"].contains(&condition.attribute.as_str())
                 && matches!(condition.operator(), Operator::Equals | Operator::In)
         });
+        let behind_exclusions = rules.iter().rposition(is_exclusion).map_or(0, |at| at + 1);
         let at = if self.turns_off || names_users {
             0
         } else if !is_partial(&rule) && !conditions.is_empty() {
             // Ahead of percentage rules, but behind explicit exclusions.
-            rules.iter().rposition(is_exclusion).map_or(0, |at| at + 1).min(existing.unwrap_or(catch_all))
+            behind_exclusions.min(existing.unwrap_or(catch_all))
         } else {
-            existing.unwrap_or(catch_all)
+            existing.or(vacated.map(|at| at.max(behind_exclusions))).unwrap_or(catch_all)
         };
         rules.insert(at.min(wider.unwrap_or(catch_all)).min(catch_all), rule);
     }

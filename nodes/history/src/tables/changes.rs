@@ -21,7 +21,7 @@ const COMPARED_ROWS: u64 = 20_000;
 pub struct Changes {
     /// The rows that were compared.
     pub rows: usize,
-    /// The own times of those that differ, oldest first.
+    /// The own times of those that differ.
     pub times_ms: Vec<i64>,
 }
 
@@ -80,8 +80,8 @@ impl Comparison<'_> {
 
         let balances = balances.into_inner();
         let changed = balances.iter().filter(|(_, balance)| **balance != 0);
-        let mut times_ms: Vec<i64> = changed.map(|((_, second), _)| second * 1_000).collect();
-        times_ms.sort_unstable();
+        let times_ms: Vec<i64> = changed.map(|((_, second), _)| second * 1_000).collect();
+
         Ok(Changes { rows: balances.len(), times_ms })
     }
 }

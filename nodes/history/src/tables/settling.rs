@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use featureops_proto::v1::load_coverage::Basis;
-use featureops_proto::v1::{ReplacedRows, Settling, SettlingDay};
+use featureops_proto::v1::{ReplacedPeriod, ReplacedRows, Settling, SettlingDay};
 
 use super::HOUR_MS;
 use super::changes::Changes;
@@ -44,7 +44,13 @@ fn usual_overlap_ms(settling: &Settling) -> i64 {
 }
 
 /// Adds what a load that ends at `end_ms` has changed in its overlap.
-pub fn observe(settling: &mut Settling, overlap: &Range<i64>, end_ms: i64, changes: &Changes) {
+pub fn observe(
+    settling: &mut Settling,
+    earlier: &[ReplacedPeriod],
+    overlap: &Range<i64>,
+    end_ms: i64,
+    changes: &Changes,
+) {
     let overlap_ms = overlap.end.saturating_sub(overlap.start);
     let expected_ms =
         std::mem::replace(&mut settling.last_overlap_ms, overlap_ms).max(usual_overlap_ms(settling));
@@ -52,13 +58,21 @@ pub fn observe(settling: &mut Settling, overlap: &Range<i64>, end_ms: i64, chang
     if expected_ms > 0 && overlap_ms / 2 > expected_ms + HOUR_MS {
         return;
     }
-    let age_without_oldest =
-        |count: f64| changes.times_ms.get(count as usize).map_or(0, |time_ms| overlap.end - time_ms);
+    // A row's age when it was last loaded. Rows of a period that no load had covered are no change.
+    let age_ms = |time_ms: &i64| {
+        let period = earlier
+            .get(earlier.partition_point(|period| period.end_ms <= *time_ms))
+            .filter(|period| period.start_ms <= *time_ms)?;
+        Some(period.exported_ms.max(period.end_ms).min(overlap.end) - time_ms)
+    };
+    let mut ages_ms: Vec<i64> = changes.times_ms.iter().filter_map(age_ms).collect();
+    ages_ms.sort_unstable();
+    let age_without_oldest = |count: f64| ages_ms.iter().nth_back(count as usize).copied().unwrap_or(0);
     let rows_per_step = changes.rows as f64 * ((end_ms - overlap.end) as f64 / overlap_ms as f64).min(1.0);
     let mut day = SettlingDay {
         time_ms: overlap.end,
         overlap_ms,
-        settled_age_ms: age_without_oldest(LATE_CHANGES_SHARE * changes.times_ms.len() as f64),
+        settled_age_ms: age_without_oldest(LATE_CHANGES_SHARE * ages_ms.len() as f64),
         mostly_settled_age_ms: age_without_oldest((UNSETTLED_ROWS_SHARE * rows_per_step).ceil()),
     };
     if let Some(earlier) = settling.days.pop_if(|earlier| earlier.time_ms / DAY_MS == day.time_ms / DAY_MS) {
@@ -154,11 +168,12 @@ mod tests {
             let mut settling = Settling::default();
             for end_ms in (10..24).map(|night| night * DAY_MS) {
                 let age_ms = |_| (chance.unit() * last_change_hours * HOUR_MS as f64) as i64;
-                let mut times_ms: Vec<i64> =
+                let times_ms: Vec<i64> =
                     (0..changes_per_night).map(age_ms).map(|age_ms| end_ms - age_ms).collect();
-                times_ms.sort_unstable();
+
                 observe(
                     &mut settling,
+                    &[ReplacedPeriod { end_ms, ..ReplacedPeriod::default() }],
                     &(end_ms - 51 * HOUR_MS..end_ms),
                     end_ms + DAY_MS,
                     &Changes { rows: 200, times_ms },

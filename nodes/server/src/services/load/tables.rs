@@ -190,7 +190,11 @@ impl Description {
             known.compared_properties.clone_from(&self.compared_properties);
         }
         if let Some((overlap, changes)) = &self.overlap {
-            settling::observe(known, overlap, self.table.end_ms, changes);
+            // The latest load has turned out to be one of a regular job.
+            if let Some(latest) = record.periods.last_mut() {
+                latest.exported_ms = latest.exported_ms.min(latest.end_ms);
+            }
+            settling::observe(known, &record.periods, overlap, self.table.end_ms, changes);
         }
     }
 }

@@ -95,7 +95,7 @@ impl Table {
             table.keep_only_exclusions();
         }
         let rejoins_the_rest =
-            table.excludes(wish.audience) && wish.percent == table.rest && wish.percent > 0;
+            table.excludes(wish.audience) && wish.percent == table.rest && (1..100).contains(&wish.percent);
         table.set(wish.audience, (!rejoins_the_rest).then_some(wish.percent));
         table
     }
