@@ -7,12 +7,25 @@ use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{self, ArmMoments, Int128, MetricSums, SlotMoments, Stratum, SumsCell, SumsGroup};
 
 use crate::inputs::{is_from_history, now_ms, result_inputs};
-use crate::result::coverage::{has_gaps, settled_minutes};
 
 /// Whether replacing loads bring a metric's events.
 pub(crate) fn is_replaced(inputs: &v1::DecisionInputs, metric: &str) -> bool {
     result_inputs(inputs)
         .is_some_and(|own| own.metrics.iter().any(|own| own.replaced && own.metric == metric))
+}
+
+/// Whether a loaded metric cannot be computed until a period is loaded again.
+pub(crate) fn has_gaps(sums: &MetricSums) -> bool {
+    sums.coverage.is_some() && !sums.unavailable.is_empty()
+}
+
+pub(crate) fn settling_ms(sums: &MetricSums) -> i64 {
+    sums.coverage.as_ref().map_or(0, |coverage| coverage.settling_ms)
+}
+
+/// The least follow-up of users who have any settled rows.
+pub(crate) fn settled_minutes(sums: &MetricSums) -> u32 {
+    u32::from(settling_ms(sums) > 0)
 }
 
 /// Whether loads have left out rows or columns that a metric reads.

@@ -120,7 +120,9 @@ pub(crate) fn judge(
     let enrolled = sums::of_ledger(inputs, metric_of(inputs, v1::Role::Primary)?, ResultMetric::default())?;
     let running = FollowUp::of(inputs, inputs.log_time_ms).filter(|own| !own.has_ended);
     board.verdict_ms = running.filter(|_| board.counted.is_early()).and_then(|own| match own.full() {
-        Some(full) => own.complete_ms(&enrolled, full).map(|ms| ms + coverage::settling_ms(&board.primary)),
+        Some(full) => {
+            own.complete_ms(&enrolled, full).map(|ms| ms + crate::loads::settling_ms(&board.primary))
+        }
         None => Some(own.declared_end_ms),
     });
     let open: Vec<(&ResultMetric, u32)> =
@@ -358,7 +360,12 @@ impl Judgement {
     /// The primary metric among everyone so far who has any settled rows.
     pub(crate) fn everyone(&self) -> Row {
         let primary = &self.board.primary;
-        Row::new(&self.board.variants, primary, coverage::settled_minutes(primary), self.board.primary_test)
+        Row::new(
+            &self.board.variants,
+            primary,
+            crate::loads::settled_minutes(primary),
+            self.board.primary_test,
+        )
     }
 
     /// The same among the users who have had time to convert, if the variants convert at different speeds.
@@ -422,7 +429,7 @@ impl Judgement {
         let minutes = if is_complete {
             self.board.follow_up?.unbiased(primary)?
         } else {
-            coverage::settled_minutes(primary)
+            crate::loads::settled_minutes(primary)
         };
         let mut groups = followed(primary, minutes);
         groups.retain(|group| group.confirming);

@@ -7,27 +7,14 @@ use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{HistorySums, LoadCoverage, LoadGap, MetricCell, MetricSums, ResultNote};
 
 use super::text::percent;
+use crate::loads::has_gaps;
 
 const MINUTE_MS: i64 = 60_000;
-
-/// Whether a loaded metric cannot be computed until a period is loaded again.
-pub(crate) fn has_gaps(sums: &MetricSums) -> bool {
-    sums.coverage.is_some() && !sums.unavailable.is_empty()
-}
 
 /// Whether a metric lacks rows, columns or corrections that a load could bring.
 pub(crate) fn is_incomplete(sums: &MetricSums) -> bool {
     has_gaps(sums)
         || sums.coverage.as_ref().is_some_and(|coverage| !coverage.event_with_short_period.is_empty())
-}
-
-pub(crate) fn settling_ms(sums: &MetricSums) -> i64 {
-    sums.coverage.as_ref().map_or(0, |coverage| coverage.settling_ms)
-}
-
-/// The least follow-up of users who have any settled rows.
-pub(crate) fn settled_minutes(sums: &MetricSums) -> u32 {
-    u32::from(settling_ms(sums) > 0)
 }
 
 fn minute_text(time_ms: i64) -> String {

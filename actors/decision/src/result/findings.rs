@@ -98,7 +98,7 @@ pub(super) fn warnings(
             );
             say("stale_load", false, text);
         }
-        if coverage::has_gaps(own) {
+        if crate::loads::has_gaps(own) {
             continue;
         }
         // Where loads record their tables, a longer period is a gap, unless a load that adds rows has filled it.

@@ -3,10 +3,10 @@
 use featureops_proto::v1::MetricSums;
 use featureops_proto::v1::result_metric::{Form, Role};
 
-use super::coverage::settled_minutes;
 use super::table::{self, Row};
 use super::users::{Counted, FollowUp, Shortening, least_minutes, represents};
 use crate::estimator::interval::{ALPHA, Look, Test};
+use crate::loads::settled_minutes;
 use crate::sums::{followed, users, users_of};
 
 /// Standard errors from which a metric that looks worse delays an automatic promotion.

@@ -159,7 +159,7 @@ impl FollowUp {
             let known_ms = if primary.loaded_ms == 0 {
                 self.now_ms
             } else {
-                self.now_ms.min(primary.loaded_ms - super::coverage::settling_ms(primary))
+                self.now_ms.min(primary.loaded_ms - crate::loads::settling_ms(primary))
             };
             let basis = if known_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
             return Counted::new(basis, 0);

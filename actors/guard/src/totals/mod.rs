@@ -325,11 +325,14 @@ impl<'a> Comparison<'a> {
             first,
             overruled,
         };
-        let before = (self.record.collapse_period, self.record.evaluations > 0.0);
+        let findings =
+            |record: &RolloutBaseline| (record.collapse_period, record.loss_period, record.evaluations > 0.0);
+        let before = findings(&self.record);
         volumes.note_reference(&mut self.record);
         let collapse = volumes.collapse(&mut self.record);
-        self.has_news |= before != (self.record.collapse_period, self.record.evaluations > 0.0);
-        if let Some(detail) = volumes.lost_requests(&self.record).or(collapse) {
+        let loss = volumes.lost_requests(&mut self.record);
+        self.has_news |= before != findings(&self.record);
+        if let Some(detail) = loss.or(collapse) {
             let problem = Problem::Vanished.into();
             inputs
                 .coverage

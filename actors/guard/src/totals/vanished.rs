@@ -15,8 +15,12 @@ const WINDOW_PERIODS: [i64; 3] = [10, 30, 90];
 /// The share of the expected requests that must be missing, and by how many standard errors.
 const MIN_MISSING_SHARE: f64 = 0.1;
 const MISSING_Z: f64 = 4.0;
+/// A loss that has been found once needs less evidence to be found again, so that it does not end between two bursts.
+const STILL_MISSING_Z: f64 = 1.5;
 /// Where each evaluation has one span, within this share, an hour shows as small a loss. Losses in bursts are that small.
 const MIN_EXACT_MISSING_SHARE: f64 = 0.03;
+/// So many evaluations show that each has one span.
+const MIN_EXACT_EVALUATIONS: f64 = 100.0;
 /// With fewer evaluations than this for each request, they are not counted where the requests are served.
 const MIN_EVALUATIONS_PER_REQUEST: f64 = 0.2;
 /// A variant whose own code reads the flag once more has at most this share of control's requests per evaluation.
@@ -47,6 +51,10 @@ struct Reported {
 impl Reported {
     fn ratio(self) -> f64 {
         self.requests / self.evaluations
+    }
+
+    fn is_exact(self) -> bool {
+        (1.0 - self.ratio()).abs() < MIN_EXACT_MISSING_SHARE
     }
 
     fn is_counted(self) -> bool {
@@ -105,11 +113,13 @@ impl Volumes<'_> {
     }
 
     /// The variant's sums before a person advanced the rollout, if requests were missing from them. They are then usual.
-    fn accepted(&self) -> Option<Reported> {
+    fn accepted(&self, record: &RolloutBaseline) -> Option<Reported> {
+        let z = if record.loss_period > 0 { STILL_MISSING_Z } else { MISSING_Z };
         let is_earlier_stage = |period: &i64| (1..self.basis_points).contains(&self.share(*period));
         let periods: Vec<i64> =
             (self.overruled - PAST_PERIODS..self.overruled).rev().take_while(is_earlier_stage).collect();
-        self.missing_share(&periods, self.control.reported(&periods)).map(|_| self.variant.reported(&periods))
+        self.missing_share(&periods, self.control.reported(&periods), z)
+            .map(|_| self.variant.reported(&periods))
     }
 
     /// Keeps the requests per evaluation that the last stage, which has no control, is compared with.
@@ -122,18 +132,27 @@ impl Volumes<'_> {
         if !reads_more_often && periods.iter().any(is_small) {
             periods.retain(is_small);
         }
-        let reference = if reads_more_often { &self.variant } else { &self.control }.reported(&periods);
+        let mut reference = if reads_more_often { &self.variant } else { &self.control }.reported(&periods);
+        // Once each evaluation has had one span, slightly fewer spans are a loss, and do not become usual.
+        let earlier = Reported { requests: record.reported_requests, evaluations: record.evaluations };
+        if earlier.evaluations >= MIN_EXACT_EVALUATIONS
+            && earlier.is_exact()
+            && reference.ratio() > EXTRA_READ_FACTOR
+        {
+            reference.evaluations = reference.evaluations.max(earlier.evaluations);
+            reference.requests = earlier.ratio().min(1.0) * reference.evaluations;
+        }
         let is_known = self.basis_points < ALL_BASIS_POINTS
             && reference.is_counted()
             && periods.len() >= GRACE_PERIODS as usize;
-        if let Some(reference) = self.accepted().or(is_known.then_some(reference)) {
+        if let Some(reference) = self.accepted(record).or(is_known.then_some(reference)) {
             record.reported_requests = reference.requests;
             record.evaluations = reference.evaluations;
         }
     }
 
     /// The share of the variant's requests that is missing in some periods, if that is beyond doubt.
-    fn missing_share(&self, periods: &[i64], reference: Reported) -> Option<f64> {
+    fn missing_share(&self, periods: &[i64], reference: Reported, z: f64) -> Option<f64> {
         let ratio = reference.is_counted().then(|| reference.ratio())?;
         let variant = self.variant.reported(periods);
         let expected = ratio * variant.evaluations;
@@ -146,14 +165,19 @@ impl Volumes<'_> {
         let variance = expected
             * ((1.0 - ratio).abs() + 2.0 / periods.len() as f64)
             * (1.0 + expected / reference.requests);
-        let is_exact = (1.0 - ratio).abs() < MIN_EXACT_MISSING_SHARE && periods.len() >= super::HOUR as usize;
-        let min_share = if is_exact { MIN_EXACT_MISSING_SHARE } else { MIN_MISSING_SHARE };
-        let is_clear = missing > (min_share * expected).max(MISSING_Z * (1.0 + variance).sqrt());
+        let min_share = match reference.is_exact() {
+            true if periods.len() >= super::HOUR as usize => MIN_EXACT_MISSING_SHARE,
+            true => MIN_MISSING_SHARE / 2.0,
+            false => MIN_MISSING_SHARE,
+        };
+        let is_clear = missing > (min_share * expected).max(z * (1.0 + variance).sqrt());
         is_clear.then(|| 1.0 - variant.requests / expected)
     }
 
     /// Says so if evaluations of the variant are followed by clearly fewer requests than those of control.
-    pub fn lost_requests(&self, record: &RolloutBaseline) -> Option<String> {
+    pub fn lost_requests(&self, record: &mut RolloutBaseline) -> Option<String> {
+        let is_known = record.loss_period > self.overruled;
+        let z = if is_known { STILL_MISSING_Z } else { MISSING_Z };
         let share = WINDOW_PERIODS.into_iter().find_map(|window| {
             let periods =
                 Some(self.last_periods(window)).filter(|periods| periods.len() >= GRACE_PERIODS as usize)?;
@@ -162,10 +186,13 @@ impl Volumes<'_> {
                     Reported { requests: record.reported_requests, evaluations: record.evaluations }
                 }
                 _ if self.reads_more_often(&periods) => return None,
-                _ => self.accepted().unwrap_or_else(|| self.control.reported(&periods)),
+                _ => self.accepted(record).unwrap_or_else(|| self.control.reported(&periods)),
             };
-            self.missing_share(&periods, reference)
+            self.missing_share(&periods, reference, z)
         })?;
+        if !is_known {
+            record.loss_period = self.situation.last;
+        }
         Some(format!(
             "{:.0}% of the requests that read variant '{}' report nothing afterwards; look for requests that hang or crash",
             100.0 * share,

@@ -204,7 +204,7 @@ async fn shipping_says_who_gets_the_winner() {
 }
 
 #[tokio::test]
-async fn an_unmet_prerequisite_keeps_users_from_shipped_rules_but_not_from_a_default() {
+async fn an_unmet_prerequisite_keeps_users_from_whatever_is_shipped() {
     let fixture = Fixture::start().await;
     write_gate(&fixture, with_rules(&[r#"paying: plan = "pro" -> on"#])).await;
     write(&fixture, behind_gate()).await;
@@ -217,9 +217,7 @@ async fn an_unmet_prerequisite_keeps_users_from_shipped_rules_but_not_from_a_def
     fixture.create(v1::Experiment { bandit: Some(bandit), ..experiment("button", "checkout") }).await;
     fixture.start_experiment("button").await;
     visit(&fixture).await;
-    assert_eq!(point(&fixture, "ship.on").await, None);
-    assert_says(
-        &point(&fixture, "ship.personalized").await.unwrap().text,
-        &["about 20%", "prerequisite `gate`"],
-    );
+    for id in ["ship.on", "ship.personalized"] {
+        assert_says(&point(&fixture, id).await.unwrap().text, &["about 20%", "prerequisite `gate`"]);
+    }
 }

@@ -96,6 +96,8 @@ impl<'a> Team<'a> {
             self.pass_day();
             self.load_recent_orders()?;
         }
+        // The node dates the start by its log, which is up to a second behind.
+        self.story.wait(2 * SECOND);
         self.start_ms = self.now_ms();
         let options = match self.shop.setting.experiment {
             Experiment::EvenSplit => "",
