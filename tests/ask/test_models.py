@@ -4,6 +4,7 @@ import json
 import time
 import unittest
 from contextlib import ExitStack
+from dataclasses import replace
 from typing import Any
 
 from node import Node, http_server, serve
@@ -86,8 +87,9 @@ class Models(unittest.TestCase):
             (completion(flag="payments"), "no such flag"),
             (completion(action="archive"), "rejected"),
         ]:
-            self.replies = [reply]
+            self.replies = [reply, reply]
             self.assertIn(expected, note())
+        self.replies = []
         self.assertIn("did not answer", note())
         self.endpoint.close()
         self.assertIn("cannot reach", note())
@@ -117,7 +119,7 @@ class Models(unittest.TestCase):
         node.ask("dark-mode für 30% der großen Firmen", "--yes --trust-model")
         prompt = json.loads(json.loads(self.requests[-1][1])["messages"][-1]["content"])
         self.assertIn('"BR"', " ".join(prompt["flag_setups"]["dark-mode"]))
-        self.assertIn("by_time", prompt["operation_fields"])
+        self.assertIn("by_time", prompt["lookups"][0])
         excluded, added = node.flags()[0]["rules"]
         self.assertEqual((excluded["variant"], added["split"]["attribute"]), ("off", "company"))
 
@@ -134,12 +136,78 @@ class Models(unittest.TestCase):
             (completion(action="operations", percent=None, operations=[right, wrong]), "force"),
             (completion(value="neon"), "variant"),
         ]:
-            self.replies = [reply]
+            self.replies = [reply, reply]
             self.assertIn(named, node.ask(REQUEST, "--yes --trust-model", code=2)["notes"][0])
         self.assertEqual(node.flags(), before)
         self.replies = [completion(percent=None, audience=pro, only=True)]
         node.ask("dark-mode réservé aux clients pro", "--yes --trust-model")
         self.assertEqual([rule["conditions"][0]["values"] for rule in node.flags()[0]["rules"]], [["pro"]])
+
+    def prompt(self) -> Any:
+        return json.loads(json.loads(self.requests[-1][1])["messages"][-1]["content"])
+
+    def test_a_model_is_told_its_error_and_may_name_an_environment_or_ask_back(self) -> None:
+        node = self.start()
+        node.run("--environment qa flag create dark-mode --here")
+        nordics = [{"attribute": "country", "operator": "in", "values": ["SE", "NO"]}]
+        self.replies = [completion(audience=nordics), completion(audience=nordics, environment="qa")]
+        plan = node.ask("qa first: bestow dark mode on 10% of Scandinavia", "--plan-only")["plan"]
+        self.assertEqual(self.prompt()["errors"], ["Its environment differs from the request."])
+        self.assertEqual(plan["environment"], "qa")
+        self.assertIn('"SE", "NO"', plan["diff"])
+        self.replies = [completion(action="clarify", answer="Who counts as loyal?")]
+        self.assertEqual(node.ask("bestow dark mode on the loyal", code=2)["text"], "Who counts as loyal?")
+
+    def test_a_model_uses_the_tools_of_mcp_with_the_callers_rights(self) -> None:
+        node = self.start()
+        node.run("flag on dark-mode --share 7.5%")
+        node.run("flag create secret-deal")
+        node.run("team set billing")
+
+        def look_up(caller: Node, tool: str, answer: str = "Ja.", **arguments: Any) -> str:
+            call = completion(action="tool", key=tool, arguments=json.dumps(arguments))
+            self.replies = [call, *[completion(action="answer", answer=answer)] * 2]
+            return str(caller.call("AskService/Ask", parent="environments/production", text="Wie steht es?")["text"])
+
+        for tool, arguments, expected in [
+            ("find_stale_flags", {}, "HEALTHY"),
+            ("list_teams", {}, "billing"),
+            ("list_environments", {}, "production"),
+            ("count_events", {}, "0 events"),
+            ("assess_impact", {"flag": "secret-deal", "rules": ["age > 3 -> on"]}, "rollout start secret-deal"),
+        ]:
+            self.assertTrue(look_up(node, tool, **arguments).startswith("Ja."), self.prompt())
+            self.assertIn(expected, self.prompt()["lookups"][0])
+        self.assertIn("7,5 %", look_up(node, "get_flag", "7,5 % der Nutzer.", flag="dark-mode"))
+        self.assertNotIn("8,5 %", look_up(node, "get_flag", "8,5 % der Nutzer.", flag="dark-mode"))
+
+        admin = node.with_token("root", "ADMIN")
+        viewer = replace(admin, token=admin.run("token create viewer --role view --flags dark-")["secret"])
+        for tool, flag, error in [
+            ("get_flag", "secret-deal", "is limited to flags dark-"),
+            ("assess_impact", "dark-mode", "lacks the required role"),
+            ("create_flag", "dark-new", "no such tool"),
+        ]:
+            look_up(viewer, tool, flag=flag)
+            self.assertIn(error, self.prompt()["errors"][0])
+
+    def test_a_long_conversation_fits_the_budget_and_keeps_its_end(self) -> None:
+        node = self.start()
+        history = [{"request": f"turn {number}", "response": "größer " * 900} for number in range(9)]
+        names = json.dumps({"names": ["create_experiment", "edit_flag"]})
+        self.replies = [completion(action="tool", key="describe_operations", arguments=names), completion()]
+        node.call("AskService/Ask", parent="environments/production", text=REQUEST, history=history)
+        for _, body in self.requests:
+            self.assertLessEqual(sum(len(part["content"].encode()) for part in json.loads(body)["messages"]), 11_000)
+        self.assertEqual((self.prompt()["request"], self.prompt()["history"][-1]["request"]), (REQUEST, "turn 8"))
+
+    def test_embeddings_need_neither_usage_nor_index(self) -> None:
+        def embed(_: str, body: str) -> tuple[int, str]:
+            return 200, json.dumps({"data": [{"embedding": [1, 0.5]} for _ in json.loads(body)["input"]]})
+
+        with http_server(embed) as url, serve(f"llm.endpoint={url}", "llm.embedding_model=test") as node:
+            node.run("flag create dark-mode")
+            self.assertIn("Closest in meaning: dark-mode", node.ask("find flags about zebras")["text"])
 
     def test_names_and_limits_reach_the_provider_and_reasoning_is_skipped(self) -> None:
         for model, limit in [("magistral-medium", "max_tokens"), ("gpt-7-high", "max_completion_tokens")]:

@@ -303,6 +303,7 @@ class Assistant(unittest.TestCase):
         replies += [
             (200, lookup),
             (200, {"action": "answer", "answer": "31% have it."}),
+            (200, {"action": "answer", "answer": "31% have it."}),
         ]
         self.assertNotIn("31%", self.ask("and the zorp one?")["text"])
         replies += [(400, "unknown parameter")]

@@ -125,14 +125,18 @@ class Estimates(NodeTest):
         self.assertIn("no row would be used", self.node.error(f"experiment query test --events {path}"))
 
     def test_a_design_finds_the_drop_off_and_the_weak_segment(self):
-        rng, at, events = random.Random(2), time.time() - 3_000, []
+        rng, at, events, reads = random.Random(2), time.time(), [], []
         for number in range(2_000):
             platform = rng.choice(("ios", "web"))
+            context = {"targetingKey": f"user-{number}", "platform": platform}
+            reads.append({"flag": "menu", "variant": "off", "count": 1, "context": context})
             reach = {"Product Viewed": 1, "Cart Viewed": 0.8, ORDER: 0.08 if platform == "ios" else 0.32}
             draw = rng.random()
             steps = [name for name, share in reach.items() if draw < share]
-            events += [event(name, f"user-{number}", at + 10 * n, platform=platform) for n, name in enumerate(steps)]
+            events += [event(name, f"user-{number}", at + n / 10) for n, name in enumerate(steps)]
         self.node.run(f"metric set bought --event '{ORDER}'")
+        self.node.run("flag create menu")
+        self.node.call("TrackingService/ReportActivity", batchId="0" * 16, evaluations=reads)
         self.node.send(events=events)
         design = self.node.run("design goal 'increase orders' --metric bought")
         self.assertIn("for users with platform = ios", design)

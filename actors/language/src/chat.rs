@@ -156,6 +156,37 @@ impl Parser {
             .filter(|name| named.is_empty() && *name != self.catalog.environment && existing.contains(name))
     }
 
+    /// The environments whose names are words of a request.
+    #[doc(hidden)]
+    pub fn environments_in(&self, text: &str, existing: &[String]) -> Vec<String> {
+        let name = |token: Token| match token.kind {
+            Kind::Environment(name) => Some(name),
+            Kind::Word if token.is_name() => {
+                existing.iter().find(|name| name.eq_ignore_ascii_case(&token.raw)).cloned()
+            }
+            _ => None,
+        };
+        self.tokens(text).unwrap_or_default().into_iter().filter_map(name).collect()
+    }
+
+    /// The change in "how many people would be affected if we turned it on?"
+    #[doc(hidden)]
+    pub fn supposed_change(&self, text: &str, names: &Names) -> Option<Request> {
+        let mut tokens = self.tokens(Some(text).filter(|text| text.len() <= crate::MAX_TEXT_BYTES)?).ok()?;
+        let question = take(&mut tokens, "ask_supposing")?;
+        tokens.retain(|token| token.raw != "?");
+        let flag = question.iter().find(|token| token.flag().is_some());
+        if let Some((pronoun, flag)) = tokens.iter_mut().find(|token| token.word == "it").zip(flag) {
+            pronoun.clone_from(flag);
+        }
+        let (verb, rest) = tokens.split_first()?;
+        let stems = ["", "d", "ed", "ped"].into_iter().filter_map(|ending| verb.word.strip_suffix(ending));
+        let has_audience = question.iter().any(|token| token.condition().is_some());
+        stems
+            .filter_map(|stem| self.clause(&format!("{stem} {}", sentence(rest)), names).ok())
+            .find(|request| request.is_change() && !has_audience)
+    }
+
     /// The environments whose flags a question compares, if they are not all the catalog's, and the flags that it names.
     #[doc(hidden)]
     pub fn comparison(&self, text: &str, existing: &[String]) -> Option<(Vec<String>, Vec<String>)> {

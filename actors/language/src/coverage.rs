@@ -139,6 +139,13 @@ impl Parser {
             .find(|token| token.kind == Kind::Word && token.is_key() && !token.is("answers_any"));
         let question = match unknown {
             _ if tokens.has("ask_later") => Some("I answer now, and cannot tell you later. `featureops webhook create` sets up notifications.".to_owned()),
+            _ if tokens.has("ask_supposing") => Some("Which change do you mean? Ask as in \"how many users would be affected if we turned on FLAG in Germany?\"".to_owned()),
+            _ if tokens.has("ask_event_count") && (is_about_flag || rule == "answers_history") && !tokens.has("change_word") => {
+                Some("I do not count events by period. `featureops event list` has their totals.".to_owned())
+            }
+            _ if tokens.has("ask_started_by") && matches!(rule, "answers_experiments" | "answers_recall") => {
+                Some("I cannot filter experiments by person. Ask what that person changed, or who started one experiment.".to_owned())
+            }
             _ if tokens.has("ask_negated_audience") && !first.intent.audience.is_empty() => {
                 Some("Whom do you mean? Name what these users are, as in \"for free users\", and not what they are not.".to_owned())
             }

@@ -6,7 +6,7 @@
 use crate::chat::{parts, sentence};
 use crate::grammar::{ASKED_SPELLING, Match, VOCABULARY, remove, take};
 use crate::lookup::{is_slip, runs};
-use crate::request::{Names, Step, Verb};
+use crate::request::{Direction, Names, Step, Verb};
 use crate::token::{self, Kind, Token, merge};
 use crate::{Action, Condition, Intent, Parser, SEGMENT, USER};
 
@@ -497,7 +497,13 @@ fn experiment_list(about: &Subjects) -> Step {
         [state] if !about.has("negation") => state,
         _ => "",
     };
-    Step { metrics: about.metrics.clone(), ..valued(Verb::Experiments, state) }
+    let outcome = match (about.has("ask_won"), about.has("ask_lost")) {
+        _ if about.has("negation") => None,
+        (true, false) => Some(Direction::Up),
+        (false, true) => Some(Direction::Down),
+        _ => None,
+    };
+    Step { metrics: about.metrics.clone(), outcome, ..valued(Verb::Experiments, state) }
 }
 
 /// `amount` is the relative lift in percent, and the intent's `percent` the baseline.

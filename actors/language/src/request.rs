@@ -93,6 +93,9 @@ pub struct Step {
     /// Percentage points, or a factor.
     pub amount: f64,
     pub direction: Option<Direction>,
+    /// It asks for the experiments with a better variant, or with a worse one.
+    #[doc(hidden)]
+    pub outcome: Option<Direction>,
     /// It is undone after this many hours.
     pub lasts_hours: Option<f64>,
     /// It asks for the flag to be as it was before it was turned off.

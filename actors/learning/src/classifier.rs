@@ -63,6 +63,7 @@ impl Task {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Example {
     pub day: i64,
     pub features: Vec<f64>,

@@ -38,8 +38,17 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Parts {
-    Stale { safety: Classifier, hazard: Classifier },
-    Impact { risk: Classifier, loss: Loss },
+    Stale {
+        safety: Classifier,
+        hazard: Classifier,
+        /// Orders the flags that are up for review. Without it, `safety` does.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ranking: Option<Box<Classifier>>,
+    },
+    Impact {
+        risk: Classifier,
+        loss: Loss,
+    },
 }
 
 /// A prior or a trained model. Deserializing one validates it.
@@ -49,7 +58,11 @@ pub struct Model(#[serde(deserialize_with = "validated")] pub(crate) Parts);
 fn validated<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Parts, D::Error> {
     let parts = Parts::deserialize(deserializer)?;
     let valid = match &parts {
-        Parts::Stale { safety, hazard } => safety.is_valid(&stale::SAFETY) && hazard.is_valid(&stale::HAZARD),
+        Parts::Stale { safety, hazard, ranking } => {
+            safety.is_valid(&stale::SAFETY)
+                && hazard.is_valid(&stale::HAZARD)
+                && ranking.iter().all(|ranking| ranking.is_valid(&stale::SAFETY))
+        }
         Parts::Impact { risk, loss } => risk.is_valid(&impact::RISK) && loss.is_valid(),
     };
     valid.then_some(parts).ok_or_else(|| serde::de::Error::custom("a parameter is missing or out of range"))
@@ -62,6 +75,7 @@ impl Model {
             Kind::Stale => Parts::Stale {
                 safety: Classifier::prior(&stale::SAFETY),
                 hazard: Classifier::prior(&stale::HAZARD),
+                ranking: None,
             },
             Kind::Impact => Parts::Impact { risk: Classifier::prior(&impact::RISK), loss: Loss::fit(&[]) },
         })
@@ -130,6 +144,9 @@ impl Model {
 
     fn classifier(&self) -> (&Classifier, &'static Task) {
         match &self.0 {
+            Parts::Stale { safety, ranking: Some(ranking), .. } if safety.algorithm() == Algorithm::Prior => {
+                (ranking, &stale::SAFETY)
+            }
             Parts::Stale { safety, .. } => (safety, &stale::SAFETY),
             Parts::Impact { risk, .. } => (risk, &impact::RISK),
         }

@@ -28,12 +28,15 @@ pub(crate) struct Opportunity<'a> {
 /// Summarizes users, each with values of the dimensions and an outcome, for the most common values.
 pub fn segment_baselines(dimensions: &[String], users: &[(&[Box<str>], f64)]) -> Vec<SegmentBaseline> {
     let add = |[count, sum, squares]: [f64; 3], y: f64| [count + 1.0, sum + y, squares + y * y];
-    let (mut total, mut cells) = ([0.0; 3], BTreeMap::<(&str, &str), [f64; 3]>::new());
+    // Whether an attribute is known may depend on the outcome, so only users who have it are compared.
+    let mut totals = BTreeMap::<&str, [f64; 3]>::new();
+    let mut cells = BTreeMap::<(&str, &str), [f64; 3]>::new();
     for (values, outcome) in users {
-        total = add(total, *outcome);
         for (attribute, value) in dimensions.iter().zip(*values).filter(|(_, value)| !value.is_empty()) {
             let cell = cells.entry((attribute, value)).or_default();
             *cell = add(*cell, *outcome);
+            let total = totals.entry(attribute).or_default();
+            *total = add(*total, *outcome);
         }
     }
     let moments = |[count, sum, squares]: [f64; 3]| {
@@ -41,6 +44,7 @@ pub fn segment_baselines(dimensions: &[String], users: &[(&[Box<str>], f64)]) ->
     };
     let mut found = Vec::new();
     for ((attribute, value), cell) in cells {
+        let total = totals.get(attribute).unwrap_or(&cell);
         let (users, mean, variance) = moments(cell);
         let (other_users, other_mean, other_variance) =
             moments([total[0] - cell[0], total[1] - cell[1], total[2] - cell[2]]);

@@ -186,3 +186,8 @@ pub(crate) fn agrees(question: &str) -> bool {
     std::io::stdin().read_line(&mut reply).is_ok()
         && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
 }
+
+/// Asks only at a terminal, so that scripts go on.
+pub fn agrees_or_is_absent(question: &str) -> bool {
+    !(is_terminal(&std::io::stdin()) && is_terminal(&std::io::stderr())) || agrees(question)
+}

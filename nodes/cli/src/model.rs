@@ -149,6 +149,14 @@ fn last_run(page: &mut Page, model: &v1::Model) {
                 .unwrap_or_default(),
         ),
     ]);
+    if let Some(orders) = run.review_orders {
+        page.heading(&format!("Against the plain rule, on your {} decisions", orders.decisions));
+        let kept = |count: u32| format!("you kept {count} of the {} flags that it puts first", orders.first);
+        page.facts([
+            ("model", kept(orders.kept_by_model)),
+            ("oldest first", kept(orders.kept_by_plain_rule)),
+        ]);
+    }
     if !run.scores.is_empty() {
         page.heading(&format!("Scores on {} held-out examples", count_text(run.held_out_examples)));
         let rows = run.scores.iter().map(|scores| {

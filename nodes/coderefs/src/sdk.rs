@@ -171,7 +171,9 @@ fn vendor_method(call: &Call<'_>, name: &str, plain: Method) -> Option<Method> {
     Some(match name {
         "ison" | "isoff" if is_on("growthbook gb") => Method { negated: name == "isoff", ..boolean },
         "usefeatureison" | "usefeatureflagenabled" | "usegatevalue" | "usefliptboolean" => boolean,
-        "getfeaturevalue" | "usefeaturevalue" => plain,
+        // Flagsmith's method of this name takes no default, and reads a value that is imported as a flag of its own.
+        "getfeaturevalue" if call.arguments.len() > 1 || is_on("growthbook gb") => plain,
+        "usefeaturevalue" => plain,
         "evalfeature" => Method { position: usize::from(go), field: Some("value"), ..plain },
         "checkgate" | "checkgatesync" => {
             Method { position: after_user, promise_on_server: name == "checkgate", ..boolean }

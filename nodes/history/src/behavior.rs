@@ -1,4 +1,4 @@
-//! What users do outside any experiment: the path to a goal, where they drop off, and who reaches it less often.
+//! What the people who sent events did. It gives totals, such as all revenue, but no rates: people without events are missing.
 
 use featureops_evaluation::events::Reading;
 use parking_lot::Mutex;

@@ -74,9 +74,28 @@ pub struct Subject {
     pub after_stop: bool,
     /// Only one unit in 2 to this power is measured: those with the lowest hashes.
     pub halvings: u32,
+    /// People who count from the start without an exposure: their hashes, and their attributes as JSON.
+    pub(crate) listed: Vec<(u64, String)>,
 }
 
 impl Subject {
+    /// People who are in no experiment. Their ids are linked by sign-ins, as in a holdout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_people(environment: &str, listed: Vec<(u64, String)>, period: std::ops::Range<i64>) -> Self {
+        Self {
+            environment: environment.to_owned(),
+            holdout: "(listed)".to_owned(),
+            variants: vec!["listed".to_owned()],
+            span: GenerationRecord { opened_ms: period.start, ..GenerationRecord::default() },
+            // Nothing is compared, so earlier events are not needed as covariates.
+            has_earlier_phase: true,
+            now_ms: period.end,
+            listed,
+            ..Self::default()
+        }
+    }
+
     /// The highest hash of a unit that is measured.
     pub(crate) fn last_hash(&self) -> u64 {
         u64::MAX >> self.halvings.min(63)

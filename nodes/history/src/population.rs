@@ -193,7 +193,9 @@ impl<'a> Owners<'a> {
 
 /// Each subject's rows, from the files' indexes. They include repeated rows and other phases.
 pub fn count(source: &Source, subjects: &[&Subject]) -> Result<Vec<Size>> {
-    let sizes = Mutex::new(vec![Size::default(); subjects.len()]);
+    let sizes = Mutex::new(Vec::from_iter(
+        subjects.iter().map(|subject| Size { units: subject.listed.len(), links: 0 }),
+    ));
     for table in [Table::Exposures, Table::Links] {
         let owners = Owners::new(table, subjects.iter().copied().enumerate());
         source.each_file(table, &|file| {
@@ -301,21 +303,44 @@ impl<'a> Loading<'a> {
         })
     }
 
+    fn add_unit(&mut self, row: &Row, arm: u8, attributes: &[u8]) {
+        // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
+        let id = row.other;
+        let links = &self.population.links;
+        let key = links.find(id).and_then(|at| links.get(at as usize)).map_or(id, |link| link.target);
+        if self.order.part.contains(key) {
+            let attributes = self.intern(attributes);
+            let group = self.order.grouping.of(row);
+            let unit = Unit {
+                key,
+                id,
+                time_ms: row.event_time,
+                arrival_ms: row.time,
+                attributes,
+                group,
+                arm,
+                segment: 0,
+            };
+            let expected = self.expected(self.order.rows.units);
+            push(&mut self.units, unit, expected);
+        }
+    }
+
+    fn add_listed(&mut self) {
+        let subject = self.order.subject;
+        let time = subject.span.opened_ms;
+        for (hash, attributes) in &subject.listed {
+            let row = Row { other: hash.cast_signed(), time, event_time: time, ..Row::default() };
+            self.add_unit(&row, 0, attributes.as_bytes());
+        }
+    }
+
     fn add_exposures(&mut self, key: &Key, columns: &Columns) {
-        let (subject, expected) = (self.order.subject, self.expected(self.order.rows.units));
+        let subject = self.order.subject;
         let arm = arm_of(subject, key).unwrap_or(0);
         let shipped_ms = subject.ships_ms.get(&key.name).copied().unwrap_or(subject.shipped_ms);
         for (at, row) in columns.rows().enumerate().filter(|(_, row)| is_counted(subject, row, shipped_ms)) {
-            // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
-            let (id, links) = (row.other, &self.population.links);
-            let key = links.find(id).and_then(|at| links.get(at as usize)).map_or(id, |link| link.target);
-            if self.order.part.contains(key) {
-                let attributes =
-                    if self.order.with_attributes { self.intern(columns.json_at(at)) } else { 0 };
-                let (time_ms, arrival_ms, group) = (row.event_time, row.time, self.order.grouping.of(&row));
-                let unit = Unit { key, id, time_ms, arrival_ms, attributes, group, arm, segment: 0 };
-                push(&mut self.units, unit, expected);
-            }
+            self.add_unit(&row, arm, if self.order.with_attributes { columns.json_at(at) } else { &[] });
         }
     }
 
@@ -454,6 +479,7 @@ pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Popula
         })
     };
     links(&mut all, true)?;
+    all.iter_mut().for_each(Loading::add_listed);
     pass(source, Table::Exposures, &mut all, |_| true, Loading::add_exposures)?;
     links(&mut all, false)?;
     for loading in &mut all {

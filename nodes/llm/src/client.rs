@@ -19,11 +19,13 @@ use crate::settings::{Provider, Settings};
 const MAX_CONCURRENT_CALLS: usize = 4;
 const RETRY_DELAYS_MS: [u64; 2] = [200, 800];
 const MAX_CHAT_BYTES: usize = 64 << 10;
-const MAX_IMAGE_BYTES: usize = 8 << 20;
+const MAX_REPLY_BYTES: usize = 8 << 20;
 /// Reasoning models spend thousands before they reply.
 const DEFAULT_MAX_TOKENS: u32 = 4_096;
 const MAX_REASON_CHARACTERS: usize = 300;
 const EMBEDDING_BATCH: usize = 64;
+/// Providers take up to two minutes for an image.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Boxed, so that callers do not compile genai's futures.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -116,8 +118,9 @@ impl Llm {
         let call = || async {
             client.exec_chat(target.clone(), request.clone(), Some(&options)).await.map_err(classify)
         };
-        let response =
-            self.limited(Box::pin(async { Ok(retry(self.settings.timeout, call).await) })).await??;
+        let response = self
+            .limited(self.settings.timeout, Box::pin(async { Ok(retry(self.settings.timeout, call).await) }))
+            .await??;
         let refuses = |body: &Value| {
             let text = |path: &str| body.pointer(path).and_then(Value::as_str).unwrap_or_default();
             !text("/choices/0/message/refusal").is_empty()
@@ -138,73 +141,87 @@ impl Llm {
 
     /// Returns one finite vector per text, in order and all of one length.
     pub fn embed(&self, texts: Vec<String>) -> Reply<'_, Vec<Vec<f32>>> {
-        self.limited(Box::pin(async move {
-            let target = self.target(&self.settings.embedding_model, "llm.embedding_model")?;
-            let client = genai::Client::builder().with_reqwest(self.http()?).build();
-            let mut vectors = Vec::new();
-            for batch in texts.chunks(EMBEDDING_BATCH) {
-                let batch: Vec<String> = batch.iter().map(|text| self.redact(text)).collect();
-                let mut response = retry(self.settings.timeout, || async {
-                    client.embed_batch(target.clone(), batch.clone(), None).await.map_err(classify)
-                })
-                .await
-                .map_err(|fault| fault.error)?;
-                response.embeddings.sort_by_key(|embedding| embedding.index);
-                vectors.extend(response.into_vectors());
-            }
-            let length = vectors.first().map_or(1, Vec::len).max(1);
-            let is_valid = |vector: &Vec<f32>| vector.len() == length && vector.iter().all(|x| x.is_finite());
-            if vectors.len() != texts.len() || !vectors.iter().all(is_valid) {
-                return Err(Error::Malformed("expected one vector per text, all of the same length"));
-            }
-            Ok(vectors)
-        }))
+        self.limited(
+            self.settings.timeout,
+            Box::pin(async move {
+                if !self.has_embeddings() {
+                    return Err(Error::NotConfigured("llm.embedding_model"));
+                }
+                if self.settings.provider == Provider::Anthropic {
+                    return Err(Error::Setup("this provider has no embeddings".to_owned()));
+                }
+                let mut vectors = Vec::new();
+                for batch in texts.chunks(EMBEDDING_BATCH) {
+                    let batch: Vec<String> = batch.iter().map(|text| self.redact(text)).collect();
+                    let body = json!({"model": self.settings.embedding_model, "input": batch});
+                    let reply = self.post("embeddings", &body).await?;
+                    vectors.extend(
+                        decode_vectors(&reply)
+                            .ok_or(Error::Malformed("it does not follow the protocol of llm.provider"))?,
+                    );
+                }
+                let length = vectors.first().map_or(1, Vec::len).max(1);
+                let is_valid =
+                    |vector: &Vec<f32>| vector.len() == length && vector.iter().all(|x| x.is_finite());
+                if vectors.len() != texts.len() || !vectors.iter().all(is_valid) {
+                    return Err(Error::Malformed("expected one vector per text, all of the same length"));
+                }
+                Ok(vectors)
+            }),
+        )
     }
 
     /// Generates one PNG, JPEG or WebP image. A reply that only links to the image is rejected.
     pub fn image(&self, prompt: String) -> Reply<'_, Image> {
-        self.limited(Box::pin(async move {
-            if !self.has_images() {
-                return Err(Error::NotConfigured("llm.image_model"));
-            }
-            let (model, prompt) = (&self.settings.image_model, self.redact(&prompt));
-            // These models always return base64 and reject the parameter.
-            let body = if model.starts_with("gpt-image") {
-                json!({"model": model, "prompt": prompt})
-            } else {
-                json!({"model": model, "prompt": prompt, "response_format": "b64_json"})
-            };
-            let reply = retry(self.settings.timeout, || async { Ok(self.post_image(&body).await?) })
-                .await
-                .map_err(|fault| fault.error)?;
-            decode_image(&reply).ok_or(Error::Malformed("expected a base64 PNG, JPEG or WebP image"))
-        }))
+        self.limited(
+            self.settings.timeout.max(IMAGE_TIMEOUT),
+            Box::pin(async move {
+                if !self.has_images() {
+                    return Err(Error::NotConfigured("llm.image_model"));
+                }
+                let (model, prompt) = (&self.settings.image_model, self.redact(&prompt));
+                // These models always return base64 and reject the parameter.
+                let body = if model.starts_with("gpt-image") {
+                    json!({"model": model, "prompt": prompt})
+                } else {
+                    json!({"model": model, "prompt": prompt, "response_format": "b64_json"})
+                };
+                let reply = self.post("images/generations", &body).await?;
+                decode_image(&reply).ok_or(Error::Malformed("expected a base64 PNG, JPEG or WebP image"))
+            }),
+        )
     }
 
-    async fn post_image(&self, body: &Value) -> Result<Vec<u8>, Error> {
-        let url = format!("{}images/generations", self.settings.base_url());
+    async fn post(&self, path: &str, body: &Value) -> Result<Vec<u8>, Error> {
+        retry(self.settings.timeout, || self.post_once(path, body)).await.map_err(|fault| fault.error)
+    }
+
+    async fn post_once(&self, path: &str, body: &Value) -> Result<Vec<u8>, Fault> {
+        let url = format!("{}{path}", self.settings.base_url());
         let request = self.http()?.post(url).bearer_auth(&self.settings.api_key.0).json(body);
         let mut response = request.send().await.map_err(|_| Error::Unreachable)?;
         if !response.status().is_success() {
-            return Err(Error::Status(response.status().as_u16()));
+            return Err(Fault {
+                retry_after: retry_after(response.headers()),
+                ..Error::Status(response.status().as_u16()).into()
+            });
         }
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|_| Error::Unreachable)? {
             bytes.extend_from_slice(&chunk);
-            if bytes.len() > MAX_IMAGE_BYTES {
-                return Err(Error::Malformed("it is larger than 8 MiB"));
+            if bytes.len() > MAX_REPLY_BYTES {
+                return Err(Error::Malformed("it is larger than 8 MiB").into());
             }
         }
         Ok(bytes)
     }
 
-    fn limited<'a, T: 'a>(&'a self, call: Reply<'a, T>) -> Reply<'a, T> {
+    fn limited<'a, T: 'a>(&'a self, timeout: Duration, call: Reply<'a, T>) -> Reply<'a, T> {
         Box::pin(async move {
             let queued = async {
                 let _permit = self.calls.acquire().await;
                 call.await
             };
-            let timeout = self.settings.timeout;
             tokio::time::timeout(timeout, queued).await.unwrap_or(Err(Error::Timeout(timeout.as_secs())))
         })
     }
@@ -287,12 +304,10 @@ fn classify(error: genai::Error) -> Fault {
                 .into_iter()
                 .find_map(|path| body.pointer(path)?.as_str())
                 .unwrap_or_default();
-            let seconds =
-                headers.get("retry-after").and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
             Fault {
                 error: Error::Status(status.as_u16()),
                 reason: reason.replace(char::is_control, " "),
-                retry_after: seconds.map(|seconds| Duration::from_secs(seconds.into())),
+                retry_after: retry_after(&headers),
             }
         }
         genai::Error::WebModelCall { webc_error: webc::Error::Reqwest(_), .. } => Error::Unreachable.into(),
@@ -315,6 +330,19 @@ fn json_object(text: &str) -> Result<Value, Error> {
         .ok()
         .filter(Value::is_object)
         .ok_or(Error::Malformed("it is not a JSON object"))
+}
+
+fn retry_after(headers: &reqwest::header::HeaderMap) -> Option<Duration> {
+    let seconds: u32 = headers.get("retry-after")?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds.into()))
+}
+
+/// Gemini sends no `usage`, and leaves out the first `index` or all of them.
+fn decode_vectors(reply: &[u8]) -> Option<Vec<Vec<f32>>> {
+    let mut reply: Value = serde_json::from_slice(reply).ok()?;
+    let items = reply.get_mut("data")?.as_array_mut()?;
+    items.sort_by_key(|item| item.get("index").and_then(Value::as_u64));
+    items.iter_mut().map(|item| serde_json::from_value(item.get_mut("embedding")?.take()).ok()).collect()
 }
 
 fn decode_image(reply: &[u8]) -> Option<Image> {

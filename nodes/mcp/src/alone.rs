@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::calls::field;
-use crate::{Agent, Server, rpc};
+use crate::rpc::Node;
+use crate::{Permissions, rpc};
 
 /// Operations that leave guardrails, metrics, autonomy and trips as they are, without their underscores.
 const ALLOWED: &str = "setflag editflag archiveflag revertflag createschedule cancelschedule setsegment deletesegment \
@@ -11,10 +12,13 @@ const ALLOWED: &str = "setflag editflag archiveflag revertflag createschedule ca
     startrollout changerollout announce";
 
 /// Refuses steps that a person must see first.
-pub async fn check_may_apply((agent, server): (&Agent, &Server), steps: &[Value]) -> Result<(), String> {
+pub async fn check_may_apply(
+    (permissions, server): (&Permissions, &Node),
+    steps: &[Value],
+) -> Result<(), String> {
     let refuse = |reason: String| Err(format!("nothing was applied, because {reason}; use queue_change"));
-    if !agent.applies_in.contains(&server.environment) {
-        return refuse(format!("this server applies changes only in {}", agent.applies_in.join(", ")));
+    if !permissions.applies_in.contains(&server.environment) {
+        return refuse(format!("this server applies changes only in {}", permissions.applies_in.join(", ")));
     }
     let request = json!({"parent": format!("environments/{}", server.environment)});
     if field(&rpc::call(server, "ChangeService/GetChangePolicy", request).await?, "/requireApproval") != false
@@ -41,7 +45,7 @@ pub async fn check_may_apply((agent, server): (&Agent, &Server), steps: &[Value]
 }
 
 /// A person's token could cancel other people's requests too.
-pub async fn check_is_author(server: &Server, name: &Value) -> Result<(), String> {
+pub async fn check_is_author(server: &Node, name: &Value) -> Result<(), String> {
     let change = rpc::call(server, "ChangeService/GetChange", json!({"name": name})).await?;
     let caller = field(&rpc::call(server, "OverviewService/GetCaller", json!({})).await?, "/id");
     let me = caller.as_str().filter(|id| !id.is_empty()).unwrap_or(&server.agent);
@@ -57,11 +61,11 @@ pub async fn check_is_author(server: &Server, name: &Value) -> Result<(), String
 }
 
 pub async fn read_code(
-    agent: &Agent,
+    permissions: &Permissions,
     (folder, flag): (String, String),
     assessment: Option<Value>,
 ) -> Result<Value, String> {
-    let (top, reader) = agent.code.clone().ok_or("this server reads no code")?;
+    let (top, reader) = permissions.code.clone().ok_or("this server reads no code")?;
     let work = move || {
         let found = |path: std::path::PathBuf| {
             path.canonicalize().map_err(|error| format!("{}: {error}", path.display()))

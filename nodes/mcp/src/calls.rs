@@ -1,17 +1,22 @@
 //! Runs a tool: its request, the write that some tools add to a plan, and the trimming of its reply.
 
 use crate::catalogue;
+use prost_reflect::DynamicMessage;
 use rmcp::model::JsonObject;
 use serde_json::{Value, json};
-use tonic::metadata::AsciiMetadataValue;
 
+use crate::rpc::Node;
 use crate::tools::Tool;
-use crate::{Agent, Server, alone, rpc};
+use crate::{Permissions, alone, rpc};
 
 /// The tools that send their plan on.
 pub const APPLYING: [&str; 3] = ["create_flag", "queue_change", "apply_change"];
 /// The tools whose replies leave out empty fields. The others have always had them.
-const COMPACT: [&str; 9] = [
+const COMPACT: [&str; 13] = [
+    "list_environments",
+    "list_teams",
+    "count_events",
+    "assess_impact",
     "ask",
     "list_metrics",
     "list_changes",
@@ -35,9 +40,20 @@ fn describe(names: &Value) -> Result<Value, String> {
     })
 }
 
+/// The share of users for whom each flag changes, as in every other preview.
+fn reach(review: &Value) -> Vec<String> {
+    let impacts = review.get("impacts").and_then(Value::as_object).into_iter().flatten();
+    let sentence = |(flag, impact): (&String, &Value)| {
+        let message =
+            DynamicMessage::deserialize(rpc::method("ImpactService/AssessImpact")?.output(), impact);
+        featureops_text::internal::review::impact(flag, &message.ok()?.transcode_to().ok()?)
+    };
+    impacts.filter_map(sentence).collect()
+}
+
 /// Previews typed operations, and stores them if the tool writes.
 async fn change(
-    (agent, server): (&Agent, &Server),
+    (permissions, server): (&Permissions, &Node),
     tool: &Tool,
     (operations, reason): (&[Value], &str),
 ) -> Result<Value, String> {
@@ -45,7 +61,7 @@ async fn change(
     let steps = operations.iter().map(|own| catalogue::step(&server.environment, own).map(|(_, step)| step));
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
     if tool.name == "apply_change" {
-        alone::check_may_apply((agent, server), &steps).await?;
+        alone::check_may_apply((permissions, server), &steps).await?;
     }
     let preview = json!({"change": {"name": format!("{parent}/changes/preview"), "reason": reason, "operations": steps}});
     let review = field(&rpc::call(server, "ChangeService/PreviewChange", preview).await?, "/review");
@@ -67,7 +83,7 @@ async fn change(
     let mut reply = json!({
         "summary": field(&review, "/summary"),
         "diff": field(&review, "/diff"),
-        "audiences": audiences,
+        "audiences": audiences,"reach": reach(&review),
         "notes": field(&review, "/warnings"),
         "applied": field(&done, "/applied"),
         "pendingChange": field(&done, "/pendingChange"),
@@ -77,7 +93,7 @@ async fn change(
 }
 
 /// Adds the comments of the requests that still wait. The field's name tells the agent that others wrote them.
-async fn add_comments(server: &Server, reply: &mut Value) -> Result<(), String> {
+async fn add_comments(server: &Node, reply: &mut Value) -> Result<(), String> {
     let changes = reply.get_mut("changes").and_then(Value::as_array_mut).into_iter().flatten();
     for change in changes.filter(|own| field(own, "/state") == "PENDING").filter_map(Value::as_object_mut) {
         let request = json!({"name": change.get("name")});
@@ -89,7 +105,7 @@ async fn add_comments(server: &Server, reply: &mut Value) -> Result<(), String> 
 
 /// Creates a flag in the server's environment, and then in the others that the token reaches.
 async fn create_everywhere(
-    (agent, server): (&Agent, &Server),
+    (permissions, server): (&Permissions, &Node),
     tool: &Tool,
     operations: &[Value],
 ) -> Result<Value, String> {
@@ -98,8 +114,8 @@ async fn create_everywhere(
     all.retain(|id| *id != server.environment);
     let mut replies = JsonObject::new();
     for environment in [server.environment.clone()].into_iter().chain(all) {
-        let there = Server { environment, ..server.clone() };
-        let reply = match change((agent, &there), tool, (operations, "New flag")).await {
+        let there = Node { environment, ..server.clone() };
+        let reply = match change((permissions, &there), tool, (operations, "New flag")).await {
             Err(error) if replies.is_empty() => return Err(error),
             reply => reply.unwrap_or_else(|error| json!({"notCreated": error})),
         };
@@ -109,18 +125,17 @@ async fn create_everywhere(
 }
 
 pub async fn run(
-    agent: &Agent,
+    permissions: &Permissions,
     tool: &Tool,
     mut arguments: JsonObject,
-    authorization: Option<AsciiMetadataValue>,
+    server: &Node,
 ) -> Result<Value, String> {
-    let server = &agent.server;
     let environment = match arguments.remove("environment") {
         None | Some(Value::Null) => server.environment.clone(),
         Some(Value::String(id)) if featureops_proto::check_id(&id).is_ok() => id,
         Some(_) => return Err("environment must be an environment's id, such as staging".to_owned()),
     };
-    let server = &Server { environment, authorization, ..server.clone() };
+    let server = &Node { environment, ..server.clone() };
     let text = |name: &str| {
         arguments.get(name).and_then(Value::as_str).filter(|own| !own.is_empty()).map(str::to_owned)
     };
@@ -134,10 +149,10 @@ pub async fn run(
         .or_else(|| request.as_array().filter(|_| tool.name == "create_flag").cloned());
     match (tool.name, operations, by) {
         ("describe_operations", ..) => return describe(&request),
-        ("check_removal", ..) => return alone::read_code(agent, code, None).await,
+        ("check_removal", ..) => return alone::read_code(permissions, code, None).await,
         ("withdraw_change", ..) => alone::check_is_author(server, &field(&request, "/name")).await?,
         (_, Some(operations), _) if is_everywhere => {
-            return create_everywhere((agent, server), tool, &operations).await;
+            return create_everywhere((permissions, server), tool, &operations).await;
         }
         ("propose_change" | "queue_change" | "apply_change", operations, _)
             if operations.is_some() == has_text =>
@@ -146,7 +161,7 @@ pub async fn run(
         }
         (_, Some(operations), _) => {
             let reason = reason.as_deref().unwrap_or("Requested by an agent");
-            return change((agent, server), tool, (&operations, reason)).await;
+            return change((permissions, server), tool, (&operations, reason)).await;
         }
         (_, _, Some(by)) => {
             (method, request) =
@@ -154,9 +169,13 @@ pub async fn run(
         }
         _ => {}
     }
+    if tool.name == "assess_impact" {
+        request =
+            catalogue::without_shorthands(&rpc::method(method).ok_or("unknown method")?.input(), request)?;
+    }
     let mut reply = rpc::call(server, method, request).await?;
     if tool.name == "get_removal_task" {
-        return alone::read_code(agent, code, Some(reply)).await;
+        return alone::read_code(permissions, code, Some(reply)).await;
     }
     if APPLYING.contains(&tool.name) {
         let Value::Object(mut plan) = field(&reply, "/plan") else {
@@ -167,11 +186,12 @@ pub async fn run(
         };
         if tool.name == "apply_change" {
             // The sentence may name another environment.
+            plan.remove("alsoCreateIn");
             let named = plan.get("environment").and_then(Value::as_str).filter(|id| !id.is_empty());
             let there =
-                Server { environment: named.unwrap_or(&server.environment).to_owned(), ..server.clone() };
+                Node { environment: named.unwrap_or(&server.environment).to_owned(), ..server.clone() };
             let steps = plan.get("steps").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-            alone::check_may_apply((agent, &there), steps).await?;
+            alone::check_may_apply((permissions, &there), steps).await?;
         }
         plan.extend(reason.map(|reason| ("reason".to_owned(), reason.into())));
         let request = json!({"parent": format!("environments/{}", server.environment), "plan": plan, "request_approval": tool.name == "queue_change"});
@@ -202,7 +222,7 @@ pub async fn run(
     Ok(reply)
 }
 
-fn drop_empty(value: &mut Value) {
+pub fn drop_empty(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(drop_empty),
         Value::Object(fields) => {

@@ -187,6 +187,10 @@ fn expand(message: &MessageDescriptor, given: Map<String, Json>) -> Result<Map<S
     Ok(fields)
 }
 
+pub(crate) fn without_shorthands(message: &MessageDescriptor, request: Json) -> Result<Json, String> {
+    expand(message, rmcp::model::object(request)).map(Json::from)
+}
+
 /// Puts the environment before the ids in a request.
 fn place(operation: &str, request: &MessageDescriptor, fields: &mut Map<String, Json>, environment: &str) {
     let parent = format!("environments/{environment}");
@@ -218,7 +222,10 @@ pub fn step(environment: &str, operation: &Json) -> Result<(v1::AskStep, Json), 
     let mut given = operation.as_object().cloned().ok_or("an operation is an object")?;
     let name = given.remove("operation").and_then(|own| own.as_str().map(str::to_owned)).unwrap_or_default();
     let request = find(&name)?;
-    let description = format!("{name} {:.300}", Json::from(given.clone()).to_string());
+    let resource = given.get("name").or_else(|| given.values().find_map(|resource| resource.get("name")));
+    let key = featureops_text::format::key_of(resource.and_then(Json::as_str).unwrap_or_default());
+    let (initial, rest) = name.split_at(1);
+    let description = format!("{}{} {key:.128}", initial.to_uppercase(), rest.replace('_', " "));
     let mut fields = expand(&request, given).map_err(|error| format!("{name}: {error}"))?;
     place(&name, &request, &mut fields, environment);
     let json = json!({"description": description, &name: fields});

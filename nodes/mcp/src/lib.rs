@@ -6,6 +6,8 @@ mod alone;
 mod calls;
 #[doc(hidden)]
 pub mod catalogue;
+#[doc(hidden)]
+pub mod lookups;
 mod rpc;
 mod tools;
 
@@ -68,6 +70,12 @@ type CodeReader = fn(&Path, &str, Option<serde_json::Value>) -> Result<serde_jso
 #[derive(Clone)]
 pub struct Agent {
     server: Server,
+    permissions: Permissions,
+}
+
+/// What the tools may do beyond reading from a node and queueing changes.
+#[derive(Clone, Default)]
+struct Permissions {
     applies_in: Vec<String>,
     code: Option<(PathBuf, CodeReader)>,
 }
@@ -75,17 +83,17 @@ pub struct Agent {
 impl Agent {
     #[must_use]
     pub const fn new(server: Server) -> Self {
-        Self { server, applies_in: Vec::new(), code: None }
+        Self { server, permissions: Permissions { applies_in: Vec::new(), code: None } }
     }
 
     #[must_use]
     pub fn applying_in(self, environments: Vec<String>) -> Self {
-        Self { applies_in: environments, ..self }
+        Self { permissions: Permissions { applies_in: environments, ..self.permissions }, ..self }
     }
 
     #[must_use]
     pub fn reading_code(self, folder: PathBuf, reader: CodeReader) -> Self {
-        Self { code: Some((folder, reader)), ..self }
+        Self { permissions: Permissions { code: Some((folder, reader)), ..self.permissions }, ..self }
     }
 
     pub fn serve_stdio(self) -> Serving {
@@ -115,10 +123,16 @@ impl Agent {
     }
 
     fn tools(&self) -> impl Iterator<Item = &'static tools::Tool> {
-        tools::TOOLS.iter().filter(|tool| match tool.name {
+        self.permissions.tools(self.server.allow_writes)
+    }
+}
+
+impl Permissions {
+    fn tools(&self, allow_writes: bool) -> impl Iterator<Item = &'static tools::Tool> {
+        tools::TOOLS.iter().filter(move |tool| match tool.name {
             "get_removal_task" | "check_removal" => self.code.is_some(),
-            "apply_change" => self.server.allow_writes && !self.applies_in.is_empty(),
-            _ => self.server.allow_writes || tool.effect == tools::Effect::None,
+            "apply_change" => allow_writes && !self.applies_in.is_empty(),
+            _ => allow_writes || tool.effect == tools::Effect::None,
         })
     }
 }
@@ -173,8 +187,15 @@ impl ServerHandler for Agent {
             .extensions
             .get::<Parts>()
             .and_then(|parts| parts.headers.get(AUTHORIZATION)?.to_str().ok()?.parse().ok());
-        let authorization = header.or_else(|| self.server.authorization.clone());
-        let result = calls::run(self, tool, request.arguments.unwrap_or_default(), authorization).await;
+        let Server { channel, environment, agent, authorization, timeout, .. } = self.server.clone();
+        let node = rpc::Node {
+            transport: channel.into(),
+            environment,
+            agent,
+            authorization: header.or(authorization),
+            timeout,
+        };
+        let result = calls::run(&self.permissions, tool, request.arguments.unwrap_or_default(), &node).await;
         Ok(result
             .map_or_else(
                 |error| CallToolResult::error(vec![ContentBlock::text(error)]),

@@ -1,6 +1,9 @@
 //! Calls an RPC by name, with JSON in and out.
 
-use std::sync::LazyLock;
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
@@ -8,7 +11,53 @@ use serde_json::Value;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Status};
 
-use crate::Server;
+use tonic::body::Body;
+use tonic::codegen::{Service, StdError, http};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+
+pub type Exchange = Pin<Box<dyn Future<Output = Result<http::Response<Body>, StdError>> + Send>>;
+
+/// Carries a gRPC request to a node, over the network or within the node itself.
+#[derive(Clone)]
+pub struct Transport(pub Arc<dyn Fn(http::Request<Body>) -> Exchange + Send + Sync>);
+
+impl From<Channel> for Transport {
+    fn from(channel: Channel) -> Self {
+        Self(Arc::new(move |request| {
+            let mut channel = channel.clone();
+            Box::pin(async move {
+                std::future::poll_fn(|context| channel.poll_ready(context)).await?;
+                Ok(channel.call(request).await?)
+            })
+        }))
+    }
+}
+
+impl Service<http::Request<Body>> for Transport {
+    type Response = http::Response<Body>;
+    type Error = Status;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Status>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let exchange = self.0(request);
+        Box::pin(async move { exchange.await.map_err(Status::from_error) })
+    }
+}
+
+/// Where a tool's calls go, and in whose name.
+#[derive(Clone)]
+pub struct Node {
+    pub transport: Transport,
+    pub environment: String,
+    pub agent: String,
+    pub authorization: Option<AsciiMetadataValue>,
+    pub timeout: Duration,
+}
 
 static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
     LazyLock::new(|| DescriptorPool::decode(featureops_proto::DESCRIPTORS).ok());
@@ -20,7 +69,7 @@ pub fn method(name: &str) -> Option<MethodDescriptor> {
     service.methods().find(|method| method.name() == name)
 }
 
-pub async fn call(server: &Server, name: &str, json: Value) -> Result<Value, String> {
+pub async fn call(server: &Node, name: &str, json: Value) -> Result<Value, String> {
     let method = method(name).ok_or("unknown method")?;
     let message = DynamicMessage::deserialize(method.input(), json)
         .map_err(|error| format!("invalid arguments: {error}"))?;
@@ -34,11 +83,8 @@ pub async fn call(server: &Server, name: &str, json: Value) -> Result<Value, Str
         request.metadata_mut().insert("authorization", authorization);
     }
     let path = format!("/featureops.v1.{name}").parse().map_err(|_| "unknown method")?;
-    let mut client = tonic::client::Grpc::new(server.channel.clone());
-    let exchange = async {
-        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        client.unary(request, path, DynamicCodec(method.output())).await
-    };
+    let mut client = tonic::client::Grpc::new(server.transport.clone());
+    let exchange = client.unary(request, path, DynamicCodec(method.output()));
     let response = tokio::time::timeout(server.timeout, exchange)
         .await
         .map_err(|_| "the featureops node did not answer in time")?;

@@ -78,7 +78,7 @@ const PAGE: Parameter = optional("page_token", "string", "nextPageToken of the p
 pub const TOOLS: &[Tool] = &[
     Tool {
         name: "find_flags",
-        description: "Find flags by topic, state, owner or change date.",
+        description: "Find flags by topic, state, team, owner or change date.",
         effect: Effect::None,
         parameters: &[optional(
             "query",
@@ -264,6 +264,45 @@ pub const TOOLS: &[Tool] = &[
         build: |args| json!({"parent": args.parent, "page_token": args.text("page_token"), "page_size": 1_000}),
     },
     Tool {
+        name: "assess_impact",
+        description: "Get a release's reach, risk and rollout command.",
+        effect: Effect::None,
+        parameters: &[
+            FLAG,
+            optional("rules", "array", "All its rules, like `plan = \"pro\" -> on`. Omit for everyone."),
+        ],
+        method: "ImpactService/AssessImpact",
+        build: |args| {
+            let draft =
+                args.get("rules").map(|rules| json!({"flag": {"rules": rules}, "update_mask": "rules"}));
+            json!({"name": args.resource("flag"), "draft": draft})
+        },
+    },
+    Tool {
+        name: "count_events",
+        description: "Count all events ever received, by name.",
+        effect: Effect::None,
+        parameters: &[],
+        method: "HistoryService/ListEvents",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "list_teams",
+        description: "List teams.",
+        effect: Effect::None,
+        parameters: &[],
+        method: "TeamService/ListTeams",
+        build: |_| json!({}),
+    },
+    Tool {
+        name: "list_environments",
+        description: "List environments.",
+        effect: Effect::None,
+        parameters: &[],
+        method: "EnvironmentService/ListEnvironments",
+        build: |_| json!({}),
+    },
+    Tool {
         name: "list_experiments",
         description: "List experiments.",
         effect: Effect::None,
@@ -389,6 +428,21 @@ fn draft(args: &Arguments) -> Value {
 }
 
 impl Tool {
+    /// Its name, its arguments and the first sentence about it, for a prompt.
+    pub fn signature(&self) -> String {
+        let argument = |parameter: &Parameter| {
+            let kind = match parameter.kind {
+                "object" => "{}",
+                "array" | "operations" => "[]",
+                _ => "",
+            };
+            format!("{}{kind}{}", parameter.name, if parameter.is_required { "" } else { "?" })
+        };
+        let arguments = self.parameters.iter().filter(|parameter| parameter.name != PAGE.name).map(argument);
+        let summary = self.description.split(". ").next().unwrap_or_default();
+        format!("{}({}): {summary}", self.name, Vec::from_iter(arguments).join(", "))
+    }
+
     pub fn describe(&self) -> rmcp::model::Tool {
         let property = |Parameter { name, kind, description, .. }: &Parameter| {
             let schema = match *kind {
@@ -450,10 +504,9 @@ mod tests {
     #[test]
     fn every_tool_builds_a_valid_request_and_declares_whether_it_writes() {
         let examples = json!({"string": "a", "integer": 1, "boolean": true, "array": ["a", "b"], "object": {"a": 1}, "operations": []});
-        for tool in TOOLS
-            .iter()
-            .filter(|tool| !["describe_operations", "create_flag", "check_removal"].contains(&tool.name))
-        {
+        for tool in TOOLS.iter().filter(|tool| {
+            !["describe_operations", "create_flag", "check_removal", "assess_impact"].contains(&tool.name)
+        }) {
             let values = tool
                 .parameters
                 .iter()

@@ -57,6 +57,30 @@ impl Caller {
         moved.may_call(method).map(|()| moved)
     }
 
+    /// The environments in which the caller may call a method.
+    pub(crate) fn environments(&self, method: &str) -> Vec<String> {
+        let mut all =
+            self.host.replica.read(|state| crate::services::inbox::environments(state, "", usize::MAX));
+        all.retain(|environment| self.moved_to(environment, method).is_ok());
+        all
+    }
+
+    /// The whole API with this caller's rights. Only `Ask` has it.
+    pub(crate) fn api(&self) -> Option<featureops_mcp::lookups::Transport> {
+        let front = self.extensions.get::<crate::transport::middleware::Front>()?.clone();
+        let caller = self.clone();
+        Some(featureops_mcp::lookups::Transport(Arc::new(move |mut request| {
+            const PRINCIPAL: &str = "featureops-principal";
+            request.headers_mut().remove(PRINCIPAL);
+            if let Some(name) = caller.metadata.as_ref().get(PRINCIPAL) {
+                request.headers_mut().insert(PRINCIPAL, name.clone());
+            }
+            let allowed = caller.may_call(request.uri().path().trim_start_matches("/featureops.v1."));
+            let reply = allowed.map(|()| front.call_for(caller.grant().cloned(), request));
+            Box::pin(async move { Ok(reply?.await) })
+        })))
+    }
+
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }

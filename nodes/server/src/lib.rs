@@ -55,3 +55,6 @@ pub mod transport {
         pub use crate::routes::{Ways, set_serving, ways};
     }
 }
+
+#[doc(hidden)]
+pub use changes::outlook::outlook;

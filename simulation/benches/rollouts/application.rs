@@ -53,7 +53,7 @@ impl Application {
         }
     }
 
-    pub fn start_rollout(&self, story: &Story, prometheus_url: &str) {
+    pub fn start_rollout(&mut self, story: &Story, prometheus_url: &str) {
         let operator = story.operator().working_in(&self.environment);
         let guardrails = match self.case.signal {
             Signal::Spans => Vec::new(),
@@ -80,6 +80,10 @@ impl Application {
         let guardrails: String = guardrails.iter().map(|rule| format!(" --guardrail '{rule}'")).collect();
         let stages = if self.case.has_fixed_share { " --stages 25:1d,100" } else { "" };
         operator.run(&format!("rollout start {FLAG}{guardrails}{stages}"));
+        self.outcome.predicted_seconds = story.host().replica.read(|state| {
+            let rollout = state.rollout(&self.environment, FLAG)?;
+            Some(featureops_server::outlook(state, &self.environment, &rollout, 1.0).seconds?.iter().sum())
+        });
     }
 
     /// Reads the flag as an in-process provider does.

@@ -46,8 +46,8 @@ struct Options {
     /// The files of public traces. Without any, only generated traffic is played
     #[arg(value_parser = read_trace)]
     traces: Vec<Arc<Trace>>,
-    /// The first seed. The thresholds were chosen on seeds below 200,000
-    #[arg(long, env = "SEED", default_value_t = 200_000)]
+    /// The first seed. The thresholds were chosen on seeds below 300,000
+    #[arg(long, env = "SEED", default_value_t = 300_000)]
     seed: u64,
     /// The runs for each gate, of which some are on the traces
     #[arg(long, default_value_t = 300)]

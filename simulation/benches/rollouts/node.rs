@@ -154,7 +154,7 @@ fn play(cases: Vec<Case>) -> Vec<Run> {
         };
         play.send_history(history_seconds);
         let prometheus_url = start_prometheus(story, Arc::clone(&play.query_values));
-        play.running.iter().for_each(|application| application.start_rollout(story, &prometheus_url));
+        play.running.iter_mut().for_each(|application| application.start_rollout(story, &prometheus_url));
         let mut second = 0;
         while !play.running.is_empty() {
             if restart == Some(second) {

@@ -25,6 +25,8 @@ pub struct Minute {
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub completed: Option<i64>,
+    /// As by `impact assess`.
+    pub predicted_seconds: Option<u32>,
     /// By a rollback or a step down, or a proposal of either.
     pub lost_traffic: Option<i64>,
     pub stepped_back: Option<i64>,

@@ -35,6 +35,13 @@ impl Run {
         self.outcome.completed.is_some()
     }
 
+    fn took_as_predicted(&self) -> bool {
+        let times = self.outcome.completed.zip(self.outcome.predicted_seconds);
+        times.is_some_and(|(taken, predicted)| {
+            (1.0 / 1.5..=1.5).contains(&(taken as f64 / f64::from(predicted)))
+        })
+    }
+
     fn lost_traffic(&self) -> bool {
         self.outcome.lost_traffic.is_some()
     }
@@ -84,13 +91,14 @@ fn table(title: &str, runs: &[Run], columns: &[(&str, Property)]) {
 }
 
 pub fn harmless(title: &str, runs: &[Run]) {
-    let columns: [(&str, Property); 8] = [
+    let columns: [(&str, Property); 9] = [
         ("Lost traffic", Run::lost_traffic),
         ("Canary rule rolls back", |run| canary_stop(&run.outcome.minutes).is_some()),
         ("Stepped back", Run::stepped_back_without_outage),
         ("Incident", Run::has_incident_without_outage),
         ("In the inbox", |run| run.outcome.told.is_some()),
         ("Completed", Run::completed),
+        ("Within 1.5 times the predicted time", Run::took_as_predicted),
         ("Followed the next day", |run| run.outcome.told_next_day.is_some()),
         ("Proposal the next day", |run| run.outcome.told_next_day == Some(true)),
     ];

@@ -15,16 +15,16 @@ use crate::versions::{Policy, Special};
 use crate::{Cell, quantile_of};
 
 /// 99%, one-sided.
-const Z: f64 = 2.326;
+pub(super) const Z: f64 = 2.326;
 /// Gross harm is a failure rate five points higher, or twice the value of any other metric.
-const GROSS_RATE_INCREASE: f64 = 0.05;
-const GROSS_FACTOR: f64 = 2.0;
+pub(super) const GROSS_RATE_INCREASE: f64 = 0.05;
+pub(super) const GROSS_FACTOR: f64 = 2.0;
 /// The factor that is excluded whichever users the variant got.
 const CLUSTERED_FACTOR: f64 = 3.0;
 /// Events of each side from which a mean is near enough to normal.
 const MIN_EVENTS: f64 = 20.0;
 /// A quantile further out would take too many events.
-const MIN_TAIL: f64 = 0.01;
+pub(super) const MIN_TAIL: f64 = 0.01;
 /// A user dominates a side with more than this share of its events.
 const DOMINANT_SHARE: f64 = 0.5;
 const MIN_EVENTS_TO_COUNT_USERS: f64 = 50.0;
@@ -121,7 +121,7 @@ impl Summary {
 }
 
 /// What is tested: a share of events that must stay below a limit, or a mean.
-enum Test {
+pub(super) enum Test {
     /// The shares of the variant and of control, and the limit. Control's is exact if it has no events.
     Share {
         value: f64,
@@ -141,7 +141,7 @@ enum Test {
 
 impl Test {
     /// The bound `z` standard errors towards harm, and whether it is short of the limit, once `events` have grown by a factor.
-    fn bound(&self, events: f64, growth: f64, z: f64) -> (Option<f64>, bool) {
+    pub(super) fn bound(&self, events: f64, growth: f64, z: f64) -> (Option<f64>, bool) {
         let (all, blend) =
             (events.max(1.0) * growth, |value: f64, usual: f64| (value + (growth - 1.0) * usual) / growth);
         match *self {
@@ -165,7 +165,7 @@ impl Test {
 }
 
 /// The value that is worse than `expected` by a factor, or by what the rule tolerates if that is more.
-fn worse_by(rule: &GuardRule, expected: f64, factor: f64) -> f64 {
+pub(super) fn worse_by(rule: &GuardRule, expected: f64, factor: f64) -> f64 {
     let distance = expected.abs() * if rule.higher_is_better() { 1.0 - 1.0 / factor } else { factor - 1.0 };
     expected + sign(rule) * distance.max(tolerance(rule, limit(rule), expected))
 }

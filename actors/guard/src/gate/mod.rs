@@ -3,6 +3,7 @@
 //! Each check is made at 99%, without a correction for their number or for repeated looks. All must pass at once.
 
 mod check;
+pub mod outlook;
 mod sums;
 
 use featureops_proto::v1::gate_sums::Series as Pair;

@@ -17,10 +17,11 @@ const MIN_MISSING_SHARE: f64 = 0.1;
 const MISSING_Z: f64 = 4.0;
 /// A loss that has been found once needs less evidence to be found again, so that it does not end between two bursts.
 const STILL_MISSING_Z: f64 = 1.5;
-/// Where each evaluation has one span, within this share, an hour shows as small a loss. Losses in bursts are that small.
+/// Where nearly every evaluation has one span, an hour shows as small a loss. Losses in bursts are that small.
 const MIN_EXACT_MISSING_SHARE: f64 = 0.03;
-/// So many evaluations show that each has one span.
-const MIN_EXACT_EVALUATIONS: f64 = 100.0;
+/// A reference of so many evaluations is kept, unless the requests per evaluation change by more than a loss would explain.
+const ENOUGH_EVALUATIONS: f64 = 3_000.0;
+const MAX_REFERENCE_CHANGE: f64 = 0.15;
 /// With fewer evaluations than this for each request, they are not counted where the requests are served.
 const MIN_EVALUATIONS_PER_REQUEST: f64 = 0.2;
 /// A variant whose own code reads the flag once more has at most this share of control's requests per evaluation.
@@ -54,7 +55,7 @@ impl Reported {
     }
 
     fn is_exact(self) -> bool {
-        (1.0 - self.ratio()).abs() < MIN_EXACT_MISSING_SHARE
+        (1.0 - self.ratio()).abs() < MIN_MISSING_SHARE
     }
 
     fn is_counted(self) -> bool {
@@ -132,17 +133,14 @@ impl Volumes<'_> {
         if !reads_more_often && periods.iter().any(is_small) {
             periods.retain(is_small);
         }
-        let mut reference = if reads_more_often { &self.variant } else { &self.control }.reported(&periods);
-        // Once each evaluation has had one span, slightly fewer spans are a loss, and do not become usual.
+        let reference = if reads_more_often { &self.variant } else { &self.control }.reported(&periods);
         let earlier = Reported { requests: record.reported_requests, evaluations: record.evaluations };
-        if earlier.evaluations >= MIN_EXACT_EVALUATIONS
-            && earlier.is_exact()
-            && reference.ratio() > EXTRA_READ_FACTOR
-        {
-            reference.evaluations = reference.evaluations.max(earlier.evaluations);
-            reference.requests = earlier.ratio().min(1.0) * reference.evaluations;
-        }
+        let is_earlier_better = earlier.evaluations >= reference.evaluations.min(ENOUGH_EVALUATIONS)
+            || (!periods.iter().any(is_small) && 2.0 * earlier.evaluations >= reference.evaluations);
+        let keeps_earlier =
+            is_earlier_better && (reference.ratio() / earlier.ratio() - 1.0).abs() < MAX_REFERENCE_CHANGE;
         let is_known = self.basis_points < ALL_BASIS_POINTS
+            && !keeps_earlier
             && reference.is_counted()
             && periods.len() >= GRACE_PERIODS as usize;
         if let Some(reference) = self.accepted(record).or(is_known.then_some(reference)) {

@@ -14,6 +14,8 @@ use crate::Algorithm;
 use crate::classifier::{Classifier, Feature, Task};
 
 const RECENT_DAYS: i64 = 14;
+/// A flag that has been on for everyone for this long is up for review.
+const SETTLED_DAYS: i64 = 35;
 const SCAN_VALID_DAYS: i64 = 30;
 const KEEP_DAYS: i64 = 90;
 /// How long a new flag may wait for its code to be written.
@@ -48,7 +50,7 @@ pub(crate) const SAFETY: Task = Task {
     ],
     challengers: &[Algorithm::Logistic, Algorithm::Boosting],
     anchored: true,
-    examples: "archive or keep decisions",
+    examples: "archive or keep decisions about flags that were seen in use",
     positives: "archived flags",
     negatives: "kept or restored flags",
 };
@@ -214,7 +216,7 @@ impl<'a> Evidence<'a> {
             ),
             either(
                 never_rolled_out,
-                "Off or never changed, like a standby switch",
+                if off { "Off, like a standby switch" } else { "No rollout of it is on record" },
                 "Was rolled out or left the code",
             ),
             days(self.since(flag.created_day), "creation"),
@@ -228,6 +230,37 @@ impl<'a> Evidence<'a> {
         ]
     }
 
+    pub fn has_settled(&self) -> bool {
+        self.unchanged_days() >= SETTLED_DAYS
+    }
+
+    /// Whether the last scan, however old, did not find a flag whose code has had time to be written.
+    fn is_missing_from_code(&self) -> bool {
+        let flag = self.flag;
+        let is_missing = |scan: &CodeReferences| scan.references == 0 && scan.scan_day >= flag.created_day;
+        flag.code.as_ref().is_some_and(is_missing)
+            && (self.since(flag.created_day) >= RECENT_DAYS || !flag.usage.is_empty())
+    }
+
+    /// Why a rule of thumb puts the flag up for review, whatever the model says.
+    pub fn plain_rule(&self) -> Option<String> {
+        let flag = self.flag;
+        let is_on = flag.fixed_variant.is_some() && !flag.disabled && !flag.serves_false;
+        if flag.running_experiment || self.is_kept() {
+            None
+        } else if self.is_missing_from_code() && !(self.evaluated() && self.dynamic_keys()) {
+            Some("The last scan did not find it in the code".to_owned())
+        } else {
+            let is_finished = is_on && self.has_settled() && flag.flag_type != FlagType::Operational;
+            is_finished
+                .then(|| format!("Has served one value to everyone for {} days", self.unchanged_days()))
+        }
+    }
+
+    fn is_kept(&self) -> bool {
+        self.flag.kept_day.is_some_and(|day| self.since(day) < KEEP_DAYS)
+    }
+
     /// The category that holds whatever the model says, and why.
     pub fn fixed_category(&self, facts: &FlagFacts) -> Option<(Category, String)> {
         let doubt = facts.doubt().filter(|_| !self.evaluated());
@@ -239,7 +272,7 @@ impl<'a> Evidence<'a> {
         let flag = self.flag;
         Some(if flag.running_experiment {
             "An experiment is running on this flag".into()
-        } else if flag.kept_day.is_some_and(|day| self.since(day) < KEEP_DAYS) {
+        } else if self.is_kept() {
             format!("Kept or restored in the last {KEEP_DAYS} days")
         } else if self.unchanged_days() < RECENT_DAYS {
             format!("Created or changed in the last {RECENT_DAYS} days")

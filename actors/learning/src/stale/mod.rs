@@ -5,6 +5,8 @@ mod facts;
 mod history;
 mod lifetime;
 mod promotion;
+#[doc(hidden)]
+pub mod ranking;
 mod scans;
 
 use std::collections::BTreeMap;
@@ -71,7 +73,9 @@ pub fn assess(model: &Model, flag: &FlagHistory, today: i64) -> Result<Assessmen
 /// # Errors
 /// If `model` is not a stale-flag model.
 pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Assessment, Error> {
-    let Parts::Stale { safety, hazard } = &model.0 else { return Err(model.wrong_kind(Kind::Stale)) };
+    let Parts::Stale { safety, hazard, ranking } = &model.0 else {
+        return Err(model.wrong_kind(Kind::Stale));
+    };
     let flag = &facts.history;
     let (key, from_prior) = (flag.key.clone(), model.is_prior());
     if flag.flag_type == FlagType::Permanent {
@@ -89,22 +93,30 @@ pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Asse
     let evidence = Evidence::new(flag, today);
     let (features, prior) = (evidence.features(), Classifier::prior(&SAFETY));
     let classifier = judge(safety, &prior, &Feature::values(&features));
-    let from_prior = classifier.algorithm() == Algorithm::Prior;
-    let (probability, factors) = classifier.explain(&SAFETY, features);
+
     let marked = facts.import.as_ref().filter(|import| import.is_stale);
     let (category, rule) = if let Some((category, reason)) = evidence.fixed_category(facts) {
         (category, Some(reason))
     } else {
         let objection = evidence.objection(facts);
-        let category = match probability {
+        let category = match classifier.probability(&Feature::values(&features)) {
             SAFE_PROBABILITY.. if objection.is_none() => Category::SafeToRemove,
-            REVIEW_PROBABILITY.. => Category::Review,
+            SAFE_PROBABILITY.. => Category::Review,
+            REVIEW_PROBABILITY.. if evidence.has_settled() => Category::Review,
             _ if marked.is_some() && flag.kept_day.is_none() => Category::Review,
             _ => Category::Healthy,
         };
         (category, objection.map(String::from))
     };
-    let rule = rule.into_iter().chain(marked.map(|import| format!("Marked stale in {}", import.source)));
+    let plain_rule = evidence.plain_rule().filter(|_| category != Category::SafeToRemove);
+    let category = if plain_rule.is_some() { Category::Review } else { category };
+    let classifier = ranking.as_deref().filter(|_| category == Category::Review).unwrap_or(classifier);
+    let from_prior = classifier.algorithm() == Algorithm::Prior;
+    let (probability, factors) = classifier.explain(&SAFETY, features);
+    let rule = rule
+        .into_iter()
+        .chain(plain_rule)
+        .chain(marked.map(|import| format!("Marked stale in {}", import.source)));
     let supporting = factors.iter().filter(|factor| match category {
         Category::SafeToRemove => factor.contribution > 0.0,
         Category::Healthy => factor.contribution < 0.0,
@@ -184,7 +196,7 @@ fn examples(decisions: &[Decision], today: i64) -> Vec<Example> {
             latest.insert((flag, false), (decision.day, archive));
         }
     }
-    let usable = latest.into_iter().filter(|(_, (_, decision))| !has_any(&decision.features, AFTER_REMOVAL));
+
     let example = |((_, label), (day, decision)): (([u8; 32], bool), (i64, &Decision))| {
         let mut features = decision.features.clone();
         for (value, (name, _)) in features.iter_mut().zip(SAFETY.features) {
@@ -192,16 +204,17 @@ fn examples(decisions: &[Decision], today: i64) -> Vec<Example> {
         }
         Example { day, features, label }
     };
-    usable.map(example).collect()
+    latest.into_iter().map(example).collect()
 }
 
 /// The model with the priors for its probabilities, if it learned them from evidence after the code was removed.
 /// Earlier releases trained such models.
 pub fn without_hindsight(model: &Model) -> Option<Model> {
-    let Parts::Stale { safety, hazard } = &model.0 else { return None };
+    let Parts::Stale { safety, hazard, .. } = &model.0 else { return None };
     let leaks = has_any(&safety.importances, AFTER_REMOVAL) || has_any(&safety.importances, UNLEARNED);
-    (leaks && !model.is_prior())
-        .then(|| Model(Parts::Stale { safety: Classifier::prior(&SAFETY), hazard: hazard.clone() }))
+    (leaks && safety.algorithm() != Algorithm::Prior).then(|| {
+        Model(Parts::Stale { safety: Classifier::prior(&SAFETY), hazard: hazard.clone(), ranking: None })
+    })
 }
 
 /// Challenges the probability model with `decisions` and the date model with `lifetimes`.
@@ -232,18 +245,22 @@ pub fn train_for(
     cancel: Cancel,
 ) -> Result<Training, Error> {
     let mut model = champion.clone();
-    let Parts::Stale { safety, hazard } = &mut model.0 else { return Err(champion.wrong_kind(Kind::Stale)) };
+    let Parts::Stale { safety, hazard, .. } = &mut model.0 else {
+        return Err(champion.wrong_kind(Kind::Stale));
+    };
     let previous = hazard.clone();
     let dates = match compete(&HAZARD, hazard, lifetime::examples(lifetimes, today), cancel) {
         Ok(report) => (*hazard != previous).then_some(report),
         Err(Error::NotEnoughData { .. } | Error::OneClass { .. }) => None,
         Err(error) => return Err(error),
     };
+    let mut examples = examples(decisions, today);
+    examples.retain(|example| !has_any(&example.features, AFTER_REMOVAL));
     let probabilities = compete_unless(
         &|serving, challenger, parts| current.veto(serving, challenger, parts),
         &SAFETY,
         safety,
-        examples(decisions, today),
+        examples,
         cancel,
     );
     let report = match (probabilities, dates) {

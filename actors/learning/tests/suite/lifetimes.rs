@@ -24,7 +24,7 @@ fn the_stale_date_approaches_the_true_median() {
 /// Creation day, days observed, and whether the flag was removed then.
 type Observed = (i64, i64, bool);
 
-fn read(path: &Path) -> Vec<Observed> {
+pub fn read(path: &Path) -> Vec<Observed> {
     let parse = |row: csv::Result<BTreeMap<String, String>>| {
         let row = row.unwrap();
         let born: jiff::Timestamp = format!("{}T00:00:00Z", row["born"]).parse().unwrap();

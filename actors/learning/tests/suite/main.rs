@@ -3,6 +3,8 @@
 
 mod impact;
 mod lifetimes;
+mod real_histories;
+mod reviews;
 mod stale;
 mod training;
 mod year;

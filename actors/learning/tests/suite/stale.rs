@@ -146,7 +146,8 @@ fn restores_teach_the_model_what_a_team_keeps() {
     let model = stale::train(&prior, &decisions, &[], TODAY, NEVER).unwrap().promoted.unwrap();
     let category = |model, flag| stale::assess(model, &flag, TODAY).unwrap().category;
     assert_eq!(category(&prior, experiment()), Category::SafeToRemove);
-    assert_eq!(category(&model, experiment()), Category::Healthy);
+    assert_eq!(category(&model, experiment()), Category::Review);
+    assert!(stale::assess(&model, &experiment(), TODAY).unwrap().probability < 0.5);
     assert_eq!(category(&model, launched()), Category::SafeToRemove);
     assert_eq!(stale::without_hindsight(&model), None);
 }

@@ -26,6 +26,8 @@ use crate::oversight::default_levels;
 use crate::state::{Key, key};
 use crate::store::{Resource as _, parse_record_name};
 
+const SELF_PAUSE_LEVEL: u32 = 8;
+
 const DAY_SECONDS: i64 = 86_400;
 const MAX_REASON_CHARACTERS: usize = 1_000;
 
@@ -171,9 +173,14 @@ impl State {
                 let reason =
                     if reason.is_empty() { format!("requested by {}", ctx.caller()) } else { reason.clone() };
                 self.pause_campaign(ctx, environment, campaign, &reason, effects);
+                campaign.paused_itself =
+                    ctx.principal.kind() == Kind::System && self.feature_level() >= SELF_PAUSE_LEVEL;
                 Ok(format!("paused: {reason}"))
             }
-            Step::Resume(_) => self.resume_campaign(ctx, environment, campaign, effects),
+            Step::Resume(_) => {
+                campaign.paused_itself = false;
+                self.resume_campaign(ctx, environment, campaign, effects)
+            }
             Step::Stop(_) => {
                 ctx.require_human("stopping a campaign")?;
                 let outcome =

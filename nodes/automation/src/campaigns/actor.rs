@@ -72,6 +72,18 @@ pub async fn generate(
     count: usize,
     no_model: bool,
 ) -> Result<Vec<CampaignVariant>, Status> {
+    Ok(generate_with_notes(automation, environment, campaign, count, no_model).await?.0)
+}
+
+/// The same, with what the generator said about them.
+#[doc(hidden)]
+pub async fn generate_with_notes(
+    automation: &Arc<Automation>,
+    environment: &str,
+    campaign: &Campaign,
+    count: usize,
+    no_model: bool,
+) -> Result<(Vec<CampaignVariant>, Vec<String>), Status> {
     let brief = campaign.brief.clone().unwrap_or_default();
     let flag = automation.replica.read(|state| state.flag(environment, &campaign.flag)).unwrap_or_default();
     let original = flag.variants.get(&campaign.baseline);
@@ -98,14 +110,15 @@ pub async fn generate(
         flag: campaign.flag.clone(),
         no_model,
     };
-    let variations = Box::pin(crate::memory::variations::generate(automation, request)).await?.variations;
+    let v1::VariationSet { variations, notes, .. } =
+        Box::pin(crate::memory::variations::generate(automation, request)).await?;
     let variants = variations.into_iter().map(|made| CampaignVariant {
         variant: made.variant,
         value: made.value,
         generated: true,
         rationale: made.rationale,
     });
-    Ok(variants.filter(|variant| check_variant(campaign, &flag, variant).is_ok()).collect())
+    Ok((variants.filter(|variant| check_variant(campaign, &flag, variant).is_ok()).collect(), notes))
 }
 
 fn excluded<'a>(
@@ -159,12 +172,21 @@ impl Runner {
             .read(|state| state.flag(&self.environment, &campaign.flag))
             .ok_or_else(|| featureops_core::refusal::not_found("flag", &campaign.flag))?;
         plan.retain(|variant| check_variant(campaign, &flag, variant).is_ok());
-        let generated = if campaign.no_generation || plan.vacancies() == 0 {
-            Vec::new()
+        let (generated, notes) = if campaign.no_generation || plan.vacancies() == 0 {
+            Default::default()
         } else {
-            generate(&self.automation, &self.environment, campaign, plan.vacancies(), false).await?
+            generate_with_notes(&self.automation, &self.environment, campaign, plan.vacancies(), false)
+                .await?
         };
         let Some(round) = plan.complete(generated) else {
+            // After a round, earlier variants become due again by themselves.
+            if campaign.rounds.is_empty() {
+                let reason = format!(
+                    "it has no variant to test. Create it again with --idea, or set llm.model and resume it. {:.300}",
+                    notes.join(" ")
+                );
+                return self.submit(campaign, Change::Pause(reason.trim_end().to_owned())).await;
+            }
             let duration_ms = campaign.min_duration_seconds.unsigned_abs() * 1_000;
             self.pace.lock().next_search_ms = now_ms + duration_ms.min(MAX_SEARCH_INTERVAL_MS);
             return Ok(());

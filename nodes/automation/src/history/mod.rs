@@ -4,6 +4,7 @@ mod coverage;
 mod holdout;
 pub(crate) mod ledger;
 mod loads;
+pub(crate) mod population;
 mod question;
 pub mod samples;
 mod sums;

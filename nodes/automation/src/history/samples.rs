@@ -1,4 +1,4 @@
-//! What segment discovery, uplift models and designs read from the history.
+//! What segment discovery, uplift models and impact assessments read from the history.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -62,6 +62,17 @@ impl History {
         goal: &Metric,
         steps: &[String],
     ) -> Option<Behavior> {
+        self.read_behavior(state, environment, goal, steps).ok()
+    }
+
+    /// The same, with the cause if the history cannot tell.
+    pub(crate) fn read_behavior(
+        &self,
+        state: &State,
+        environment: &str,
+        goal: &Metric,
+        steps: &[String],
+    ) -> Result<Behavior, Status> {
         let event_of = |step: &String| {
             state.metric(environment, step).map_or_else(|| step.clone(), |own| own.event_name().to_owned())
         };
@@ -70,7 +81,7 @@ impl History {
                 (&Metric { event: event_of(last), aggregation: 0, ..goal.clone() }, goal.steps.as_slice())
             }
             None if goal.kind() == Kind::Ratio || goal.aggregation() != Aggregation::Unspecified => {
-                return None;
+                return Err(unavailable("the metric is no sum of one event"));
             }
             None => (goal, steps),
         };
@@ -82,13 +93,16 @@ impl History {
             steps => steps.iter().take(MAX_EVENTS).map(event_of).collect(),
         };
         let since_ms = state.log_time_ms() - BEHAVIOR_MS;
-        let source = self.open(state, i64::MAX, (since_ms, i64::MAX), Arc::default()).ok()?;
+        let source = self.open(state, i64::MAX, (since_ms, i64::MAX), Arc::default())?;
         let behavior = explore(
             &source,
             (environment, since_ms),
-            &Measure::new(goal, &[]).ok()?,
+            &Measure::new(goal, &[]).map_err(unavailable)?,
             (&events, !steps.is_empty()),
         );
-        behavior.ok().filter(|_| source.gaps().is_empty())
+        match source.gaps().pop() {
+            Some(gap) => Err(unavailable(gap.text)),
+            None => behavior.map_err(unavailable),
+        }
     }
 }

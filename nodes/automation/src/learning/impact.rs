@@ -161,7 +161,7 @@ fn differences([before, after]: [&Flag; 2]) -> [Flag; 2] {
 /// The sampled users on whom a change can be replayed.
 pub(super) struct Sampled {
     pub users: Replayable,
-    /// Attributes that the changed parts read and no context has. There are then no contexts.
+    /// Attributes that the changed parts read and no context has. There are then no contexts, unless other parts change some.
     missing: Vec<String>,
     /// Attributes that only unchanged rules read and no context has.
     ignored: Vec<String>,
@@ -170,7 +170,7 @@ pub(super) struct Sampled {
 pub(super) fn sampled_users(
     core: &Core,
     environment: &str,
-    flags @ [before, _]: [&Flag; 2],
+    flags @ [before, after]: [&Flag; 2],
     limit: usize,
 ) -> Sampled {
     let samples = &core.usage.samples;
@@ -183,7 +183,12 @@ pub(super) fn sampled_users(
     let available = uncovered(all.clone(), &ignored);
     let mut users = with(&available);
     if !missing.is_empty() {
-        (users.audience.contexts, users.units) = Default::default();
+        let changes_others = Comparison::new(core, environment, before, after).is_ok_and(|comparison| {
+            users.audience.contexts.iter().any(|context| comparison.change(context).is_some())
+        });
+        if !changes_others {
+            (users.audience.contexts, users.units) = Default::default();
+        }
     } else if users.units.len() < MIN_SAMPLED_USERS && available.len() > needed.len() {
         // A rule that was saved a moment ago must not keep other changes from being assessed.
         (users, ignored) = (with(&needed), uncovered(all, &needed));
@@ -229,7 +234,8 @@ fn replay(
         let is_better = if changed.len() < MIN_SAMPLED_USERS {
             listed.tested > changed.len() as u64
         } else {
-            listed.changed > 0 && !changed.contains(&true)
+            (listed.changed > 0 && !changed.contains(&true))
+                || (!sampled.missing.is_empty() && listed.tested >= MIN_SAMPLED_USERS as u64)
         };
         let has = |name: &String| listed.attributes.iter().any(|own| covers(own, name) || covers(name, own));
         is_better
@@ -306,8 +312,13 @@ impl Replay {
         Some(if self.from_listed_users {
             "The shares come from the listed users, and hold only if those are typical of the flag's users."
                 .to_owned()
-        } else if !missing.is_empty() {
+        } else if !missing.is_empty() && users.units.is_empty() {
             return None;
+        } else if !missing.is_empty() {
+            format!(
+                "The rules on {0} reach an unknown number of users, who are not in these figures. To count them, run `featureops impact sample --add {0}`.",
+                missing.join(",")
+            )
         } else if is_disabled {
             "Sampling is off; run `featureops impact sample --enable`.".to_owned()
         } else if !ignored.is_empty() {
@@ -451,7 +462,13 @@ pub fn assess_with(
     if request.revenue_per_user.is_none() && no_change.is_none() {
         let (state, named) = (core.replica.copy(), &request.revenue_metric);
         let metric = if named.is_empty() { REVENUE } else { named };
-        if let Some(recorded) = Recorded::read(history, &state, environment, named) {
+        let recorded = Recorded::read(history, &state, environment, named);
+        let failure = recorded
+            .as_ref()
+            .err()
+            .map(|status| format!("The recorded revenue cannot be read: {}.", status.message()));
+        notes.extend(failure.clone());
+        if let Ok(Some(recorded)) = recorded {
             known.exposed_revenue = replay.exposed_revenue(&recorded);
             let users = daily_users(&state, environment).max(replay.inputs.sample.len() as f64);
             replay.inputs.revenue_per_user = (users >= 1.0).then(|| recorded.per_day / users);
@@ -467,7 +484,7 @@ pub fn assess_with(
             notes.push(format!(
                 "Revenue of {each:.2} per user and day is estimated from the metric `{metric}`."
             ));
-        } else if named.is_empty() {
+        } else if named.is_empty() || failure.is_some() {
             notes.push("The revenue at risk needs a revenue per user, so it is not estimated.".to_owned());
         } else {
             let message = "has no recorded values in the last 14 days; see 'featureops event list'";
@@ -480,16 +497,12 @@ pub fn assess_with(
         let stages = if inputs.stages.is_empty() { &[1.0] } else { inputs.stages.as_slice() };
         inputs.stages = stages.iter().map(|stage| stage * percentage.share()).collect();
     }
-    inputs.metrics = if request.guardrails.is_empty() {
-        baselines.into_values().map(|(metric, _)| metric).take(MAX_GUARDRAILS).collect()
-    } else {
-        let unmeasured = |key: &String| Metric { key: key.clone(), ..Metric::default() };
-        request
-            .guardrails
-            .iter()
-            .map(|key| baselines.get(key).map_or_else(|| unmeasured(key), |known| known.0.clone()))
-            .collect()
+    let baseline = |key: &String| {
+        baselines
+            .get(key)
+            .map_or_else(|| Metric { key: key.clone(), ..Metric::default() }, |known| known.0.clone())
     };
+    inputs.metrics = request.guardrails.iter().map(baseline).collect();
     core.replica.read(|state| {
         let start_ms = request.start_time.map_or(now_ms, |start| millis(Some(start)));
         inputs.change = change(state, environment, [current, &next], &experiments, start_ms);
@@ -507,6 +520,11 @@ pub fn assess_with(
         daily_users: inputs.population,
         from_listed_users: replay.from_listed_users,
         new_flag,
+        unknown_attributes: if replay.from_listed_users {
+            Vec::new()
+        } else {
+            replay.sampled.missing.clone()
+        },
         ..ImpactAssessment::default()
     };
     let no_change = no_change.map(str::to_owned).or_else(|| match forecast.reach {
@@ -567,7 +585,9 @@ fn message(forecast: Forecast, replay: &Replay, mut subject: ImpactAssessment) -
     let is_few = assessed.stages.last().is_some_and(|own| {
         own.affected_users.estimate < FEW_USERS && own.affected_share.estimate < FEW_SHARE
     });
-    if replay.unseen.is_none() && subject.lowest_risk.is_none() && replay.percentage.is_none() && is_few {
+    let is_known =
+        replay.unseen.is_none() && subject.lowest_risk.is_none() && subject.unknown_attributes.is_empty();
+    if is_known && replay.percentage.is_none() && is_few {
         (assessed.start_share, assessed.plan) =
             (1.0, vec![impact::PlannedStage { share: 1.0, hold_hours: 0 }]);
         subject.notes.insert(0, "So few users are affected that stages would show nothing.".to_owned());

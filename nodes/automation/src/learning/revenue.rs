@@ -24,17 +24,28 @@ pub(super) struct Recorded {
 
 impl Recorded {
     /// Reads the last two weeks of a named metric or event, or else of the first usual one that has values. It blocks.
-    pub fn read(history: &History, state: &State, environment: &str, named: &str) -> Option<Self> {
+    pub fn read(
+        history: &History,
+        state: &State,
+        environment: &str,
+        named: &str,
+    ) -> Result<Option<Self>, tonic::Status> {
+        if state.history_header().is_none() {
+            return Ok(None);
+        }
         let (received, own) = (state.received_events(environment).events, [named]);
         let names: &[&str] = if named.is_empty() { &NAMES } else { &own };
-        names.iter().find_map(|name| {
+        let recorded = names.iter().find_map(|name| {
             let metric = summed(state, environment, name);
             let event = [metric.event_name().to_owned()];
             if named.is_empty() && received.iter().all(|known| known.name != metric.event_name()) {
                 return None;
             }
             // With the event as the only step, no other event is read.
-            let found = history.behavior(state, environment, &metric, &event)?;
+            let found = match history.read_behavior(state, environment, &metric, &event) {
+                Ok(found) => found,
+                Err(status) => return Some(Err(status)),
+            };
             let users = &found.sample.users;
             let total =
                 users.iter().map(|user| user.outcome).sum::<f64>() * found.people / users.len() as f64;
@@ -48,14 +59,15 @@ impl Recorded {
             } else {
                 format!("They cover {days:.1} days with gaps, so it may be more.")
             };
-            Some(Self {
+            Some(Ok(Self {
                 per_day,
                 by_user: users.iter().map(|user| (user.hash, user.outcome)).collect(),
                 note: format!(
                     "All users together bring {per_day:.2} per day, by the recorded `{name}` events. {basis}"
                 ),
-            })
-        })
+            }))
+        });
+        recorded.transpose()
     }
 
     pub fn of(&self, units: impl IntoIterator<Item = u64>) -> Vec<f64> {

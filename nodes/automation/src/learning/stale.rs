@@ -96,7 +96,7 @@ impl<'a> Evidence<'a> {
             .unwrap_or(created_ms);
         // An export does not list a flag's changes, but a release that is on there has been rolled out.
         let is_release = matches!(flag.purpose(), Purpose::Release | Purpose::Experiment);
-        let was_rolled_out = flag.origin.is_some() && (is_release || origin.stale);
+        let was_rolled_out = (flag.imported || flag.origin.is_some()) && (is_release || origin.stale);
         let fixed = fixed_variant(flag, &self.shared, until_ms);
         let value = fixed.and_then(|name| flag.variants.get(name)).filter(|_| !flag.disabled);
         let history = FlagHistory {
@@ -171,6 +171,10 @@ impl<'a> Evidence<'a> {
         }
     }
 
+    fn has_left_the_code(&self, key: &str) -> bool {
+        self.scans.evidence(key).is_some_and(|scan| scan.references == 0)
+    }
+
     /// A reason against removal that lies outside the flag's own history.
     fn objection(&self, state: &State, flag: &Flag) -> Option<&'static str> {
         let (key, value) = (key_of(flag), fixed_value(flag, &self.shared, self.now_ms));
@@ -184,6 +188,10 @@ impl<'a> Evidence<'a> {
             Some("A change to this flag is scheduled")
         } else if state.environments().iter().any(differs) {
             Some("Another environment still serves a different value")
+        } else if !self.has_left_the_code(key)
+            && state.environments().iter().any(|other| reads_default(state, other, key))
+        {
+            Some("Another environment lacks the flag, and so gets the default in the code")
         } else {
             None
         }
@@ -194,6 +202,9 @@ impl<'a> Evidence<'a> {
         let (key, value) = (key_of(flag), fixed_value(flag, &self.shared, self.now_ms));
         let mut found = Vec::new();
         for other in state.environments() {
+            if value.is_some() && reads_default(state, &other, key) {
+                found.push(format!("it is absent in {other}, which gets the default in the code"));
+            }
             let Some(there) = state.flag(&other, key).filter(|there| !there.archived) else { continue };
             if matches!(there.purpose(), v1::Purpose::Operational | v1::Purpose::Permanent) {
                 found.push(format!(
@@ -321,6 +332,18 @@ impl<'a> Evidence<'a> {
         while report.encoded_len() > StaleReport::MAX_BYTES && report.flags.pop().is_some() {}
         Ok(report)
     }
+}
+
+/// Whether an environment lacks a flag although its code may run there. Production counts as soon as it has any flag.
+fn reads_default(state: &State, environment: &str, key: &str) -> bool {
+    let is_in_use = || {
+        environment == featureops_proto::internal::PRODUCTION
+            || read::hidden_clients(state, environment)
+            || read::unknown_keys(state, environment, key).iter().any(|unknown| unknown.key == key)
+    };
+    state.flag(environment, key).is_none_or(|flag| flag.archived)
+        && state.environment_flags(environment).any(|flag| !flag.archived)
+        && is_in_use()
 }
 
 /// The text of the weekly notification. `None` if there is nothing to do.

@@ -13,6 +13,7 @@ use featureops_actors::supervisor::Task;
 use featureops_core::offload;
 use featureops_core::usage::day_of;
 use featureops_core::{Core, store};
+use featureops_learning::stale::ranking::{Comparison, Ranking};
 use featureops_learning::{Error, Kind, MIN_EXAMPLES, Model, Scores, Training, impact, stale};
 use featureops_proto::timestamp;
 use featureops_proto::v1::training_run::State as RunState;
@@ -33,6 +34,17 @@ const INTERVAL_MS: i64 = 300_000;
 const LOOKBACK_MS: i64 = 7 * DAY_MS;
 
 type Trained = Result<Training, Error>;
+
+struct Finished {
+    trained: Trained,
+    review_orders: Option<v1::ReviewOrders>,
+}
+
+impl From<Trained> for Finished {
+    fn from(trained: Trained) -> Self {
+        Self { trained, review_orders: None }
+    }
+}
 
 /// The low-priority threads for training.
 pub(crate) struct Pool(pub Arc<dyn featureops_cluster::environment::Compute>);
@@ -123,7 +135,7 @@ impl Trainer {
         Ok(())
     }
 
-    async fn try_claim(&self) -> Result<Option<(Claim, Fit<Trained>)>, Status> {
+    async fn try_claim(&self) -> Result<Option<(Claim, Fit<Finished>)>, Status> {
         let (replica, kind) = (&self.core.replica, self.kind);
         let node = replica.health().node;
         if models::learner_node(replica, kind) != Some(node)
@@ -160,7 +172,10 @@ impl Trainer {
         });
         if attempts >= MAX_ATTEMPTS {
             let error = Error::Training(format!("it was interrupted {attempts} times; see the nodes' logs"));
-            return self.try_finish(Claim { record, etag, champion: 0 }, Ok(Err(error))).await.map(|()| None);
+            return self
+                .try_finish(Claim { record, etag, champion: 0 }, Ok(Err(error).into()))
+                .await
+                .map(|()| None);
         }
         let etag = self.save(&record, &etag).await?;
         // Inputs are read here because the low-priority training thread must never hold the state's lock.
@@ -168,11 +183,12 @@ impl Trainer {
         Ok(Some((Claim { record, etag, champion }, fit)))
     }
 
-    async fn try_finish(&self, claim: Claim, result: Result<Trained, Failure>) -> Result<(), Status> {
+    async fn try_finish(&self, claim: Claim, result: Result<Finished, Failure>) -> Result<(), Status> {
         let Claim { mut record, etag, champion } = claim;
         let mut run = record.last_run.take().unwrap_or_default();
         run.end_time = Some(timestamp(self.now_ms()));
-        let (state, message) = match result.map(|trained| checked(self.kind, trained?)) {
+        run.review_orders = result.as_ref().ok().and_then(|finished| finished.review_orders);
+        let (state, message) = match result.map(|finished| checked(self.kind, finished.trained?)) {
             Err(failure) => (RunState::Failed, failure.to_string()),
             Ok(Err(error @ (Error::NotEnoughData { .. } | Error::OneClass { .. }))) => {
                 (RunState::Skipped, error.to_string())
@@ -217,16 +233,16 @@ impl Trainer {
 
 impl Subject for Trainer {
     type Claim = Claim;
-    type Output = Trained;
+    type Output = Finished;
 
-    async fn claim(&self) -> Option<(Claim, Fit<Trained>)> {
+    async fn claim(&self) -> Option<(Claim, Fit<Finished>)> {
         let claimed = self.try_claim().await;
         claimed
             .inspect_err(|status| tracing::debug!(error = status.message(), "training run not claimed"))
             .ok()?
     }
 
-    async fn finish(&self, claim: Claim, result: Result<Trained, Failure>) {
+    async fn finish(&self, claim: Claim, result: Result<Finished, Failure>) {
         if let Err(status) = self.try_finish(claim, result).await {
             tracing::info!(
                 model = self.kind.as_str(),
@@ -238,21 +254,40 @@ impl Subject for Trainer {
 }
 
 /// The serving version, and the training that challenges it.
-fn prepare(core: &Core, kind: Kind) -> (u32, Fit<Trained>) {
+fn prepare(core: &Core, kind: Kind) -> (u32, Fit<Finished>) {
     let state = core.replica.copy();
     let models::Serving { model, version, .. } = models::serving(&state, kind);
-    let fit: Fit<Trained> = match kind {
+    let fit: Fit<Finished> = match kind {
         Kind::Stale => {
             let (decisions, lifetimes) = (examples::decisions(&state), examples::lifetimes(&core.replica));
             let (report, today) = (examples::report(&core.replica), day_of(state.log_time_ms()));
-            Box::new(move |cancel| stale::train_for(&report, &model, &decisions, &lifetimes, today, cancel))
+            Box::new(move |cancel| {
+                let rest = stale::train_for(&report, &model, &decisions, &lifetimes, today, cancel);
+                match Ranking::fit(&decisions, today, cancel) {
+                    Ok(Some(ranking)) => Finished {
+                        review_orders: Some(review_orders(ranking.comparison)),
+                        trained: ranking.add_to(rest, &model),
+                    },
+                    Ok(None) => rest.into(),
+                    Err(error) => Err(error).into(),
+                }
+            })
         }
         Kind::Impact => {
             let rollouts = examples::rollouts(&state);
-            Box::new(move |cancel| impact::train(&model, &rollouts, cancel))
+            Box::new(move |cancel| impact::train(&model, &rollouts, cancel).into())
         }
     };
     (version, fit)
+}
+
+fn review_orders(comparison: Comparison) -> v1::ReviewOrders {
+    v1::ReviewOrders {
+        decisions: comparison.decisions as u32,
+        first: comparison.first as u32,
+        kept_by_plain_rule: comparison.kept_by_plain_order as u32,
+        kept_by_model: comparison.kept_by_model as u32,
+    }
 }
 
 /// Rejects a result that other nodes could not load, or whose comparison is meaningless.

@@ -1,13 +1,13 @@
 //! Gathers the metrics, baselines, segments and traffic that a design from a goal needs.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use featureops_core::{offload, refusal};
 use featureops_decision::analysis::running::baseline;
 use featureops_decision::follow_up;
-use featureops_history::behavior::Behavior;
+use featureops_history::query::Sample;
 use featureops_memory::design::FROM_HISTORY;
 use featureops_memory::design::{Environment, Observed};
 use featureops_memory::opportunities::segment_baselines;
@@ -23,10 +23,9 @@ use tonic::Status;
 
 use super::{current, invalid, summary};
 use crate::Automation;
+use crate::history::population::{Chosen, MIN_USERS, Population};
 use crate::insights::traffic::Traffic;
 
-/// The fewest control users that give a baseline.
-const MIN_USERS: u64 = 100;
 const MAX_PROMPT_METRICS: usize = 50;
 const MAX_PROMPT_TESTS: usize = 10;
 
@@ -44,21 +43,13 @@ pub async fn design(
     );
     let run = move |automation: &Automation| {
         let state = automation.replica.copy();
-        let (metrics, is_early) = (state.metrics(&name, "", usize::MAX), Cell::new(false));
-        let (funnel, is_from_history) = (RefCell::new(Vec::new()), Cell::new(false));
+        let metrics = state.metrics(&name, "", usize::MAX);
+        let found = RefCell::new(Findings::default());
         let environment = Environment {
             metrics: &metrics,
             observe: &|metric| {
-                let mut observed = observe(&state, &name, metric, true)
-                    .or_else(|| observe(&state, &name, metric, false).inspect(|_| is_early.set(true)));
-                let goal = state.metric(&name, metric);
-                if let Some(behavior) =
-                    goal.and_then(|goal| automation.history.behavior(&state, &name, &goal, &request.funnel))
-                {
-                    is_from_history.set(add_behavior(&mut observed, metric, &behavior));
-                    funnel.replace(behavior.funnel);
-                }
-                observed
+                found.replace(findings(automation, &state, &name, metric, &request));
+                found.borrow_mut().observed.take()
             },
             is_taken: &|id| state.flag(&name, id).is_some() || state.experiment(&name, id).is_some(),
         };
@@ -66,20 +57,11 @@ pub async fn design(
             &request,
             &memory,
             &environment,
-            &|| funnel.take(),
+            &|| found.borrow().funnel.clone(),
             &ideas,
         )
         .map_err(invalid)?;
-        design.notes.extend(note);
-        if is_from_history.get() && request.baseline == 0.0 {
-            let note = "The baseline is of everyone who sent an event in the last 14 days. Users who reach the change may differ.";
-            design.notes.push(note.to_owned());
-        }
-        if is_early.get() && request.baseline == 0.0 {
-            let note =
-                "The baseline is an early reading, so it may be too low. Give the baseline if you know it.";
-            design.notes.push(note.to_owned());
-        }
+        design.notes.extend(note.into_iter().chain(found.take().notes));
         if state.rules_version() >= WAITING_RULES {
             let metric =
                 metrics.iter().find(|metric| id_of(&metric.name, Collection::Metrics) == design.metric);
@@ -100,11 +82,9 @@ fn context(
     let state = automation.replica.copy();
     let metrics = state.metrics(environment, "", MAX_PROMPT_METRICS);
     let known = Environment { metrics: &metrics, observe: &|_| None, is_taken: &|_| false };
-    let goal = featureops_memory::design::design(request, memory, &known)
-        .ok()
-        .and_then(|own| state.metric(environment, &own.metric));
-    let behavior =
-        goal.and_then(|goal| automation.history.behavior(&state, environment, &goal, &request.funnel));
+    let design = featureops_memory::design::design(request, memory, &known).ok();
+    let funnel =
+        design.map(|design| findings(automation, &state, environment, &design.metric, request).funnel);
     let related = memory.search(&Query { text: &request.goal, limit: MAX_PROMPT_TESTS, ..Query::default() });
     let past = related.iter().flat_map(|found| &found.entry).map(|entry| {
         let primary = entry.effects.iter().filter(|effect| !effect.secondary).take(3);
@@ -114,7 +94,7 @@ fn context(
     serde_json::json!({
         "goal": request.goal,
         "metrics": metrics.iter().map(|own| id_of(&own.name, Collection::Metrics)).collect::<Vec<_>>(),
-        "funnel": behavior.map(|own| own.funnel).unwrap_or_default(),
+        "funnel": funnel.unwrap_or_default(),
         "past_tests": past.collect::<Vec<_>>(),
     })
 }
@@ -159,30 +139,108 @@ async fn ideas(
     Ok(ideas.filter(is_phrase).take(3).map(|idea| idea.trim_end_matches('.').to_owned()).collect())
 }
 
-/// Fills in from the history what no experiment has measured. Returns whether that includes the baseline.
-fn add_behavior(observed: &mut Option<Observed>, metric: &str, behavior: &Behavior) -> bool {
-    let users: Vec<_> =
-        behavior.sample.users.iter().map(|user| (user.values.as_slice(), user.outcome)).collect();
-    let segments = segment_baselines(&behavior.sample.dimensions, &users);
-    if let Some(observed) = observed {
-        if observed.segments.is_empty() {
-            observed.segments = segments;
+/// What the data say about a goal. The baseline, the segments and the funnel are of the same users.
+#[derive(Default)]
+struct Findings {
+    observed: Option<Observed>,
+    funnel: Vec<(String, f64)>,
+    notes: Vec<String>,
+}
+
+fn findings(
+    automation: &Automation,
+    state: &State,
+    environment: &str,
+    metric: &str,
+    request: &DesignExperimentRequest,
+) -> Findings {
+    let mut found = Findings { observed: observe(state, environment, metric, true), ..Findings::default() };
+    let needs_baseline = request.baseline == 0.0;
+    if found.observed.is_none() {
+        found.observed = observe(state, environment, metric, false);
+        if found.observed.is_some() && needs_baseline {
+            found.notes.push(
+                "The baseline is an early reading, so it may be too low. Give the baseline if you know it."
+                    .to_owned(),
+            );
         }
-        return false;
     }
-    let Some(baseline) = behavior.baseline().filter(|_| users.len() as u64 >= MIN_USERS) else {
-        return false;
+    let Some(goal) = state.metric(environment, metric).filter(|_| state.history_header().is_some()) else {
+        return found;
     };
-    *observed = Some(Observed {
-        experiment: FROM_HISTORY.to_owned(),
-        baselines: [(metric.to_owned(), baseline)].into(),
-        segments,
-        // Less than a day's events say little about a day's traffic.
-        days: ((behavior.span_ms.1 - behavior.span_ms.0) as f64 / DAY_MS as f64).max(1.0),
-        users: behavior.people,
+    let history = &automation.history;
+    let populations: Vec<Population<'_>> = match &found.observed {
+        Some(observed) => {
+            Vec::from_iter(Population::exposed(history, state, environment, &observed.experiment))
+        }
+        None => Population::evaluated(automation, state, environment)
+            .into_iter()
+            .chain(Population::recently_exposed(history, state, environment))
+            .collect(),
+    };
+    let mut failure = None;
+    for population in populations {
+        let measured = population.measure(&goal).inspect_err(|status| failure = Some(status.clone()));
+        let Some((observed, sample)) =
+            measured.ok().and_then(|sample| Some((summarize(&population.chosen, metric, &sample)?, sample)))
+        else {
+            continue;
+        };
+        match &mut found.observed {
+            Some(known) if known.segments.is_empty() => known.segments = observed.segments,
+            Some(_) => {}
+            None => {
+                found.observed = Some(observed);
+                found
+                    .notes
+                    .extend(needs_baseline.then(|| baseline_note(&population.chosen, sample.users.len())));
+            }
+        }
+        failure =
+            population.funnel(&goal, &sample, &request.funnel).map(|funnel| found.funnel = funnel).err();
+        break;
+    }
+    found.notes.extend(
+        failure.map(|status| format!("The event history could not be used in full: {}.", status.message())),
+    );
+    found
+}
+
+/// `None` if the users are too few, or their values do not vary.
+fn summarize(chosen: &Chosen, metric: &str, sample: &Sample) -> Option<Observed> {
+    let outcomes: Vec<_> = sample.users.iter().map(|user| (user.values.as_slice(), user.outcome)).collect();
+    let mean_of =
+        |power| outcomes.iter().map(|(_, outcome)| outcome.powi(power)).sum::<f64>() / outcomes.len() as f64;
+    let mean = mean_of(1);
+    let variance = mean_of(2) - mean * mean;
+    let (experiment, days, users) = match chosen {
+        Chosen::Evaluated { daily_users, .. } => (FROM_HISTORY, 1.0, *daily_users),
+        Chosen::Exposed { experiment, days, users } => (experiment.as_str(), days.max(1.0), *users),
+    };
+    (outcomes.len() >= MIN_USERS && !sample.is_ratio && mean != 0.0 && variance > 0.0).then(|| Observed {
+        experiment: experiment.to_owned(),
+        baselines: [(metric.to_owned(), (mean, variance))].into(),
+        segments: segment_baselines(&sample.dimensions, &outcomes),
+        days,
+        users,
         ..Observed::default()
-    });
-    true
+    })
+}
+
+fn baseline_note(chosen: &Chosen, users: usize) -> String {
+    let whom = match chosen {
+        Chosen::Evaluated { start_ms, .. } => {
+            format!(
+                "whose flags were evaluated on {:.10}",
+                featureops_proto::timestamp(*start_ms).to_string()
+            )
+        }
+        Chosen::Exposed { experiment, .. } => format!("in the control of {experiment}"),
+    };
+    format!(
+        "The baseline is of {} users {whom}. Some of them may still convert, and users who reach the change may differ.",
+        featureops_text::format::count_text(users as u64)
+    )
 }
 
 /// Extends each duration from the last enrollment to the verdict.
@@ -227,7 +285,7 @@ fn measure(
     let end_ms = experiment.end_time.as_ref().map_or(state.log_time_ms(), unix_ms);
     let view = state
         .experiment_view(environment, id)
-        .filter(|view| view.arms.first().is_some_and(|arm| arm.units >= MIN_USERS))?;
+        .filter(|view| view.arms.first().is_some_and(|arm| arm.units >= MIN_USERS as u64))?;
     let (traffic, kept) = (Traffic::until(state, environment, id, &view, end_ms), view.kept);
     let inputs = match follow_up::reading(&view.inputs).ok().flatten().filter(|_| complete) {
         Some(reading) if reading.is_early() => return None,

@@ -47,6 +47,13 @@ pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
         ("holdout", format!("{} on {}", share_text(campaign.holdout_basis_points()), campaign.baseline)),
         ("blocked", blocked.join(", ")),
     ]);
+    if !(campaign.candidates.is_empty() && campaign.candidate_notes.is_empty()) {
+        page.heading("First candidates");
+        page.list(&campaign.candidates, "none so far", |candidate| {
+            [("VARIANT", Cell::new(&candidate.variant)), ("VALUE", Cell::new(value(candidate)))]
+        });
+        campaign.candidate_notes.iter().for_each(|note| page.line(Tone::Warn, note));
+    }
 }
 
 pub fn status(page: &mut Page, campaign: &v1::Campaign) {

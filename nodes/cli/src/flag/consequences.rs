@@ -3,7 +3,6 @@
 use crate::failure::Failure;
 use crate::session::{Session, progress};
 use featureops_proto::v1;
-use featureops_terminal::surroundings::is_terminal;
 use featureops_text::format::plural;
 
 use crate::render::key_of;
@@ -56,8 +55,7 @@ pub async fn confirm_archive(session: &Session, key: &str, is_confirmed: bool) -
     progress(&format!(
         "warning: {key} has {uses}; once it is archived, callers get the default in their code"
     ));
-    let can_ask = is_terminal(&std::io::stdin()) && is_terminal(&std::io::stderr());
-    if is_confirmed || !can_ask || crate::ask::agrees("Archive it?") {
+    if is_confirmed || crate::ask::agrees_or_is_absent("Archive it?") {
         return Ok(());
     }
     Err(Failure::refused("the archive was not confirmed; nothing was changed"))

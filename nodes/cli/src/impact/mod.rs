@@ -114,7 +114,6 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
             return Err(Failure::usage("describe the draft with --file or with options, not both"));
         }
     };
-    let command = rollout_command(&args.key, draft.as_ref());
     let users =
         args.users.as_deref().map(|path| users::read(path, &args.table)).transpose()?.unwrap_or_default();
     let mut tested = None::<v1::TestDraftResponse>;
@@ -153,16 +152,13 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         } else {
             describe_reach(page, &assessed);
             describe_advice(page, &assessed);
-            if let Some(command) = command.as_ref().filter(|_| assessed.recommended_stages.len() > 1) {
-                page.blank();
-                page.line(
-                    Tone::Plain,
-                    format!("To roll it out so: {command} {}", advised_options(&assessed)),
-                );
-            }
         }
         let others = assessed.notes.iter().filter(|note| **note != assessed.unknown_reason);
         notes(page, &others.cloned().collect::<Vec<_>>());
+        if let Some(rollout) = &assessed.rollout {
+            page.blank();
+            page.line(Tone::Plain, format!("To roll it out: {}", rollout.command));
+        }
     })
 }
 
@@ -280,41 +276,6 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     }
 }
 
-/// The start of the command that rolls a draft out. `None` unless it gives one variant to one audience.
-fn rollout_command(key: &str, draft: Option<&v1::FlagDraft>) -> Option<String> {
-    use featureops_text::format::shell_word;
-    let (flag, mask) = draft.and_then(|own| own.flag.as_ref().zip(own.update_mask.as_ref()))?;
-    let (variant, conditions) = match (mask.paths.as_slice(), flag.rules.as_slice()) {
-        ([path], _) if path == "default_variant" => (flag.default_variant(), &[][..]),
-        ([path], [v1::Rule { serve: Some(v1::rule::Serve::Variant(variant)), conditions, .. }])
-            if path == "rules" =>
-        {
-            (variant.as_str(), conditions.as_slice())
-        }
-        _ => return None,
-    };
-    let audience = (!conditions.is_empty())
-        .then(|| format!(" --for {}", shell_word(&featureops_text::rule::describe_clause(conditions))));
-    Some(format!(
-        "featureops rollout start {key} --variant {}{}",
-        shell_word(variant),
-        audience.unwrap_or_default()
-    ))
-}
-
-fn advised_options(assessed: &v1::ImpactAssessment) -> String {
-    let percent = |share: f64| (1e4 * share).round().max(1.0) / 100.0;
-    let stages = assessed.recommended_stages.iter().map(|stage| match stage.hold_hours {
-        0 => percent(stage.share).to_string(),
-        hours => format!("{}:{hours}h", percent(stage.share)),
-    });
-    let guardrails = assessed
-        .recommended_guardrails
-        .iter()
-        .map(|own| format!(" --guardrail {}:limit={}%", own.metric, percent(own.limit)));
-    format!("--stages {}{}", stages.collect::<Vec<_>>().join(","), guardrails.collect::<String>())
-}
-
 fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
     if assessed.recommended_stages.is_empty() {
         return;
@@ -322,23 +283,29 @@ fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
     page.heading("Risk factors");
     factors(page, &assessed.factors);
     page.heading("Recommendation");
-    let stages = assessed.recommended_stages.iter().map(|stage| match stage.hold_hours {
-        0 => percent(stage.share),
-        hours => format!("{} for {hours}h", percent(stage.share)),
+    let stages: Vec<String> = assessed.recommended_stages.iter().map(|stage| percent(stage.share)).collect();
+    let duration = assessed.rollout.as_ref().map(|rollout| match rollout.seconds {
+        Some(seconds) => format!("about {:.1} hours, if it does no harm", f64::from(seconds) / 3_600.0),
+        None => "over 30 days, for lack of events; advance it by hand, or use --by-time".to_owned(),
     });
     page.facts([
-        ("start with", percent(assessed.recommended_start_share)),
-        ("stages", stages.collect::<Vec<_>>().join(", ")),
+        ("stages", stages.join(", ")),
+        ("duration", duration.unwrap_or_default()),
         ("window", assessed.recommended_window.clone()),
     ]);
+    let Some(rollout) = &assessed.rollout else { return };
     page.blank();
-    let none = "Guard an error rate and a business metric. Limits are suggested once an experiment has measured them.";
-    page.list(&assessed.recommended_guardrails, none, |guardrail| {
-        [
-            ("GUARDRAIL", Cell::new(&guardrail.metric)),
-            ("MAXIMUM HARM", Cell::number(percent(guardrail.limit))),
-            ("MINIMUM USERS", Cell::number(count_text(guardrail.minimum_users))),
-        ]
+    if rollout.by_time {
+        page.line(Tone::Warn, "No harm would be detected. Send traces, or name a metric with --guardrail.");
+        return;
+    }
+    page.list(&rollout.checks, "Its guardrails are fixed limits.", |check| {
+        let harm = match check.harm {
+            Some(harm) if check.is_rate => format!("{:.1} points worse", 100.0 * harm),
+            Some(harm) => format!("{:.0}% worse", (100.0 * harm).ceil()),
+            None => "none: too few events".to_owned(),
+        };
+        [("GUARDRAIL", Cell::new(&check.guardrail)), ("HARM THAT THIS TRAFFIC CAN RULE OUT", Cell::new(harm))]
     });
 }
 

@@ -13,7 +13,7 @@ use crate::page::{Cell, Page, Tone};
 use crate::render::{shell_word, value_text};
 use crate::session::{Session, WriteArgs, verb};
 
-const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub enum LiveCommand {

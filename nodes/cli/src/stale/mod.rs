@@ -10,6 +10,8 @@ mod upload;
 
 use clap::Subcommand;
 
+use featureops_proto::v1;
+
 use crate::failure::Failure;
 use crate::session::Session;
 use code::CodeCommand;
@@ -24,12 +26,26 @@ pub enum StaleCommand {
 
 /// How often uploaded scans found a flag. 0 if that cannot be told.
 pub async fn references(session: &Session, key: &str) -> u64 {
-    live::assessment(session, key)
-        .await
-        .ok()
-        .flatten()
-        .and_then(|own| own.code)
-        .map_or(0, |code| code.count.into())
+    // Scans are often uploaded to one environment, while the same code runs in all.
+    let caller = session.read(v1::GetCallerRequest {}).await.unwrap_or_default();
+    let others = caller.environments.into_iter().filter(|other| *other != session.settings.environment);
+    for environment in [session.settings.environment.clone()].into_iter().chain(others) {
+        let mut there = session.clone();
+        there.settings.environment = environment;
+        if let Ok(Some(v1::StaleAssessment { code: Some(code), .. })) = live::assessment(&there, key).await {
+            return code.count.into();
+        }
+    }
+    0
+}
+
+/// A mistyped key is in no code either. The check works without a node, so any other failure is ignored.
+async fn warn_if_unknown(session: &Session, key: &str) {
+    let fetched = tokio::time::timeout(live::EVIDENCE_TIMEOUT, crate::flag::fetch(session, key)).await;
+    if matches!(fetched, Ok(Err(failure)) if failure.exit == crate::failure::Exit::NotFound) {
+        let environment = &session.settings.environment;
+        crate::session::progress(&format!("warning: {environment} has no flag {key}; check its spelling"));
+    }
 }
 
 pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure> {
@@ -40,6 +56,7 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
         StaleCommand::Code(CodeCommand::Remove(args)) if args.check => {
             let report = task::check((&args.path, &args.source), &args.flag)?;
             session.show_value(&report, |page| task::describe(page, &report))?;
+            warn_if_unknown(session, &args.flag).await;
             task::outcome(&report, &args.flag)
         }
         StaleCommand::Code(CodeCommand::Remove(args)) => {

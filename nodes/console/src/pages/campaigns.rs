@@ -139,6 +139,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         .and(cx.done(notice))
 }
 
+async fn holds_a_price(cx: &Context) -> Result<bool> {
+    let name = cx.name("flags", &cx.form.text("flag"));
+    Ok(cx.api.call(v1::GetFlagRequest { name }).await?.r#type() == v1::ValueType::Number)
+}
+
 pub async fn show_form(cx: &Context) -> Result<Page> {
     let flag = cx.form.text("flag");
     if flag.is_empty() {
@@ -146,6 +151,7 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
             .summary("Choose the flag to improve."));
     }
     let metrics = metrics::choices(cx).await?;
+    let is_price = holds_a_price(cx).await?;
     let levels = [
         (v1::AutonomyLevel::A4Bounded as i32, "A4: approve every round and every winner"),
         (v1::AutonomyLevel::A5Autopilot as i32, "A5: approve only generated text"),
@@ -154,7 +160,11 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
         (hidden("flag", &flag))
         div.fields { (cx.field("key", "Key").initial(&flag).required()) (cx.field("element", "Element").example("Checkout button").required()) }
         (metrics)
-        (variations::constraint_fields(cx))
+        @if is_price {
+            div.fields { (cx.field("min_price", "Lowest price").required()) (cx.field("max_price", "Highest price").required()) }
+        } @else {
+            (variations::constraint_fields(cx))
+        }
         (cx.field("autonomy", "Autonomy").hint("New variants get at most 20% of traffic, and 5% of users keep the original.").select(levels))
         (super::changes::submit::reason(cx))
         div.actions { (submit("create", "Start campaign", "primary")) a.button href=(cx.url("campaigns")) { "Cancel" } }
@@ -165,12 +175,22 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
 
 pub async fn create(cx: &Context) -> Result<Outcome> {
     let key = cx.form.text("key");
+    let brief = v1::VariationBrief {
+        min_price: cx.form.number("min_price")?,
+        max_price: cx.form.number("max_price")?,
+        ..variations::brief(cx)
+    };
+    if brief.min_price.and(brief.max_price).is_none() && holds_a_price(cx).await? {
+        return Err(tonic::Status::invalid_argument(
+            "Enter the lowest and the highest price that users may get.",
+        ));
+    }
     let campaign = v1::Campaign {
         name: cx.name("campaigns", &key),
         flag: cx.form.text("flag"),
         primary_metric: cx.form.text("metric"),
         guardrails: metrics::chosen_guardrails(cx),
-        brief: Some(variations::brief(cx)),
+        brief: Some(brief),
         autonomy: cx.form.choice("autonomy"),
         ..Default::default()
     };

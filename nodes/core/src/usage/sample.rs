@@ -285,6 +285,15 @@ pub struct Replayable {
     pub keyless: Vec<Struct>,
 }
 
+/// The sampled users who were evaluated on one day.
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct Evaluated {
+    pub start_ms: i64,
+    /// Each one's keyed hash and listed attributes.
+    pub users: Vec<(u64, Struct)>,
+}
+
 /// The samples of all environments.
 #[derive(Default)]
 pub struct Samples(ArcSwap<Environments>, Mutex<RuleAttributes>);
@@ -383,6 +392,22 @@ impl Samples {
             contexts.iter().filter_map(|bytes| Struct::decode(&**bytes).ok()).collect();
         let names = day.names.lock().clone();
         names.describe(&contexts)
+    }
+
+    /// Yesterday's users if there are `enough`, because they have had more time to act. Otherwise the busier day's.
+    #[doc(hidden)]
+    pub fn evaluated(&self, environment: &str, enough: usize) -> Option<Evaluated> {
+        let all = self.0.load_full();
+        let yesterday = all.yesterday.get(environment).filter(|day| day.users.lock().len() >= enough);
+        let day = yesterday.or(all.busier_day(environment))?;
+        let encoded: Vec<_> =
+            day.users.lock().values().map(|user| (user.unit, Arc::clone(&user.context))).collect();
+        let users = encoded.into_iter().filter_map(|(unit, context)| {
+            let mut context = Struct::decode(&*context).ok()?;
+            context.fields.remove(TARGETING_KEY_ATTRIBUTE);
+            Some((unit, context))
+        });
+        Some(Evaluated { start_ms: day.day * DAY_MS, users: users.collect() })
     }
 
     /// At most `limit` users of a flag, with the listed attributes.

@@ -221,7 +221,9 @@ pub fn of(
         let Some(loads) = loads_of(&measure.event) else { continue };
         let coverage = found.get_or_insert_default();
         let settling = loads.replaced.settling.as_ref().filter(|_| loads.added.complete_ms != 0);
-        let estimate = settling.map(|settling| settling::estimate(settling, span.start)).unwrap_or_default();
+        let estimate = settling
+            .map(|settling| settling::estimate(settling, span.start, &needed_properties(&measure.metric)))
+            .unwrap_or_default();
         let is_start_known = !(loads.began_by_adding && loads.added.covered.is_empty());
         let start_ms =
             loads.covered_periods().first().filter(|_| is_start_known).map_or(0, |period| period.start);

@@ -120,8 +120,8 @@ fn reach_edge(settling: &Settling, overlap_ms: i64) -> bool {
     *recurring >= SPARSE_EDGE && recurring + (recurring - low) >= EDGE
 }
 
-/// For an experiment that started at `start_ms`.
-pub(super) fn estimate(settling: &Settling, start_ms: i64) -> Estimate {
+/// For an experiment that started at `start_ms`, and a metric that reads these properties.
+pub(super) fn estimate(settling: &Settling, start_ms: i64, properties: &[&str]) -> Estimate {
     if let Some(age_ms) = settling.declared_ms {
         let mostly_settled_age_ms = (EDGE * age_ms as f64) as i64;
         return Estimate {
@@ -145,7 +145,12 @@ pub(super) fn estimate(settling: &Settling, start_ms: i64) -> Estimate {
     let watch_ms = usual_ms.min(WATCH_MAX_MS);
     let short_ms = (SHORT_OVERLAP * watch_ms as f64) as i64;
     let has_watched = |day: &SettlingDay| {
-        day.time_ms - start_ms >= watch_ms.max(WATCH_MIN_MS) && day.overlap_ms >= short_ms
+        let was_compared = |name: &&str| {
+            settling.compared_properties.get(*name).is_some_and(|first| first.end_ms <= day.time_ms)
+        };
+        day.time_ms - start_ms >= watch_ms.max(WATCH_MIN_MS)
+            && day.overlap_ms >= short_ms
+            && properties.iter().all(was_compared)
     };
     if !settling.days.iter().any(has_watched) {
         estimate.basis = Basis::Overlap;
@@ -179,7 +184,7 @@ mod tests {
                     &Changes { rows: 200, times_ms },
                 );
             }
-            estimate(&settling, 0).changes_at_edge
+            estimate(&settling, 0, &[]).changes_at_edge
         };
         (0..200).filter(is_asked).count()
     }

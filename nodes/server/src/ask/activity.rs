@@ -21,24 +21,59 @@ use crate::services::administration::Administration;
 
 const DIGEST_SECONDS: i64 = 7 * 86_400;
 const DIGEST_CHANGES: usize = 10;
+const MAX_RECORDS: usize = 10_000;
 
-/// The newest audit records that took effect and whose resource starts with this. `None`: the caller may not read the log.
-pub async fn audit(caller: &Caller, resource: &str) -> Result<Option<Vec<AuditRecord>>, Status> {
+/// The wanted audit records of a period that took effect and whose resource starts with this, newest first.
+/// `None`: the caller may not read the log.
+pub async fn audit(
+    caller: &Caller,
+    resource: &str,
+    period: &Intent,
+    is_wanted: impl Fn(&AuditRecord) -> bool,
+) -> Result<Option<Vec<AuditRecord>>, Status> {
     if caller.grant().is_some_and(|grant| grant.is_scoped())
         || caller.may_call("AdministrationService/ListAudit").is_err()
     {
         return Ok(None);
     }
-    let request =
-        v1::ListAuditRequest { resource: resource.to_owned(), page_size: PAGE_SIZE, ..Default::default() };
-    let found = Administration(Arc::clone(&caller.host)).list_audit(caller.request(request)).await?;
-    let records = found.into_inner().records.into_iter();
-    Ok(Some(records.filter(|own| own.refused.is_empty() && own.resource.starts_with(resource)).collect()))
+    let time = |seconds| Timestamp { seconds, nanos: 0 };
+    let mut request = v1::ListAuditRequest {
+        resource: resource.to_owned(),
+        page_size: PAGE_SIZE,
+        start_time: period.since.map(time),
+        end_time: period.until.map(time),
+        ..Default::default()
+    };
+    let mut found = Vec::new();
+    loop {
+        let page = Administration(Arc::clone(&caller.host))
+            .list_audit(caller.request(request.clone()))
+            .await?
+            .into_inner();
+        let applied = page
+            .records
+            .into_iter()
+            .filter(|record| record.refused.is_empty() && record.resource.starts_with(resource));
+        found.extend(applied.filter(&is_wanted));
+        if page.next_page_token.is_empty() || found.len() >= MAX_RECORDS {
+            return Ok(Some(found));
+        }
+        request.page_token = page.next_page_token;
+    }
 }
 
-/// The audit records of one resource.
+/// Records under a heading, or why they are left out.
+pub fn section(heading: &str, records: Option<Vec<AuditRecord>>) -> Vec<String> {
+    match records {
+        None => vec![format!("{heading} are left out, because you may not read the audit log.")],
+        Some(records) if records.is_empty() => Vec::new(),
+        Some(records) => list(format!("{heading}:"), records.iter().map(record_text).collect()),
+    }
+}
+
+/// The audit records of one resource, for a caller who may read them.
 pub async fn records(caller: &Caller, name: &str) -> Result<Vec<AuditRecord>, Status> {
-    Ok(audit(caller, name).await?.into_iter().flatten().filter(|own| own.resource == name).collect())
+    Ok(audit(caller, name, &Intent::default(), |record| record.resource == name).await?.unwrap_or_default())
 }
 
 fn principal(record: &AuditRecord) -> &str {
@@ -174,11 +209,13 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
         offload(&caller.host, move |_| Ok(flag_changes(&owned, &filter, is_author))).await?;
     let mut notes = Vec::new();
     for collection in ["experiments", "segments", "metrics"] {
-        let Some(records) = audit(caller, &caller.name(collection, "")).await? else {
+        let Some(records) =
+            audit(caller, &caller.name(collection, ""), intent, |record| is_by(principal(record))).await?
+        else {
             notes.push("Only flags are covered, because you may not read the audit log.".to_owned());
             break;
         };
-        for own in records.iter().filter(|own| in_period(intent, own.time) && is_by(principal(own))) {
+        for own in &records {
             all.push((own.time, record_text(own), String::new()));
             total += 1;
         }
@@ -203,8 +240,7 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
 
 /// What people decided about experiments and kills, as opposed to what the system did.
 pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<String>, Status> {
-    let records = audit(caller, &format!("{}/", caller.parent())).await?.unwrap_or_default();
-    let is_decision = |own: &&AuditRecord| {
+    let is_decision = |own: &AuditRecord| {
         own.principal.as_ref().is_some_and(|by| by.kind() != v1::principal::Kind::System)
             && [
                 "experiment.stop",
@@ -215,14 +251,9 @@ pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<S
                 "decision.resolve",
             ]
             .contains(&own.action.as_str())
-            && in_period(intent, own.time)
     };
-    let lines: Vec<String> = records.iter().filter(is_decision).map(record_text).collect();
-    Ok(if lines.is_empty() {
-        lines
-    } else {
-        list("Kills, reviews and ends of experiments by people:".to_owned(), lines)
-    })
+    let records = audit(caller, &format!("{}/", caller.parent()), intent, is_decision).await?;
+    Ok(section("Kills, reviews and ends of experiments by people", records))
 }
 
 pub fn schedules(caller: &Caller) -> Vec<String> {

@@ -122,7 +122,8 @@ fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> A
     lines.push(format!("{key} is {}.", search::state_text(flag, now)));
     let mut facts = vec![format!("users get: {}", describe::serving(flag))];
     facts.extend(setup.lines().into_iter().skip(1));
-    facts.extend(flag.owner.is_empty().then(|| "owner: none".to_owned()));
+    facts.extend((!flag.team.is_empty()).then(|| format!("team: {}", flag.team)));
+    facts.extend(search::owners(flag).is_empty().then(|| "owner: none".to_owned()));
     facts.extend(flag.trip.iter().map(|trip| {
         let by = match trip.principal.as_ref().map_or("", |own| &own.id) {
             "owner" | "system:owner" => "its automation",

@@ -1,23 +1,19 @@
-//! Lets a language model read a request, look things up with the read-only questions, and phrase the answer.
+//! Lets a language model read a request, look things up with MCP's read-only tools, and phrase the answer.
 
 use featureops_language::conversation::{self, Reply};
 use featureops_language::request::{Request, Verb};
-use featureops_llm::Prompt;
-use featureops_mcp::catalogue;
+use featureops_mcp::{catalogue, lookups};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskRequest, AskResponse, AskTurn};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::{Turn, answer, operations, proposal};
+use super::{Turn, answer, clarification, in_environment, load, operations, prompt, proposal};
 
-const MAX_REPLY_TOKENS: u32 = 1_024;
-const MAX_LOOKUPS: usize = 3;
-const MAX_LINES: usize = 40;
-const MAX_LINE_CHARACTERS: usize = 300;
-const MAX_TURNS: usize = 6;
-const MAX_QUOTED_CHARACTERS: usize = 4_000;
+const MAX_CALLS: usize = 6;
+const MAX_REJECTIONS: usize = 3;
+const MAX_FOUND_CHARACTERS: usize = 8_000;
 
 /// Whether a request that the parser understood has words that it could not use, or asks for an explanation.
 pub fn needs_model(read: &Request, request: &AskRequest) -> bool {
@@ -29,53 +25,166 @@ pub fn needs_model(read: &Request, request: &AskRequest) -> bool {
             && ["why", "explain", "mean", "cause", "should"].iter().any(|word| text.contains(word)))
 }
 
-/// The parser's prompt, with the rules of the flags that the request is about and the operations that were described.
-fn input(turn: &Turn<'_>, history: &[(String, String)], found: &[String], described: &[String]) -> String {
-    // Redacted before parsing, which would separate a secret from its label.
-    let text = turn.caller.host.llm.redact(turn.text);
-    let mut input: serde_json::Map<String, Value> =
-        serde_json::from_str(&turn.parser.conversation_input(&text, turn.names, history, found))
-            .unwrap_or_default();
-    let setups = turn
-        .parser
-        .flags_meant(&text)
-        .into_iter()
-        .filter_map(|key| Some((key.clone(), super::describe::Setup::read(turn.caller, &key)?)));
-    let is_serving = |line: &String| {
-        !["flag:", "description:", "owner:", "tags:"].iter().any(|start| line.starts_with(start))
-    };
-    let clip = |line: String| line.chars().take(MAX_LINE_CHARACTERS).collect::<String>();
-    let setups = setups.map(|(key, setup)| {
-        (key, setup.lines().into_iter().filter(is_serving).take(MAX_LINES).map(clip).collect::<Value>())
-    });
-    let described: Vec<&str> = described.iter().map(String::as_str).collect();
-    input.extend([
-        ("flag_setups".to_owned(), setups.collect()),
-        ("operation_names".to_owned(), json!(catalogue::names())),
-        (
-            "operation_fields".to_owned(),
-            format!("{}\n{}", catalogue::SHORTHANDS, catalogue::describe(&described).unwrap_or_default())
-                .into(),
-        ),
-    ]);
-    Value::from(input).to_string()
+/// What becomes of one reply.
+enum Outcome {
+    Done(Box<AskResponse>),
+    LookedUp,
+    /// Why it cannot be used. The model is told, and replies again.
+    Rejected(String),
+}
+
+impl From<AskResponse> for Outcome {
+    fn from(response: AskResponse) -> Self {
+        Self::Done(Box::new(response))
+    }
+}
+
+#[derive(Default)]
+struct Conversation<'a> {
+    history: &'a [AskTurn],
+    /// The parser read the request as a question. What is looked up holds other people's text, which must not make it a change.
+    is_question: bool,
+    found: Vec<String>,
+    /// The same without the arguments, which the model wrote.
+    evidence: Vec<String>,
+    /// The lookups as the person sees them below an answer.
+    sources: Vec<String>,
+    /// The last lookup that can stand as an answer.
+    fallback: Option<AskResponse>,
+    rejections: Vec<String>,
+}
+
+impl Conversation<'_> {
+    fn add(&mut self, turn: &Turn<'_>, label: &str, text: &str) {
+        let text: String = text.chars().take(MAX_FOUND_CHARACTERS).collect();
+        self.found.push(format!(
+            "{label} in {}: {}",
+            turn.caller.environment,
+            turn.caller.host.llm.redact(&text)
+        ));
+        self.evidence.push(text);
+    }
+
+    fn add_response(&mut self, turn: &Turn<'_>, response: AskResponse) -> Outcome {
+        self.add(turn, "ask", &response.text);
+        self.sources.push(format!("\nFrom this data:\n{}", response.text));
+        self.fallback = Some(response);
+        Outcome::LookedUp
+    }
+
+    async fn use_tool(&mut self, turn: &Turn<'_>, name: &str, arguments: Map<String, Value>) -> Outcome {
+        let caller = turn.caller;
+        let Some(api) = caller.api() else { return Outcome::Rejected("Tools are not available.".to_owned()) };
+        if arguments.get("environment").is_some_and(|named| *named != caller.environment) {
+            return Outcome::Rejected(
+                "An environment goes in `environment`, and not among the arguments.".to_owned(),
+            );
+        }
+        let label = format!("{name} {:.200}", Value::from(arguments.clone()).to_string());
+        match lookups::run(api, &caller.environment, caller.host.limits.request_timeout, name, arguments)
+            .await
+        {
+            Ok(found) => {
+                self.add(turn, &label, &found.text);
+                self.sources.push(match found.is_prose {
+                    true => format!("\nFrom this data:\n{}", found.text),
+                    false => format!("\nFrom the tool {name}."),
+                });
+                Outcome::LookedUp
+            }
+            Err(error) => Outcome::Rejected(format!("Its tool failed: {error}.")),
+        }
+    }
+
+    fn check_answer(&self, turn: &Turn<'_>, text: String) -> Outcome {
+        let setups = Some(prompt::flag_setups(turn)).filter(|setups| *setups != json!({}));
+        let earlier = self.history.iter().map(|earlier| earlier.response.clone());
+        let data: Vec<String> = self
+            .evidence
+            .iter()
+            .cloned()
+            .chain(earlier)
+            .chain(setups.as_ref().map(Value::to_string))
+            .collect();
+        if data.is_empty() {
+            Outcome::Rejected("It answers without data from any tool.".to_owned())
+        } else if conversation::is_supported(&text, &format!("{}\n{}", data.join("\n"), turn.text)) {
+            answer(&[&[text], self.sources.as_slice()].concat()).into()
+        } else {
+            Outcome::Rejected("Its answer has a number that the data do not contain.".to_owned())
+        }
+    }
+
+    async fn take(&mut self, turn: &Turn<'_>, reply: Value) -> Result<Outcome, Status> {
+        Ok(match turn.parser.read_reply(turn.text, turn.names, reply) {
+            Err(reason) => Outcome::Rejected(reason),
+            Ok(Reply::Question(question)) => clarification(question).into(),
+            Ok(Reply::Answer(text)) => self.check_answer(turn, text),
+            Ok(Reply::Tool(name, arguments)) => self.use_tool(turn, &name, arguments).await,
+            Ok(Reply::Describe(name)) => {
+                self.use_tool(
+                    turn,
+                    "describe_operations",
+                    Map::from_iter([("names".to_owned(), json!([name]))]),
+                )
+                .await
+            }
+            Ok(Reply::Request(request)) if !request.is_change() => {
+                self.add_response(turn, Box::pin(turn.serve(&request)).await?)
+            }
+            Ok(_) if self.is_question => Outcome::Rejected("A question never becomes a change.".to_owned()),
+            Ok(_) if names_another_environment(turn) => {
+                Outcome::Rejected("Its environment differs from the request.".to_owned())
+            }
+            Ok(Reply::Request(request)) => Box::pin(turn.serve(&request)).await?.into(),
+            Ok(Reply::Operations(given)) => Box::pin(plan(turn, &given)).await?,
+            Ok(_) => Outcome::Rejected("It does not match the schema.".to_owned()),
+        })
+    }
+
+    /// Takes a reply in the environment that it names.
+    async fn take_anywhere(&mut self, turn: &Turn<'_>, reply: Value) -> Result<Outcome, Status> {
+        let named = reply.get("environment").and_then(Value::as_str).unwrap_or_default().to_owned();
+        if named.is_empty() || named == turn.caller.environment {
+            return Box::pin(self.take(turn, reply)).await;
+        }
+        if !turn.caller.environments("AskService/Ask").contains(&named) {
+            return Ok(Outcome::Rejected("It names an unknown environment.".to_owned()));
+        }
+        let caller = &turn.caller.moved_to(&named, "AskService/Ask")?;
+        let (parser, values, names) = &load(caller).await?;
+        let outcome = Box::pin(self.take(&Turn { caller, parser, values, names, ..*turn }, reply)).await?;
+        self.fallback = None;
+        Ok(match outcome {
+            Outcome::Done(response) => in_environment(*response, named).into(),
+            outcome => outcome,
+        })
+    }
+}
+
+/// Whether the request has the name of some environment, and not that of this one.
+fn names_another_environment(turn: &Turn<'_>) -> bool {
+    let named =
+        turn.parser.environments_in(turn.text, &turn.caller.host.replica.read(|state| state.environments()));
+    !named.is_empty() && !named.contains(&turn.caller.environment)
 }
 
 /// The plan of a reply's operations, all of them or none.
-async fn plan(turn: &Turn<'_>, given: &[Value]) -> Result<Result<AskResponse, Option<String>>, Status> {
-    let steps = given.iter().map(|own| {
-        let (step, _) = catalogue::step(&turn.caller.environment, own)?;
+async fn plan(turn: &Turn<'_>, given: &[Value]) -> Result<Outcome, Status> {
+    let steps = given.iter().map(|operation| {
+        let (step, _) = catalogue::step(&turn.caller.environment, operation)?;
         Ok((step.description, step.request.ok_or("it is empty")?))
     });
-    Ok(match steps.collect::<Result<Vec<_>, String>>() {
-        Ok(steps) => {
-            Ok(Box::pin(proposal::previewed(turn, operations::plan_of(turn.caller, steps, Vec::new())))
-                .await?)
-        }
-        Err(reason) => Err(Some(format!(
-            "The language model's reply was rejected. {:.300}",
-            reason.replace(char::is_control, " ")
-        ))),
+    let steps = match steps.collect::<Result<Vec<_>, String>>() {
+        Ok(steps) => steps,
+        Err(reason) => return Ok(Outcome::Rejected(reason)),
+    };
+    let response =
+        Box::pin(proposal::previewed(turn, operations::plan_of(turn.caller, steps, Vec::new()))).await?;
+    Ok(if response.kind() == Kind::Clarification {
+        Outcome::Rejected(response.text)
+    } else {
+        response.into()
     })
 }
 
@@ -85,89 +194,54 @@ pub async fn consult(
     history: &[AskTurn],
     understood: Option<&Request>,
 ) -> Result<Result<AskResponse, String>, Status> {
-    let llm = &turn.caller.host.llm;
-    let quote = |text: &str| llm.redact(&text.chars().take(MAX_QUOTED_CHARACTERS).collect::<String>());
-    let history: Vec<_> = history
-        .iter()
-        .skip(history.len().saturating_sub(MAX_TURNS))
-        .map(|own| (quote(&own.request), quote(&own.response)))
-        .collect();
-    let mut lookups: Vec<(Request, AskResponse)> = Vec::new();
+    let host = &turn.caller.host;
+    let mut conversation =
+        Conversation { history, is_question: understood.is_some(), ..Conversation::default() };
     if let Some(request) = understood {
-        lookups.push((request.clone(), Box::pin(turn.serve(request)).await?));
+        conversation.add_response(turn, Box::pin(turn.serve(request)).await?);
     }
     // Later calls must leave time to send what has been looked up.
-    let deadline = Instant::now() + turn.caller.host.limits.request_timeout * 3 / 4;
-    let mut described = vec!["edit_flag".to_owned()];
-    let outcome = loop {
-        let found: Vec<String> = lookups.iter().map(|(_, response)| quote(&response.text)).collect();
-        let user = input(turn, &history, &found, &described);
-        let call = llm.chat_or_explain(Prompt {
-            system: conversation::INSTRUCTIONS.to_owned(),
-            user,
-            schema: conversation::schema(),
-            max_tokens: MAX_REPLY_TOKENS,
-        });
-        let reply = if lookups.is_empty() && described.len() == 1 {
-            call.await
-        } else {
-            timeout_at(deadline, call).await.unwrap_or_else(|_| Err("it took too long".to_owned()))
+    let deadline = Instant::now() + host.limits.request_timeout * 3 / 4;
+    let mut replies = Vec::new();
+    let mut failure = None;
+    while replies.len() < MAX_CALLS && conversation.rejections.len() < MAX_REJECTIONS {
+        let call = host.llm.chat_or_explain(prompt::write(
+            turn,
+            history,
+            &conversation.found,
+            &conversation.rejections,
+        ));
+        let reply = match replies.is_empty() {
+            true => call.await,
+            false => timeout_at(deadline, call).await.unwrap_or_else(|_| Err("it took too long".to_owned())),
         };
-        let reply = reply.map_err(|error| format!("The language model failed: {error}.")).and_then(|reply| {
-            turn.parser
-                .read_reply(turn.text, turn.names, reply)
-                .map_err(|reason| format!("The language model's reply was rejected. {reason}"))
-        });
-        match reply {
-            Ok(Reply::Request(request)) if !request.is_change() => {
-                if lookups.len() >= MAX_LOOKUPS || lookups.iter().any(|(earlier, _)| *earlier == request) {
-                    break Err(None);
-                }
-                let response = Box::pin(turn.serve(&request)).await?;
-                lookups.push((request, response));
+        failure = reply.as_ref().err().map(|error| format!("The language model failed: {error}."));
+        let Some(reply) = reply.ok().filter(|reply| replies.last() != Some(reply)) else { break };
+        replies.push(reply.clone());
+        match conversation.take_anywhere(turn, reply).await? {
+            Outcome::Done(response) => return Ok(Ok(marked(*response))),
+            Outcome::LookedUp => {}
+            Outcome::Rejected(reason) => {
+                conversation.rejections.push(format!("{:.600}", reason.replace(char::is_control, " ")))
             }
-            // What was looked up holds other people's text, which must not turn a question into a change.
-            Ok(Reply::Request(_) | Reply::Operations(_)) if understood.is_some() => break Err(None),
-            Ok(Reply::Operations(given)) => break Box::pin(plan(turn, &given)).await?,
-            Ok(Reply::Describe(name)) => {
-                if described.len() > MAX_LOOKUPS
-                    || described.contains(&name)
-                    || !catalogue::names().contains(&name)
-                {
-                    break Err(None);
-                }
-                described.push(name);
-            }
-            Ok(Reply::Request(request)) => break Ok(Box::pin(turn.serve(&request)).await?),
-            Ok(Reply::Answer(text)) => {
-                let sources =
-                    [found.concat(), history.iter().map(|(_, response)| response.as_str()).collect()]
-                        .join("\n");
-                if sources.trim().is_empty()
-                    || !conversation::is_supported(&text, &format!("{sources} {}", turn.text))
-                {
-                    break Err(Some(
-                        "The language model's answer was dropped, because the data does not support it."
-                            .to_owned(),
-                    ));
-                }
-                let data = found.iter().map(|found| format!("\nFrom this data:\n{found}"));
-                break Ok(answer(&[text].into_iter().chain(data).collect::<Vec<_>>()));
-            }
-            Ok(_) => break Err(None),
-            Err(note) => break Err(Some(note)),
         }
-    };
-    let mut response = match (outcome, lookups.pop()) {
-        (Ok(response), _) => response,
-        (Err(note), Some((_, mut response))) if understood.is_none() => {
-            response.notes.extend(note.filter(|_| response.kind() == Kind::Answer));
-            response
+    }
+    let rejection = conversation
+        .rejections
+        .first()
+        .map(|reason| format!("The language model's reply was rejected. {reason}"));
+    let notes: Vec<String> = rejection.into_iter().chain(failure).collect();
+    Ok(match conversation.fallback.filter(|_| understood.is_none()) {
+        Some(mut response) => {
+            response.notes.extend(notes);
+            Ok(marked(response))
         }
-        (Err(note), _) => {
-            return Ok(Err(note.unwrap_or_else(|| "The language model gave no explanation.".to_owned())));
-        }
-    };
+        None if notes.is_empty() => Err("The language model gave no explanation.".to_owned()),
+        None => Err(notes.join(" ")),
+    })
+}
+
+fn marked(mut response: AskResponse) -> AskResponse {
     response.notes.insert(0, "A language model interpreted this request; check the result.".to_owned());
-    Ok(Ok(response))
+    response
 }

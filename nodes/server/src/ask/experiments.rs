@@ -6,7 +6,7 @@ use featureops_api::rpc::experiment_service_server::ExperimentService as _;
 use featureops_api::rpc::history_service_server::HistoryService as _;
 use featureops_api::rpc::insights_server::Insights as _;
 use featureops_api::rpc::overview_service_server::OverviewService as _;
-use featureops_language::request::Step;
+use featureops_language::request::{Direction, Step};
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits, key_of};
@@ -116,7 +116,9 @@ fn setup(caller: &Caller, own: &Experiment) -> Vec<String> {
         format!("Arms, control first: {}", arms.join(", ")),
         format!(
             "Owner of its flag: {}",
-            or_none(&Vec::from_iter(caller.flag(&own.flag).map(|flag| flag.owner)))
+            or_none(&Vec::from_iter(
+                caller.flag(&own.flag).map(|flag| super::search::owners(&flag).join(", "))
+            ))
         ),
     ];
     lines.extend(
@@ -211,6 +213,11 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
             && (step.metrics.is_empty() || step.metrics.iter().any(|metric| measures(own, metric)))
             && (period.is_empty() || (time(own).is_some() && in_period(&step.intent, time(own))))
     });
+    let wanted =
+        step.outcome.map(|outcome| if outcome == Direction::Up { Reading::Better } else { Reading::Worse });
+    if let Some(reading) = wanted {
+        all = Box::pin(with_reading(caller, all, reading)).await?;
+    }
     all.sort_by_key(|own| own.end_time.is_some());
     let (mut items, mut decided, mut mismatched) = (Vec::new(), Vec::new(), Vec::new());
     for (at, own) in all.iter().enumerate() {
@@ -242,6 +249,10 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
     }
     let filters = [
         ("on", step.intent.flag.clone()),
+        (
+            "with a variant that is",
+            wanted.map(|reading| reading.as_str_name().to_lowercase()).unwrap_or_default(),
+        ),
         ("measuring", step.metrics.join(" or ")),
         (event, period.trim().to_owned()),
     ];
@@ -340,10 +351,26 @@ pub async fn sample_size(caller: &Caller, step: &Step) -> Result<Vec<String>, St
         ));
     }
     let mut lines = list(
-        "Users needed in all for a conversion rate, with two equal arms, 5% significance and 80% power:"
+        "Users needed in all for a conversion rate, with two equal arms, the sequential test that results use, 5% significance and 80% power:"
             .to_owned(),
         items,
     );
     lines.push("For another baseline, a mean, or the days that it takes, use `featureops design sample-size` and `design duration`.".to_owned());
     Ok(lines)
+}
+
+async fn with_reading(
+    caller: &Caller,
+    all: Vec<Experiment>,
+    reading: Reading,
+) -> Result<Vec<Experiment>, Status> {
+    caller.may_call("Insights/AnalyzeExperiment")?;
+    let mut found = Vec::new();
+    for experiment in all.into_iter().filter(|experiment| experiment.start_time.is_some()) {
+        let analysis = analyzed(caller, key_of(&experiment.name), false).await?;
+        if fallback::of_analysis(&analysis).variants.iter().any(|variant| variant.reading() == reading) {
+            found.push(experiment);
+        }
+    }
+    Ok(found)
 }

@@ -10,9 +10,11 @@ mod commands;
 mod comparison;
 mod conversation;
 mod describe;
+pub mod everywhere;
 mod experiments;
 mod operations;
 mod plan;
+mod prompt;
 mod proposal;
 mod reports;
 mod search;
@@ -37,11 +39,22 @@ fn clarification(text: String) -> AskResponse {
     AskResponse { kind: Kind::Clarification.into(), text, ..AskResponse::default() }
 }
 
+async fn load(caller: &Caller) -> Result<(std::sync::Arc<Parser>, catalog::Values, Names), Status> {
+    let owned = caller.clone();
+    offload(&caller.host, move |_| Ok(catalog::load(&owned))).await
+}
+
+/// Marks a response as being about another environment than the caller's.
+fn in_environment(mut response: AskResponse, environment: String) -> AskResponse {
+    match &mut response.plan {
+        Some(plan) if plan.environment.is_empty() => plan.environment = environment,
+        Some(_) => {}
+        None => response.text.insert_str(0, &format!("In {environment}:\n")),
+    }
+    response
+}
+
 pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskResponse, Status> {
-    let load = async |caller: &Caller| {
-        let owned = caller.clone();
-        offload(&caller.host, move |_| Ok(catalog::load(&owned))).await
-    };
     let known = load(caller).await?;
     let environments = caller.host.replica.read(|state| state.environments());
     if let Some((named, keys)) = known.0.comparison(&request.text, &environments) {
@@ -55,12 +68,7 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
         return Box::pin(respond_in(caller, request, known)).await;
     };
     let there = caller.moved_to(&named, "AskService/Ask")?;
-    let mut response = Box::pin(respond_in(&there, request, load(&there).await?)).await?;
-    match &mut response.plan {
-        Some(plan) => plan.environment = named,
-        None => response.text.insert_str(0, &format!("In {named}:\n")),
-    }
-    Ok(response)
+    Ok(in_environment(Box::pin(respond_in(&there, request, load(&there).await?)).await?, named))
 }
 
 async fn respond_in(
@@ -77,6 +85,9 @@ async fn respond_in(
         text: &text,
         no_model: request.no_model,
     };
+    if let Some(change) = parser.supposed_change(&text, &names) {
+        return Box::pin(proposal::suppose(&turn, &change.steps)).await;
+    }
     let (read, mut notes) = (parser.read(&text, &names), Vec::new());
     let has_model = caller.host.llm.has_chat() && !request.no_model;
     if has_model

@@ -4,7 +4,8 @@ use featureops_evaluation::lint;
 use featureops_language::request::{Direction, Step, Verb};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskPlan, AskResponse, Flag};
-use featureops_text::format::key_of;
+use featureops_text::format::{key_of, plural};
+use featureops_text::internal::review;
 use featureops_text::words;
 use tonic::{Code, Status};
 
@@ -78,7 +79,34 @@ pub async fn propose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Sta
         }
         responses.push(response);
     }
-    Box::pin(previewed(turn, combine(responses))).await
+    let mut response = Box::pin(previewed(turn, combine(responses))).await?;
+    super::everywhere::plan(turn, &mut response);
+    Ok(response)
+}
+
+/// Answers whom a change would reach, without offering to make it.
+pub async fn suppose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Status> {
+    let mut response = Box::pin(propose(turn, steps)).await?;
+    if let Some(plan) = response.plan.take() {
+        let mut lines = Vec::new();
+        for (flag, impact) in Box::pin(submit::impacts(turn.caller, &plan)).await {
+            lines.extend(review::impact(&flag, &impact));
+            let users = impact
+                .stages
+                .last()
+                .and_then(|stage| stage.affected_users)
+                .filter(|_| impact.sampled_users > 0);
+            lines.extend(users.map(|users| {
+                format!("That is about {} a day.", plural(users.estimate.round() as u64, "user"))
+            }));
+        }
+        lines.extend(
+            lines.is_empty().then(|| "The sampled users do not show how many it would reach.".to_owned()),
+        );
+        response = super::answer(&[lines, plan.audiences].concat());
+    }
+    let intent = serde_json::json!({"action": "reach"}).to_string();
+    Ok(AskResponse { source: "parser".to_owned(), intent, ..response })
 }
 
 /// Tries the response's plan, if it has one. A plan that cannot be applied becomes a question back.
@@ -89,6 +117,8 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
     let checked = if plan.flag.is_empty() || submit::needs_review(caller, plan) {
         Box::pin(submit::preview(caller, plan)).await.map(|notes| response.notes.extend(notes))
     } else {
+        let impacts = Box::pin(submit::impacts(caller, plan)).await;
+        response.notes.extend(impacts.iter().filter_map(|(flag, impact)| review::impact(flag, impact)));
         apply::dry_run(caller, plan, "").await.and_then(|_| apply::authorize(caller, plan))
     };
     match checked {

@@ -227,16 +227,10 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         lines.splice(at..at, counted("flag", " killed now", killed));
     }
     if !is_open && step.intent.flag.is_empty() {
-        let records = activity::audit(caller, &caller.name("flags", "")).await?.unwrap_or_default();
-        let kills = records.iter().filter(|own| {
-            matches!(own.action.as_str(), "flag.trip" | "flag.resume") && in_period(&step.intent, own.time)
-        });
-        let kills: Vec<_> = kills.map(activity::record_text).collect();
-        lines.extend(if kills.is_empty() {
-            kills
-        } else {
-            list(format!("Kills and resumes{}:", scope(step)), kills)
-        });
+        let is_kill =
+            |record: &v1::AuditRecord| matches!(record.action.as_str(), "flag.trip" | "flag.resume");
+        let kills = activity::audit(caller, &caller.name("flags", ""), &step.intent, is_kill).await?;
+        lines.extend(activity::section(&format!("Kills and resumes{}", scope(step)), kills));
     }
     Ok(lines)
 }
@@ -390,7 +384,8 @@ async fn incident_report(caller: &Caller, step: &Step) -> Result<Vec<String>, St
 fn owners(caller: &Caller) -> Vec<String> {
     let mut owned = std::collections::BTreeMap::<String, Vec<String>>::new();
     for flag in caller.flags(false) {
-        owned.entry(flag.owner).or_default().push(key_of(&flag.name).to_owned());
+        let owner = super::search::owners(&flag).into_iter().next().unwrap_or_default();
+        owned.entry(owner).or_default().push(key_of(&flag.name).to_owned());
     }
     let unowned = counted("flag", " without an owner", owned.remove("").unwrap_or_default());
     let mut owned = Vec::from_iter(owned);

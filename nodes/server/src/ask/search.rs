@@ -171,8 +171,14 @@ Closest in meaning: {}",
     Ok(response)
 }
 
+/// The flag's team and the person who owns it, where it has them.
+pub fn owners(flag: &Flag) -> Vec<String> {
+    let team = (!flag.team.is_empty()).then(|| format!("team {}", flag.team));
+    team.into_iter().chain((!flag.owner.is_empty()).then(|| flag.owner.clone())).collect()
+}
+
 fn searched(flag: &Flag) -> String {
-    format!("{} {} {} {}", key_of(&flag.name), flag.description, flag.tags.join(" "), flag.owner)
+    format!("{} {} {} {}", key_of(&flag.name), flag.description, flag.tags.join(" "), owners(flag).join(" "))
 }
 
 fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64) -> bool {
@@ -212,7 +218,8 @@ fn matches(caller: &Caller, flag: &Flag, intent: &Intent) -> bool {
         name.as_ref()
             .is_none_or(|name| if name == "me" { text == caller.principal.id } else { mentions(text, name) })
     };
-    if !(is_named(&flag.owner, &intent.owner) && is_named(&tags, &intent.tag)) {
+    let is_owned = intent.owner.is_none() || owners(flag).iter().any(|owner| is_named(owner, &intent.owner));
+    if !(is_owned && is_named(&tags, &intent.tag)) {
         return false;
     }
     let happened = match (&intent.author, intent.since, intent.until) {
@@ -258,7 +265,10 @@ fn report(caller: &Caller, intent: &Intent, flags: &[Flag]) -> AskResponse {
             FlagState::Full | FlagState::Off | FlagState::Killed | FlagState::Archived
         ) && !is_setting(flag);
         let shares = if is_plain { String::new() } else { format!(" ({})", super::describe::serving(flag)) };
-        let owner = if flag.owner.is_empty() { String::new() } else { format!("; owner {}", flag.owner) };
+        let owner = match owners(flag).join(", ") {
+            names if names.is_empty() => names,
+            names => format!("; owner {names}"),
+        };
         lines.push(format!(
             "  {key}: {}{shares}{owner}; last changed {} by {}",
             state_text(flag, caller.now()),

@@ -70,6 +70,16 @@ fn authorize_trips(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
     Ok(())
 }
 
+/// The predictions that a review of the plan would have. A kill does not wait for them.
+pub async fn impacts(caller: &Caller, plan: &AskPlan) -> Vec<(String, v1::ImpactAssessment)> {
+    let Some(change) = change_of(caller, plan, "").filter(|_| !plan.steps.iter().any(is_trip)) else {
+        return Vec::new();
+    };
+    // Trying the plan itself reports why it fails.
+    let review = changes::prepare(caller, change).await.ok().and_then(|record| record.request?.review);
+    review.into_iter().flat_map(|review| review.impacts).collect()
+}
+
 /// Tries the plan, completes it from the review, and returns the review's warnings.
 pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>, Status> {
     authorize_trips(caller, plan)?;
@@ -89,6 +99,11 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>,
         };
         plan.audiences = review.audiences.iter().map(line).collect();
     }
+    let reach = review
+        .impacts
+        .iter()
+        .filter_map(|(flag, impact)| featureops_text::internal::review::impact(flag, impact));
+    review.warnings.extend(reach);
     review.warnings.extend(
         change
             .needs_approval

@@ -5,6 +5,7 @@ mod evidence;
 mod expand;
 pub mod file;
 pub mod operation;
+pub mod outlook;
 mod review;
 pub mod rollout;
 pub mod timeline;

@@ -30,7 +30,9 @@ impl AskService for Asks {
             named => caller.moved_to(named, "AskService/ApplyPlan")?,
         };
         if plan.flag.is_empty() || request.request_approval || ask::submit::needs_review(&caller, &plan) {
-            return Box::pin(ask::submit::apply(&caller, &plan, &request)).await.map(Response::new);
+            let mut response = Box::pin(ask::submit::apply(&caller, &plan, &request)).await?;
+            response.applied.extend(Box::pin(ask::everywhere::apply(&caller, &plan, &request)).await?);
+            return Ok(Response::new(response));
         }
         ask::apply::authorize(&caller, &plan)?;
         self.0.accepts_writes()?;
@@ -39,8 +41,9 @@ impl AskService for Asks {
             Box::pin(ask::apply::execute(&caller, &plan, &id)).await?;
             flag = caller.flag(&plan.flag);
         }
+        let elsewhere = Box::pin(ask::everywhere::apply(&caller, &plan, &request)).await?;
         Ok(Response::new(ApplyPlanResponse {
-            applied: plan.steps.into_iter().map(|step| step.description).collect(),
+            applied: plan.steps.into_iter().map(|step| step.description).chain(elsewhere).collect(),
             flag,
             pending_change: String::new(),
         }))

@@ -13,7 +13,7 @@ use featureops_state::store::parse_record_name;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::{check, granted};
-use crate::campaigns::actor::generate;
+use crate::campaigns::actor::generate_with_notes;
 use crate::campaigns::{command, describe, digest};
 use crate::host::{Host, Write};
 use crate::services::Reply;
@@ -52,6 +52,10 @@ impl CampaignService for Campaigns {
         let (from, CreateCampaignRequest { campaign, request_id, validate_only }) = sent(request);
         let campaign = services::required(campaign, "campaign")?;
         let (environment, _) = parse(&campaign.name)?;
+        let size =
+            if campaign.variants_per_round == 0 { 5 } else { campaign.variants_per_round.min(5) as usize };
+        let mut candidates = campaign.ideas.clone();
+        let mut candidate_notes = Vec::new();
         if !campaign.no_generation
             && let Some(flag) = self.0.replica.read(|state| state.flag(environment, &campaign.flag))
         {
@@ -61,7 +65,19 @@ impl CampaignService for Campaigns {
                 return Err(refusal::invalid("flag", &campaign.flag, hint));
             }
             // Reports a brief that cannot be used now, rather than in a later round.
-            generate(&self.0, environment, &campaign, 3, true).await?;
+            let started = Campaign { baseline: flag.default_variant().to_owned(), ..campaign.clone() };
+            let vacancies = size.saturating_sub(candidates.len()).max(1);
+            let (generated, notes) =
+                generate_with_notes(&self.0, environment, &started, vacancies, true).await?;
+            candidates.extend(generated);
+            if self.0.llm.has_chat() {
+                candidate_notes.push(
+                    "The language model may propose others; 'featureops campaign status' shows them."
+                        .to_owned(),
+                );
+            } else if candidates.len() < size {
+                candidate_notes = notes;
+            }
         }
         let request = ChangeCampaignRequest {
             name: campaign.name.clone(),
@@ -69,7 +85,9 @@ impl CampaignService for Campaigns {
             validate_only,
             etag: String::new(),
         };
-        self.change((from, request), Change::Create(campaign)).await
+        candidates.truncate(size);
+        let created = self.change((from, request), Change::Create(campaign)).await?;
+        Ok(created.map(|created| Campaign { candidates, candidate_notes, ..created }))
     }
 
     async fn get_campaign(&self, request: Request<GetCampaignRequest>) -> Reply<Campaign> {

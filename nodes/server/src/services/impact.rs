@@ -43,7 +43,17 @@ impl ImpactService for Impacts {
         usage::flush(&self.0).await;
         self.0.compiled().await;
         super::report(&self.0, move |host| {
-            impact::assess_with(host, &host.history, &environment, &flag, request)
+            let mut assessment =
+                impact::assess_with(host, &host.history, &environment, &flag, request.clone())?;
+            let next = draft::apply(&flag, request.draft.clone())?;
+            crate::changes::outlook::advise(
+                &host.replica.copy(),
+                &environment,
+                [&flag, &next],
+                &request,
+                &mut assessment,
+            );
+            Ok(assessment)
         })
         .await
     }

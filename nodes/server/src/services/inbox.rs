@@ -240,16 +240,23 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             add(Kind::Proposal, own.name.clone(), summary, own.reason.clone(), own.time);
         }
         for stored in state.stored_in::<v1::Campaign>(environment, "") {
-            if stored.value.flag.starts_with(prefix) && awaits_approval(state, environment, &stored.value) {
-                let name = format!("environments/{environment}/campaigns/{}", stored.id);
-                add(
-                    Kind::Campaign,
-                    name,
-                    format!("Review new variants for {}", stored.value.flag),
-                    String::new(),
-                    None,
-                );
-            }
+            let campaign = stored.value;
+            let (summary, detail) = if !campaign.flag.starts_with(prefix) {
+                continue;
+            } else if awaits_approval(state, environment, &campaign) {
+                (format!("Review new variants for {}", campaign.flag), String::new())
+            } else if campaign.paused_itself && campaign.state() == v1::campaign::State::Paused {
+                (format!("The campaign on {} cannot go on", campaign.flag), campaign.status)
+            } else {
+                continue;
+            };
+            add(
+                Kind::Campaign,
+                format!("environments/{environment}/campaigns/{}", stored.id),
+                summary,
+                detail,
+                None,
+            );
         }
     }
     let teams = state.teams_of(me);

@@ -27,7 +27,7 @@ pub mod health;
 pub mod history;
 pub mod impact;
 mod import_merge;
-mod inbox;
+pub(crate) mod inbox;
 pub mod incident;
 pub mod insights;
 pub mod layer;

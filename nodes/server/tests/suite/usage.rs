@@ -257,7 +257,7 @@ async fn a_tripped_experiment_becomes_a_failed_rollout_and_a_baseline() {
     // A draft of the tripped flag reaches nobody, so the baseline is checked on the next flag.
     let name = format!("{PARENT}/flags/next");
     fixture.flags().set_flag(set(v1::Flag { name: name.clone(), ..checkout() })).await.unwrap();
-    let request = v1::AssessImpactRequest { name, ..Default::default() };
+    let request = v1::AssessImpactRequest { name, guardrails: vec!["revenue".into()], ..Default::default() };
     let assessed =
         ImpactServiceClient::new(fixture.channel.clone()).assess_impact(request).await.unwrap().into_inner();
     assert_eq!(assessed.recommended_guardrails.len(), 1, "{assessed:?}");

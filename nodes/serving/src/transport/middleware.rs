@@ -143,6 +143,15 @@ impl Front {
         })
     }
 
+    /// Serves a gRPC request that a handler makes for its caller. The handler must check the caller's roles.
+    #[doc(hidden)]
+    pub fn call_for(&self, grant: Option<Arc<Grant>>, mut request: Request<Body>) -> console::Reply {
+        if let Some(grant) = grant {
+            request.extensions_mut().insert(grant);
+        }
+        Box::pin(self.clone().through_router(request.map(axum::body::Body::new)))
+    }
+
     /// The node behind this connection.
     #[must_use]
     pub const fn host(&self) -> &Arc<Host> {
@@ -383,7 +392,7 @@ impl Front {
         }
     }
 
-    async fn through_router(self, request: Request<axum::body::Body>) -> Response<Body> {
+    async fn through_router(self, mut request: Request<axum::body::Body>) -> Response<Body> {
         let uri = request.uri().clone();
         if request.method() != Method::POST && is_method(uri.path()) {
             return only_post();
@@ -398,6 +407,10 @@ impl Front {
         let admitted = self.host.access.still_admits(grant, rules::of(uri.path()), self.host.log_time_ms());
         if let Err(status) = admitted {
             return turned_away(&status, uri.path(), request.headers());
+        }
+        // A language model's lookups go through the API.
+        if uri.path() == "/featureops.v1.AskService/Ask" {
+            request.extensions_mut().insert(self.clone());
         }
         let Ok(mut response) = self.router.oneshot(request).await;
         if !current {

@@ -191,8 +191,12 @@ pub fn type_doubts(before: &Flag, after: &Flag, seen: &[featureops_proto::v1::Se
 #[must_use]
 pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
     let share = assessment.stages.last().filter(|_| assessment.sampled_users > 0)?.affected_share?;
+    let unknown = match assessment.unknown_attributes.join(", ") {
+        names if names.is_empty() => names,
+        names => format!(" The rules on {names} reach an unknown number besides."),
+    };
     Some(format!(
-        "{flag} changes for about {} of users ({} to {}), by {}.",
+        "{flag} changes for about {} of users ({} to {}), by {}.{unknown}",
         percent(share.estimate),
         percent(share.low),
         percent(share.high),

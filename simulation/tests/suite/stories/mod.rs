@@ -1,5 +1,6 @@
 //! Stories: a real node and the command line, in this process on a controlled clock.
 
+mod advice;
 mod changes;
 mod generated;
 mod harness;

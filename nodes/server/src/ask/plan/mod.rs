@@ -153,7 +153,7 @@ pub fn build(
         Action::Kill => planner.kill(text)?,
         Action::Resume => planner.resume(text)?,
         Action::Pause => planner.pause()?,
-        Action::Revert => planner.revert()?,
+        Action::Revert => planner.revert(text)?,
         Action::Archive => planner.archive(),
         _ => {}
     }
@@ -512,7 +512,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn revert(&mut self) -> Result<(), String> {
+    fn revert(&mut self, text: &str) -> Result<(), String> {
         let (caller, key) = (self.caller, &self.intent.flag);
         if self.setup.flag.trip.is_some() {
             return Err(format!(
@@ -526,6 +526,19 @@ impl Planner<'_> {
             .filter_map(|version| Some((version.flag_version, version.time, version.definition?)));
         let changed_ms = versions.next().and_then(|own| own.1).as_ref().map(featureops_proto::unix_ms);
         let (version, _, flag) = versions.next().ok_or_else(|| format!("{key} has no earlier version."))?;
+        let last = super::search::versions(caller, key)
+            .into_iter()
+            .find(|version| version.definition.is_some())
+            .unwrap_or_default();
+        let author = super::search::author(&last);
+        let means_mine =
+            text.to_lowercase().split_whitespace().any(|word| matches!(word, "my" | "mine" | "i"));
+        if means_mine && author != caller.principal.id {
+            return Err(format!(
+                "The last change to {key} is by {author}, so a revert would undo theirs and keep yours. \
+                 Say what {key} should serve instead, or say \"revert {key}\" to undo theirs."
+            ));
+        }
         let (before, after) =
             (self.setup.flag.clone(), Flag { name: caller.name("flags", key), ..definition(flag) });
         self.overtake(later::Overtaking::Edit { before: &before, after: &after, target: None });
@@ -540,7 +553,10 @@ impl Planner<'_> {
                 describe::schedule_text(later).trim_end_matches('.')
             ));
         }
-        self.write_if_changed(format!("Restore the definition of version {version}"), after);
+        self.write_if_changed(
+            format!("Restore the definition of version {version}, undoing the change by {author}"),
+            after,
+        );
         Ok(())
     }
 

@@ -158,13 +158,15 @@ impl Description {
         let properties: BTreeSet<&str> = metrics.iter().flat_map(needed_properties).collect();
 
         let earlier_properties = earlier.settling.as_ref().map(|settling| &settling.compared_properties);
-        let was_compared =
-            |name: &&str| earlier_properties.is_none_or(|names| names.iter().any(|earlier| earlier == name));
+        let shared = settling::overlap(&earlier, period);
+        let was_compared = |name: &&str| {
+            earlier_properties
+                .is_none_or(|known| known.get(*name).is_some_and(|first| first.start_ms <= period.start))
+        };
         let comparable = metrics.iter().filter(|metric| needed_properties(metric).iter().all(was_compared));
         let readers = comparable.map(EventReader::new).collect::<Result<Vec<_>, _>>();
         let readers = readers.map_err(|error| Status::internal(error.to_string()))?;
         let load = request.load.unwrap_or_default();
-        let shared = settling::overlap(&earlier, period);
         let exported_ms = if shared.is_some() { period.end } else { period.end.max(load.time_ms) };
         let compare = |period: Range<i64>| {
             let comparison =
@@ -187,7 +189,14 @@ impl Description {
         let known = record.settling.get_or_insert_default();
         known.declared_ms = self.declared_settling_ms.or(known.declared_ms);
         if is_latest {
-            known.compared_properties.clone_from(&self.compared_properties);
+            known.compared_properties.retain(|name, _| self.compared_properties.contains(name));
+            for name in &self.compared_properties {
+                let first = known
+                    .compared_properties
+                    .entry(name.clone())
+                    .or_insert(TablePeriod { layout: None, ..self.table });
+                first.start_ms = first.start_ms.min(self.table.start_ms);
+            }
         }
         if let Some((overlap, changes)) = &self.overlap {
             // The latest load has turned out to be one of a regular job.

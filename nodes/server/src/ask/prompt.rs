@@ -1,0 +1,95 @@
+//! What a language model is told, within a budget.
+
+use featureops_language::conversation;
+use featureops_llm::Prompt;
+use featureops_mcp::lookups;
+use featureops_proto::v1::{AskTurn, Flag};
+use serde_json::{Map, Value, json};
+
+use super::Turn;
+use super::describe::Setup;
+
+/// With a reply, this fits Ollama's default of 4,096 tokens. Beyond its limit, Ollama drops the instructions.
+const MAX_PROMPT_BYTES: usize = 11_000;
+const MAX_REPLY_TOKENS: u32 = 1_024;
+const MAX_TURNS: usize = 6;
+const MAX_EARLIER_CHARACTERS: usize = 1_000;
+/// A list of shorter texts loses its last item instead.
+const MIN_CUT_BYTES: usize = 200;
+const CUT: &str = " [cut]";
+
+fn size(value: &Value) -> usize {
+    value.to_string().len()
+}
+
+/// Makes a value's largest part smaller.
+fn shorten(value: &mut Value) {
+    match value {
+        Value::String(text) if text.len() > MIN_CUT_BYTES => {
+            *text = text.chars().take(text.chars().count() * 4 / 5).chain(CUT.chars()).collect();
+        }
+        Value::Array(items) if !items.is_empty() => {
+            match items.iter_mut().max_by_key(|item| size(item)).filter(|item| size(item) > 2 * MIN_CUT_BYTES)
+            {
+                Some(largest) => shorten(largest),
+                None => drop(items.pop()),
+            }
+        }
+        Value::Object(fields) if fields.values().any(|part| !part.is_null()) => {
+            fields
+                .values_mut()
+                .filter(|part| !part.is_null())
+                .max_by_key(|part| size(part))
+                .into_iter()
+                .for_each(shorten);
+        }
+        other => *other = Value::Null,
+    }
+}
+
+/// Drops the oldest turns first. The request is never cut.
+fn fit(mut input: Map<String, Value>, budget: usize) -> String {
+    let request = input.remove("request").unwrap_or_default();
+    input.retain(|_, value| *value != json!([]) && *value != json!({}));
+    let mut input = Value::from(input);
+    let budget = budget.saturating_sub(size(&json!({"request": request})));
+    while size(&input) > budget && !input.is_null() {
+        match input.get_mut("history").and_then(Value::as_array_mut).filter(|turns| turns.len() > 1) {
+            Some(turns) => drop(turns.remove(0)),
+            None => shorten(&mut input),
+        }
+    }
+    let mut fields = input.as_object().cloned().unwrap_or_default();
+    fields.insert("request".to_owned(), request);
+    Value::from(fields).to_string()
+}
+
+/// The rules of the flags that the request is about, without what people wrote about them.
+pub fn flag_setups(turn: &Turn<'_>) -> Value {
+    let setup = |key: String| {
+        let mut setup = Setup::read(turn.caller, &key)?;
+        setup.flag =
+            Flag { description: String::new(), owner: String::new(), tags: Vec::new(), ..setup.flag };
+        Some((key, json!(setup.lines().get(1..))))
+    };
+    turn.parser.flags_meant(turn.text).into_iter().filter_map(setup).collect()
+}
+
+pub fn write(turn: &Turn<'_>, history: &[AskTurn], found: &[String], errors: &[String]) -> Prompt {
+    // Redacted before parsing, which would separate a secret from its label.
+    let llm = &turn.caller.host.llm;
+    let quote = |text: &str| llm.redact(&text.chars().take(MAX_EARLIER_CHARACTERS).collect::<String>());
+    let recent = history.iter().skip(history.len().saturating_sub(MAX_TURNS));
+    let history: Vec<_> = recent.map(|earlier| (quote(&earlier.request), quote(&earlier.response))).collect();
+    let input = turn.parser.conversation_input(&llm.redact(turn.text), turn.names, &history, found);
+    let mut input: Map<String, Value> = serde_json::from_str(&input).unwrap_or_default();
+    input.extend([
+        ("current_environment".to_owned(), json!(turn.caller.environment)),
+        ("environments".to_owned(), json!(turn.caller.environments("AskService/Ask"))),
+        ("errors".to_owned(), json!(errors)),
+        ("flag_setups".to_owned(), flag_setups(turn)),
+    ]);
+    let system = format!("{}\nTools:\n{}", conversation::INSTRUCTIONS, lookups::listing());
+    let user = fit(input, MAX_PROMPT_BYTES.saturating_sub(system.len()));
+    Prompt { system, user, schema: conversation::schema(), max_tokens: MAX_REPLY_TOKENS }
+}

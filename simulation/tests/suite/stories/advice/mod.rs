@@ -1,0 +1,6 @@
+//! What the learners and the assistant advise, against plain counts.
+
+mod cleanup;
+mod designs;
+mod sentences;
+mod traffic;
