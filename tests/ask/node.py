@@ -90,7 +90,7 @@ class Node:
         )
         request = urllib.request.Request(f"{self.url}/featureops.v1.{method}", json.dumps(fields).encode(), headers)
         try:
-            with urllib.request.urlopen(request, timeout=300) as response:
+            with urllib.request.urlopen(request, timeout=600) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             with error:

@@ -154,7 +154,7 @@ class Models(unittest.TestCase):
         plan = node.ask("qa first: bestow dark mode on 10% of Scandinavia", "--plan-only")["plan"]
         self.assertEqual(self.prompt()["errors"], ["Its environment differs from the request."])
         self.assertEqual(plan["environment"], "qa")
-        self.assertIn('"SE", "NO"', plan["diff"])
+        self.assertIn('["NO","SE"]', plan["diff"])
         self.replies = [completion(action="clarify", answer="Who counts as loyal?")]
         self.assertEqual(node.ask("bestow dark mode on the loyal", code=2)["text"], "Who counts as loyal?")
 
@@ -173,7 +173,7 @@ class Models(unittest.TestCase):
             ("find_stale_flags", {}, "HEALTHY"),
             ("list_teams", {}, "billing"),
             ("list_environments", {}, "production"),
-            ("count_events", {}, "0 events"),
+            ("count_events", {}, "every list is empty"),
             ("assess_impact", {"flag": "secret-deal", "rules": ["age > 3 -> on"]}, "rollout start secret-deal"),
         ]:
             self.assertTrue(look_up(node, tool, **arguments).startswith("Ja."), self.prompt())

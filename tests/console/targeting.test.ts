@@ -92,7 +92,7 @@ test("a scheduled change shows on its flag until it is cancelled", async () => {
   await tab.expand("Schedule");
   await tab.fill({ "Apply on": new Date(Date.now() + 2 * 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");
-  await tab.see("Everyone else gets off");
+  await tab.see("local: Turn off later for all users");
   assert.equal(await node.variant("later"), "off");
   for (const button of [1, 0]) {
     await tab.page.getByRole("button", { name: "Cancel change" }).nth(button).click();

@@ -136,7 +136,7 @@ class Estimates(NodeTest):
             events += [event(name, f"user-{number}", at + n / 10) for n, name in enumerate(steps)]
         self.node.run(f"metric set bought --event '{ORDER}'")
         self.node.run("flag create menu")
-        self.node.call("TrackingService/ReportActivity", batchId="0" * 16, evaluations=reads)
+        self.node.call("TrackingService/ReportActivity", {"batchId": "0" * 16, "evaluations": reads})
         self.node.send(events=events)
         design = self.node.run("design goal 'increase orders' --metric bought")
         self.assertIn("for users with platform = ios", design)

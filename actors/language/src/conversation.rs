@@ -9,6 +9,9 @@ use crate::token::Token;
 use crate::validation::validate;
 use crate::{Action, Condition, Intent, Operator, Parser, SEGMENT, USER, chat};
 
+/// "Could you", in other languages. Such a question is an instruction.
+const POLITE_OPENINGS: [&str; 8] =
+    ["kannst du ", "könntest du ", "können sie ", "peux-tu ", "pouvez-vous ", "puedes ", "podrías ", "puoi "];
 const NO_CHANGE: &str = "A question or a prohibition never becomes a change.";
 const MAX_NAMES: usize = 50;
 const MAX_TEXT_BYTES: usize = 2_000;
@@ -187,13 +190,21 @@ pub fn is_supported(answer: &str, sources: &str) -> bool {
             [1.0, 10.0, 100.0].iter().any(|scale| (100.0 * scale * fraction).round() / scale == percent)
         })
     };
+    let is_rounded = |whole: f64| {
+        known
+            .iter()
+            .any(|figure| matches!(*figure, Figure::Number(number @ 10.0..) if number.round() == whole))
+    };
     let is_known = |figure: &Figure| match figure {
         Figure::Time(time) => sources.contains(time),
-        Figure::Number(number) => known.contains(figure) || known.contains(&Figure::Percentage(*number)),
+        Figure::Number(number) => {
+            known.contains(figure) || known.contains(&Figure::Percentage(*number)) || is_rounded(*number)
+        }
         Figure::Percentage(percent) => known.contains(figure) || is_fraction_of(*percent),
     };
-    // Many languages swap the roles of the comma and the point.
-    let readings = [answer.replace(',', ""), answer.replace('.', "").replace(',', ".")];
+    // Many languages swap the roles of the comma and the point, and some group digits with spaces.
+    let swapped = answer.replace('.', "").replace(',', ".");
+    let readings = [answer.replace(',', ""), swapped.replace(char::is_whitespace, ""), swapped];
     readings.iter().any(|answer| figures(answer).iter().all(is_known))
 }
 
@@ -339,7 +350,10 @@ impl Parser {
                 (text.contains(['?', '？']) && !tokens.has("polite_request"), error == crate::NEGATED)
             }
         };
-        let is_forbidden = is_question || tokens.has("task_prohibition");
+        let lowercase = text.to_lowercase();
+        let is_polite =
+            POLITE_OPENINGS.iter().any(|opening| lowercase.trim_start_matches('¿').starts_with(opening));
+        let is_forbidden = (is_question && !is_polite) || tokens.has("task_prohibition");
         (is_forbidden || is_negated).then(|| !is_forbidden && !tokens.has("says_off"))
     }
 
@@ -529,6 +543,7 @@ mod tests {
     #[test]
     fn an_answer_may_only_repeat_numbers() {
         assert!(is_supported("It is up 4.2% among 1,200 users.", "+4.2% (1200 users)"));
+        assert!(is_supported("Environ 412 sur 12 480, soit 3,3 %.", "411.84 of 12480: 0.033"));
         assert!(!is_supported("It is up 5%.", "+4.2% (1200 users)"));
         let status = "25% on, changed 2027-03-14 09:41:07Z";
         assert!(is_supported("25 percent have had it since 09:41 on March 14.", status));

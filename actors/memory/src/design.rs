@@ -328,6 +328,12 @@ impl Plan<'_> {
         let days =
             || hypotheses.iter().filter_map(|hypothesis| hypothesis.duration).map(|duration| duration.days);
         let mut notes: Vec<String> = self.memory.history_note().into_iter().collect();
+        if request.baseline == 0.0 && self.baseline.is_some() {
+            notes.extend(crate::audience::note(
+                &request.goal,
+                crate::audience::named(&request.goal, &observed.segments),
+            ));
+        }
         let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
         note(
             self.baseline.is_none(),
@@ -497,6 +503,9 @@ pub fn design_with_ideas(
     let patterns = promising_patterns(memory, &subject, key(metric), lower_is_better);
     let best = patterns.iter().map(|each| each.pattern.as_str()).find(|id| *id != crate::patterns::OTHER);
     let mut opportunities = weak_segments(&observed.segments, key(metric), lower_is_better, best);
+    let audience =
+        crate::audience::named(&request.goal, &observed.segments).filter(|_| request.baseline == 0.0);
+    opportunities.retain(|weak| audience.is_none() || weak.segment == audience);
     // Easing the way to a refund would bring more of them.
     opportunities.extend(funnel_drop(&plan.funnel).filter(|_| !lower_is_better));
     opportunities.extend(patterns);
@@ -516,6 +525,9 @@ pub fn design_with_ideas(
         evidence: "none; this only plans the test".to_owned(),
         segment: None,
     }));
+    for opportunity in &mut opportunities {
+        opportunity.segment = opportunity.segment.or(audience);
+    }
     opportunities.truncate(if request.limit == 0 { 5 } else { request.limit as usize });
 
     let (mut hypotheses, mut ids) = (Vec::new(), BTreeSet::new());

@@ -2,6 +2,7 @@
 //!
 //! Lifts are relative, so 0.05 is +5%. An improvement is a lift in the metric's good direction.
 
+mod audience;
 pub mod design;
 mod direction;
 pub mod entry;

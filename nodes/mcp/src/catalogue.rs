@@ -208,7 +208,10 @@ fn place(operation: &str, request: &MessageDescriptor, fields: &mut Map<String, 
     };
     complete(fields.get_mut("name"), &prefix);
     complete(fields.get_mut("from"), "environments/");
-    fields.values_mut().for_each(|resource| complete(resource.get_mut("name"), &prefix));
+    // In a request that names its resource itself, an inner name is something else, such as a variant's.
+    if request.get_field_by_name("name").is_none() {
+        fields.values_mut().for_each(|resource| complete(resource.get_mut("name"), &prefix));
+    }
     for name in ["parent", "to"].into_iter().filter(|name| request.get_field_by_name(name).is_some()) {
         fields.entry(name).or_insert(parent.clone().into());
     }
@@ -257,6 +260,13 @@ mod tests {
             let operation = step("eu", &operation).unwrap().0.request.unwrap();
             assert!(target(&operation).unwrap().1.starts_with("environments/eu"), "{operation:?}");
         }
+    }
+
+    #[test]
+    fn a_variant_keeps_its_name() {
+        let edit =
+            json!({"operation": "edit_flag", "name": "size", "put_variant": {"name": "wide", "value": 9}});
+        assert_eq!(step("e", &edit).unwrap().1["edit_flag"]["put_variant"]["name"], "wide");
     }
 
     #[test]

@@ -72,7 +72,8 @@ fn found(mut reply: Value) -> Found {
     let counts: Vec<String> = lists.map(|(name, count)| format!("{count} {name}")).collect();
     let more = if has_more { ", and more that are not shown" } else { "" };
     calls::drop_empty(&mut reply);
-    Found { text: format!("({}{more}) {}", counts.join(", "), for_reading(reply)), is_prose: false }
+    let counts = if counts.is_empty() { "every list is empty".to_owned() } else { counts.join(", ") };
+    Found { text: format!("({counts}{more}) {}", for_reading(reply)), is_prose: false }
 }
 
 /// Runs a tool. Its error says how to call it instead.

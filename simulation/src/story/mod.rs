@@ -149,6 +149,8 @@ impl Story {
     /// Writes a file, and returns its path for use in a command.
     pub fn file(&self, name: &str, content: impl AsRef<[u8]>) -> String {
         let path = self.folder.path().join(name);
+        let folder = path.parent().expect("the file is inside the story's folder");
+        std::fs::create_dir_all(folder).expect("the story's folder should be writable");
         std::fs::write(&path, content).expect("the story's folder should be writable");
         shlex::try_quote(&path.to_string_lossy()).expect("a path has no null byte").into_owned()
     }

@@ -112,7 +112,11 @@ fn training_stops_at_the_first_poll_after_cancellation() {
 #[test]
 fn unusable_history_is_explained() {
     let error = stale::train(&Model::prior(Kind::Stale), &[], &[], TODAY, NEVER).unwrap_err();
-    assert!(error.to_string().contains("at least 20 archive or keep decisions and has 0"));
+    assert!(
+        error
+            .to_string()
+            .contains("at least 20 archive or keep decisions about flags that were seen in use and has 0")
+    );
     let prior = Model::prior(Kind::Impact);
     let mut identical = vec![impact::Rollout::default(); 60];
     assert!(

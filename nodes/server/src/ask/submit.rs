@@ -88,6 +88,11 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>,
     let mut review = change.review.unwrap_or_default();
     if plan.diff.is_empty() {
         plan.diff = review.diff;
+        // No diff shows a rollout's stages and guardrails.
+        if plan.steps.iter().any(|step| matches!(step.request, Some(v1::ask_step::Request::StartRollout(_))))
+        {
+            review.warnings.insert(0, review.summary);
+        }
         let line = |own: &v1::AudienceShare| {
             format!(
                 "{}, {}: {} -> {}",

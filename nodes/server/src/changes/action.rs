@@ -200,7 +200,7 @@ pub fn action(environment: &str, state: &State, command: &Command) -> String {
     }
 }
 
-fn guardrails(rules: &[GuardRule]) -> String {
+pub fn guardrails(rules: &[GuardRule]) -> String {
     let text = |rule: &GuardRule| {
         format!("{} ({})", featureops_guard::wording::name(rule), featureops_guard::wording::limit(rule))
     };

@@ -408,6 +408,13 @@ fn reviewed(
         review.summary += ", for a limited time.";
     }
     timeline::add_to(&mut review, &caller.environment, (before, &after), &request, &unsaved);
+    // So is a later edit of a definition, by what it does when it is due.
+    if let [Schedule { intent: None, time: None, .. }] = unsaved.as_slice()
+        && let Some(step) =
+            review.timeline.iter().find(|step| step.time.is_some() && step.schedule.is_empty())
+    {
+        review.summary = format!("{}.", step.title);
+    }
     let drafts = evidence::add(&mut review, &caller.environment, (before, &after), commands, &request.flags);
     for schedule in
         record.steps.iter_mut().filter_map(|step| step.schedule.as_mut()).filter(|own| own.time.is_none())

@@ -1,6 +1,6 @@
 //! The rollout that would carry out an assessed draft, and what to expect of it.
 
-use featureops_evaluation::lint::audiences;
+use featureops_evaluation::lint::{audiences, opposite};
 use featureops_guard::ALL_TRAFFIC;
 use featureops_guard::gate::outlook::{Outlook, Usual, predict};
 use featureops_proto::internal::PRODUCTION;
@@ -88,7 +88,17 @@ fn release(before: &Flag, after: &Flag) -> Option<Rollout> {
     let had = |variant: &String| audience.before.get(variant).copied().unwrap_or(0.0);
     let mut growing = audience.after.iter().filter(|(variant, share)| **share > had(variant));
     let (variant, _) = growing.next().filter(|_| growing.next().is_none())?;
-    Some(Rollout { variant: variant.clone(), conditions: audience.conditions.clone(), ..Rollout::default() })
+    // A rollout keeps the flag's present exclusions, and must be told the draft's new ones.
+    let mut conditions = audience.conditions.clone();
+    for rule in after.rules.iter().take_while(|rule| rule.conditions != audience.conditions) {
+        if before.rules.iter().all(|present| present.conditions != rule.conditions) {
+            let [excluded] = rule.conditions.as_slice() else { return None };
+            conditions.push(opposite(excluded)?);
+        }
+    }
+    let changes_only_rules = (&before.prerequisites, &before.forced, &before.variants)
+        == (&after.prerequisites, &after.forced, &after.variants);
+    changes_only_rules.then(|| Rollout { variant: variant.clone(), conditions, ..Rollout::default() })
 }
 
 fn command_line(environment: &str, flag: &Flag, given: &Rollout) -> String {
@@ -152,7 +162,11 @@ pub fn advise(
     }
     let wanted = wanted_stages(assessment);
     recommend(assessment, &stages(&wanted, 0, true, state.telemetry_period_ms()), &[]);
-    let Some(release) = release(before, after).filter(|_| !assessment.new_flag) else { return };
+    let Some(release) = release(before, after).filter(|_| !assessment.new_flag) else {
+        let note = "No single rollout carries out this draft, because a rollout gives one variant of an existing flag to one audience. \
+                    Save the other edits first, and join several audiences in a segment.";
+        return assessment.notes.push(note.to_owned());
+    };
     let key = key_of(&before.name);
     let guardrail = |metric: &String| GuardRule { metric: metric.clone(), ..GuardRule::default() };
     let given = Rollout {

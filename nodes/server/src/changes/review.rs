@@ -9,12 +9,15 @@ use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::{AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, OnHarm, Rule};
+use featureops_proto::v1::{
+    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, OnHarm, Rule,
+};
+use featureops_state::store::parse_record_name;
 use featureops_state::{Shards, State};
 use featureops_text::format::{key_of, plural};
 use featureops_text::words;
 
-use super::action::{action, segment_of};
+use super::action::{action, guardrails, segment_of};
 use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
@@ -107,6 +110,24 @@ pub fn of(
         );
         if !users.is_empty() {
             review.warnings.push(format!("The segment {key} is used by {}.", users.join(", ")));
+        }
+    }
+    for command in commands {
+        if let Command::PutRecord(put) = command
+            && let Ok((_, key)) = parse_record_name::<Guard>(&put.name)
+        {
+            let lines = |state: &State| {
+                Some(
+                    state
+                        .stored::<Guard>(environment, key)?
+                        .value
+                        .rules
+                        .chunks(1)
+                        .map(|rule| guardrails(rule) + "\n")
+                        .collect(),
+                )
+            };
+            add_diff(&mut review, &format!("Guardrails of {key}"), [before, after].map(lines));
         }
     }
     let mut shown = 0;

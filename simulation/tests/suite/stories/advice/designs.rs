@@ -31,10 +31,12 @@ fn weak_segments(seed: u64, factor_in_japan: f64) -> Vec<String> {
         let mut reads = Vec::new();
         let mut views = Vec::new();
         let mut orders = Vec::new();
+        let mut in_brazil = Vec::new();
         for user in 0..users {
             let country = COUNTRIES[rng.gen_range(0..countries)];
             let platform = if rng.gen_bool(0.3) { "ios" } else { "web" };
             let buys = rng.gen_bool(rate * if country == "JP" { factor_in_japan } else { 1.0 });
+            in_brazil.extend((country == "BR").then_some(f64::from(buys)));
             // Buyers sign in more often, and only then is their plan known.
             let known = 2 + usize::from(rng.gen_bool(if buys { 0.9 } else { 0.4 }));
             let plan = if rng.gen_bool(0.5) { "free" } else { "plus" };
@@ -56,6 +58,15 @@ fn weak_segments(seed: u64, factor_in_japan: f64) -> Vec<String> {
         report(story, reads, Vec::new());
         report(story, Vec::new(), [views, orders].concat());
 
+        let rate_in_brazil = in_brazil.iter().sum::<f64>() / in_brazil.len() as f64;
+        for idea in
+            story.operator().json("design goal 'more orders in Brazil'")["hypotheses"].as_array().unwrap()
+        {
+            assert!(
+                (idea["baseline"].as_f64().unwrap() - rate_in_brazil).abs() < 1e-9,
+                "seed {seed}: {idea}"
+            );
+        }
         let design = design(story, "order");
         let (segments, others): (Vec<_>, Vec<_>) =
             design.hypotheses.iter().partition(|idea| idea.source == "segment");

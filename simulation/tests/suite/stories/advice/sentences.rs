@@ -83,7 +83,18 @@ fn every_preview_gives_one_reach_and_impact_ends_in_a_command_that_runs() {
         assert_eq!(with_staff["stages"][0]["affectedShare"]["estimate"], 0.25);
         assert_eq!(with_staff["unknownAttributes"][0], "email");
 
-        assert_says(&operator, assess, "No harm would be detected");
+        let excluding =
+            "impact assess wallet --rule 'country = \"IT\" -> off' --default on --guardrail failed";
+        assert_says(&operator, excluding, "rollout start wallet --for 'country != \"IT\"'");
+        assert_says(&operator, &format!("{assess} --rule 'country = \"JP\" -> on'"), "No single rollout");
+        operator.run("flag create cards");
+        operator.run("guardrail set cards --metric failed");
+        assert_says(
+            &operator,
+            "change submit --reason Wider --dry-run -- guardrail set cards --metric failed --limit 50%",
+            "Guardrails of cards -",
+        );
+        assert_says(&operator, assess, "A rollout cannot start now");
         let outlook = &operator.json(&format!("{assess} --guardrail failed"))["rollout"];
         assert!(outlook["checks"][0]["harm"].as_f64().unwrap() < 0.05, "{outlook}");
         let started =
