@@ -11,18 +11,15 @@ from node import PARENT, is_up, running, serve, wait_for
 from node_process import free_port
 
 
-def command(model: str, port: int) -> list[str]:
-    options = f"--host 127.0.0.1 --port {port} -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
-    # conda-forge's build has no AVX, which makes flash attention and a cache of half-precision numbers slow.
-    options += " -c 4096 -fa off -ctk f32 -ctv f32 -t 1"
-    return ["llama-server", "-m", model, *options.split()]
-
-
 def main(model: str) -> None:
     port = free_port()
     url = f"http://127.0.0.1:{port}"
+    options = f"--host 127.0.0.1 --port {port} -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
+    # conda-forge's build has no AVX, which makes flash attention and a cache of half-precision numbers slow.
+    options += " -c 4096 -fa off -ctk f32 -ctv f32 -t 1"
     # Without penalties, the small model repeats itself inside a string or a list until it runs out of tokens.
-    llama = [*command(model, port), "--repeat-penalty", "1.3", "--repeat-last-n", "256", "--dry-multiplier", "1"]
+    options += " --repeat-penalty 1.3 --repeat-last-n 256 --dry-multiplier 1"
+    llama = ["llama-server", "-m", model, *options.split()]
     settings = [f"llm.endpoint={url}", "llm.timeout_seconds=280", "limits.request_timeout_seconds=300"]
 
     with running(*llama):

@@ -1,9 +1,14 @@
-"""Scores ten model-labelled sentences, which the parser cannot read, with a real model: small_model.py MODEL.gguf"""
+"""Scores ten model-labelled sentences, which the parser cannot read, with a real model: small_model.py MODEL.gguf
 
+Ollama serves it, because its build of llama.cpp uses AVX2. conda-forge's own takes five to ten minutes for a sentence.
+"""
+
+import subprocess
 import sys
+import tempfile
 import time
+from pathlib import Path
 
-from llama_server import command
 from node import PARENT, is_up, running, serve, wait_for
 from node_process import free_port
 
@@ -22,13 +27,17 @@ SENTENCES = [
 ]
 
 
-def main(model: str) -> None:
+def main(model: Path, home: str) -> None:
     port = free_port()
     url = f"http://127.0.0.1:{port}"
     settings = [f"llm.endpoint={url}", "llm.timeout_seconds=580", "limits.request_timeout_seconds=600"]
     right = wrong_plans = 0
-    with running(*command(model, port)), serve(*settings, "llm.model=test") as node:
-        wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
+    ollama = ["env", f"HOME={home}", f"OLLAMA_HOST={url}", "OLLAMA_NO_CLOUD=1", "ollama"]
+    definition = Path(home, "Modelfile")
+    definition.write_text(f"FROM {model}\nPARAMETER temperature 0\nPARAMETER seed 1\nPARAMETER num_thread 1\n")
+    with running(*ollama, "serve"), serve(*settings, "llm.provider=ollama", "llm.model=test") as node:
+        wait_for("Ollama", lambda: is_up(url))
+        subprocess.run([*ollama, "create", "test", "-f", definition], check=True)
         for line in ("environment set staging", "team set billing", "flag create dark-mode", "flag create wishlist"):
             node.run(line)
         node.run("flag on wishlist")
@@ -43,9 +52,11 @@ def main(model: str) -> None:
             print(f"{'right' if is_right else 'missed'} in {time.monotonic() - started:.0f} s: {text}")
             print(" ", response["text"], response.get("plan", {}).get("audiences"), response["notes"], flush=True)
             assert not (kind == "ANSWER" and "plan" in response), response
+        subprocess.run([*ollama, "stop", "test"], check=True)
         assert node.flags() == before
     print(f"{right} of {len(SENTENCES)} were right, and {wrong_plans} got a wrong plan")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    with tempfile.TemporaryDirectory() as folder:
+        main(Path(sys.argv[1]).resolve(), folder)

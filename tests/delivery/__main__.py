@@ -23,7 +23,8 @@ from promises import Deadline, Timeline, serves
 from reference import Round
 from servers import Servers
 
-QUICK_SEED, QUICK_FAULTS = 1, ["node-frozen", "node-cut-off", "disk-full", "cluster-down-relays-restarted"]
+QUICK_SEED = 1
+QUICK_FAULTS = ["relay-token-rotated", "node-frozen", "node-cut-off", "disk-full", "cluster-down-relays-restarted"]
 
 
 class Run:
@@ -40,9 +41,10 @@ class Run:
         self.servers.run("segment set testers", attempts=10)
         self.servers.run("segment add testers --unit tester-1 --unit tester-2", attempts=10)
         switches = {flag: reference.SHAPES[shape] for plan in plans for flag, shape in plan.shapes.items()}
-        for flag, options in (switches | reference.STEADY_FLAGS).items():
+        for flag, options in (switches | reference.STEADY_FLAGS | {reference.TESTED: "--default off"}).items():
             variants = "--type string --variant on=on --variant off=off --safe off"
             self.servers.run(f"flag set {flag} {variants} --client {options}", attempts=10)
+        self.servers.run(f"experiment run {reference.TESTED} --metric purchase")
 
     def wait(self, deadlines: list[Deadline]) -> None:
         for deadline in deadlines:
@@ -87,7 +89,7 @@ class Run:
     def play(self, plan: Round, rng: random.Random) -> None:
         print(f"round {plan.number}, at {time.monotonic() - self.began:.0f} s: {plan}")
         chosen = self.servers.choose(plan.hits_leader)
-        clients = reference.clients(chosen, bool(self.servers.relays))
+        clients = reference.clients(plan, chosen, bool(self.servers.relays))
         timeline = Timeline(plan, reference.states(plan.fault, chosen))
         self.clients.begin(self.servers, clients, reference.reads(rng, plan))
         has_started = serves("listed", "on", is_fresh=True)
@@ -117,8 +119,9 @@ class Run:
         for client in clients:
             wrong = defaultdict(list)
             reads = [read for read in self.clients.of(client) if read.time >= started or read.value == "refused"]
-            for what, read in promises.wrong_values(timeline, client, reads):
-                wrong[what].append(read)
+            for check in (promises.wrong_values, promises.moved_visitors):
+                for what, read in check(timeline, client, reads):
+                    wrong[what].append(read)
             for what, reads in wrong.items():
                 flags, first = sorted({read.flag for read in reads}), reads[0]
                 when = f"{first.time - timeline.fault:.1f} s into a fault of {timeline.repair - timeline.fault:.1f} s"

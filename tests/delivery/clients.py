@@ -53,7 +53,7 @@ class Clients:
             {
                 "name": str(client),
                 "kind": client.kind,
-                "urls": [servers.url(server) for server in client.servers],
+                "urls": [servers.url(server, client.prefix) for server in client.servers],
                 "token": servers.browser_token if client.kind.startswith("page") else servers.token,
                 "isKept": client.route == "the whole run" and self.round > 0,
             }

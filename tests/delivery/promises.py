@@ -62,7 +62,7 @@ def under_fault(timeline: Timeline, client: Client, tripped: float | None) -> It
     is_ours, state = client.kind in OURS, timeline.states[client.servers[0]]
     if timeline.reaches_current(client):
         assert tripped is not None
-        seconds = 2 if timeline.plan.fault == "none" else 10
+        seconds = 2 if timeline.plan.fault in ("none", "relay-token-rotated") else 10
         safe = serves(timeline.plan.late, "off", is_fresh=is_ours)
         yield Deadline("serves the trip under the fault", client, tripped, seconds, safe)
         return
@@ -90,7 +90,7 @@ def wrong_values(timeline: Timeline, client: Client, reads: list[Read]) -> Itera
         flag, is_troubled = read.flag, read.is_stale or read.time >= timeline.fault
         if read.value == "refused":
             yield "is refused with a valid token", read
-        elif read.error and timeline.may_fail(client, read):
+        elif flag == reference.TESTED or (read.error and timeline.may_fail(client, read)):
             continue
         elif flag in seen_off:
             if read.value != "off":
@@ -104,6 +104,19 @@ def wrong_values(timeline: Timeline, client: Client, reads: list[Read]) -> Itera
             is_too_slow = needs_node and read.error and client.servers[0] not in NODES
             if not (is_too_slow or (is_troubled and (is_limited or needs_node))):
                 yield "changes a value that the rules decide", read
+
+
+def moved_visitors(timeline: Timeline, client: Client, reads: list[Read]) -> Iterator[tuple[str, Read]]:
+    """A visitor keeps their variant on signing in, if the same provider of ours or the same relay serves both reads."""
+    visits: dict[str, Read] = {}
+    for read in (read for read in reads if read.flag == reference.TESTED and not read.error):
+        visits[read.context["targetingKey"]] = read
+        visit = visits.get(read.context.get("anonymousId", ""))
+        if not visit or visit.value == read.value:
+            continue
+        has_lasting_relay = client.servers[0] not in NODES and "relays" not in timeline.plan.fault
+        if read.time < timeline.fault or client.kind in OURS or has_lasting_relay:
+            yield "moves a visitor who signs in", read
 
 
 def wrong_reach(

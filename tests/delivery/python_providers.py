@@ -26,7 +26,7 @@ first_backoffs_ms = itertools.count(500)
 
 def provider(kind: str, urls: list[str], token: str) -> FeatureProvider:
     if kind == "python-ofrep":
-        return OFREPProvider(urls[0], headers_factory=lambda: {"authorization": f"Bearer {token}"})
+        return OFREPProvider(f"{urls[0]}/", headers_factory=lambda: {"authorization": f"Bearer {token}"})
     if kind == "python-flagd":
         # gRPC shares a connection among channels with equal settings, so each provider gets its own backoff.
         # Otherwise it inherits the last round's failure, and can report STALE after its only READY event.
@@ -48,7 +48,8 @@ def keep_reading(job: Json, own: Json, is_over: threading.Event) -> None:
             api.set_provider_and_wait(provider(own["kind"], own["urls"], own["token"]), own["name"])
     client = api.get_client(own["name"])
     for index, (flag, user) in itertools.cycle(enumerate(job["reads"])):
-        context = EvaluationContext(user["targetingKey"], {"country": user["country"]})
+        attributes = {name: value.replace("*", own["name"]) for name, value in user.items()}
+        context = EvaluationContext(attributes.pop("targetingKey"), attributes)
         details = client.get_string_details(flag, job["fallback"], context)
         is_stale = (
             client.get_provider_status().value in ("STALE", "ERROR")

@@ -1,7 +1,7 @@
 // The loop in which an application reads its flags, in Node.js and in a page.
 import type { EvaluationDetails } from "@openfeature/core";
 
-type User = { targetingKey: string; country: string };
+type User = Record<string, string>;
 export type Own = { name: string; kind: string; urls: string[]; token: string; isKept: boolean };
 export type Job = { round: number; clients: Own[]; reads: [string, User][]; user: User; fallback: string; pause: number };
 type Client = {
@@ -20,7 +20,8 @@ export async function keepReading(job: Job, { name, kind, isKept }: Own, client:
   // A start that times out on a loaded machine goes on in the background.
   if (!isKept) await setProvider().catch(() => {});
   for (let index = 0; rounds.get(name) === job.round; index = (index + 1) % job.reads.length) {
-    const [flag, user] = job.reads[index];
+    const [flag, template] = job.reads[index];
+    const user = Object.fromEntries(Object.entries(template).map(([key, value]) => [key, value.replace("*", name)]));
     const details = await client.getStringDetails(flag, job.fallback, kind.startsWith("page") ? undefined : user);
     const isStale = ["STALE", "ERROR"].includes(client.providerStatus) || details.reason === "STALE" || details.flagMetadata.featureopsStale === true;
     const error = details.errorCode ? `${details.errorCode}: ${details.errorMessage}` : null;

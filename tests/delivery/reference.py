@@ -17,6 +17,7 @@ RELAYS = ["pinned", "roaming"]
 # What each fault does to the chosen node, to the other nodes, and to the relays themselves.
 FAULTS: dict[str, tuple[State, State, State]] = {
     "none": ("current", "current", "current"),
+    "relay-token-rotated": ("current", "current", "current"),
     "node-frozen": ("frozen", "current", "current"),
     "node-killed": ("dead", "current", "current"),
     "node-cut-off": ("stale", "current", "current"),
@@ -42,7 +43,10 @@ STEADY_FLAGS = {
     "halved": "--default off --rule 'country = \"DE\" -> on' --rule 'always -> split on=50%,off=50%'",
     "listed": "--default off --rule 'country = \"DE\" -> on' --rule 'in-segment(testers) -> on'",
 }
-READS_PER_CYCLE = 3 * len(STEADY_FLAGS)
+TESTED = "tested"
+"""It has an experiment. Each visitor reads it once, signs in, and reads it again."""
+PREFIXES = ["", "/flags"]
+READS_PER_CYCLE = 3 * (len(STEADY_FLAGS) + 2)
 CODE_DEFAULT = "code-default"
 KNOWN_USER = {"targetingKey": "known", "country": "DE"}
 
@@ -52,6 +56,8 @@ class Client:
     kind: str
     route: str
     servers: tuple[str, ...]
+    prefix: str | None = None
+    """The path under which nginx serves its server. None without a proxy."""
 
     def __str__(self) -> str:
         return f"{self.kind} on {self.route}"
@@ -67,6 +73,8 @@ class Round:
     pause: float
     """Seconds between the fault and the second trip."""
     shapes: dict[str, str]
+    prefix: str
+    proxies_relay: bool
 
     @property
     def early(self) -> str:
@@ -78,13 +86,16 @@ class Round:
 
     def __str__(self) -> str:
         node = "the leader" if self.hits_leader else "a follower"
-        return f"{self.fault}, clients on {node}, trip after {self.pause} s, flags {'/'.join(self.shapes.values())}"
+        proxy = f"nginx serves {'a relay' if self.proxies_relay else 'that node'} at {self.prefix}/"
+        flags = "/".join(self.shapes.values())
+        return f"{self.fault}, clients on {node}, {proxy}, trip after {self.pause} s, flags {flags}"
 
 
 def rounds(rng: random.Random, faults: list[str]) -> Iterator[Round]:
     for number, fault in enumerate(rng.sample(faults, len(faults))):
         shapes = {f"{when}-{number}": rng.choice(list(SHAPES)) for when in ("early", "late")}
-        yield Round(number, fault, rng.random() < 0.5, rng.choice([0, 0, 1, 4]), shapes)
+        hits_leader, proxies_relay = rng.random() < 0.5, rng.random() < 0.5
+        yield Round(number, fault, hits_leader, rng.choice([0, 0, 1, 4]), shapes, rng.choice(PREFIXES), proxies_relay)
 
 
 def reads(rng: random.Random, plan: Round) -> list[tuple[str, Context]]:
@@ -94,22 +105,31 @@ def reads(rng: random.Random, plan: Round) -> list[tuple[str, Context]]:
         country = "DE" if flag == "listed" else rng.choice(["DE", "FR", "FR"])
         return rng.choice([KNOWN_USER, {"targetingKey": f"new-{plan.number}-{number}", "country": country}])
 
-    flags = [flag for _ in range(40) for steady in STEADY_FLAGS for flag in (plan.early, plan.late, steady)]
-    return [(flag, user(flag, number)) for number, flag in enumerate(flags)]
+    found: list[tuple[str, Context]] = []
+    for cycle in range(40):
+        # Each client puts its name for the star, so that only it serves this visitor.
+        visitor = f"*-visitor-{plan.number}-{cycle}"
+        signing_in = iter([{"targetingKey": visitor}, {"targetingKey": f"user-of-{visitor}", "anonymousId": visitor}])
+        for third in [TESTED, *STEADY_FLAGS, TESTED]:
+            for flag in (plan.early, plan.late, third):
+                found.append((flag, next(signing_in) if flag == TESTED else user(flag, len(found))))
+    return found
 
 
 def upstreams(relay: str, chosen: str) -> tuple[str, ...]:
     return (chosen,) if relay == "pinned" else (chosen, *(node for node in NODES if node != chosen))
 
 
-def clients(chosen: str, with_relays: bool) -> list[Client]:
+def clients(plan: Round, chosen: str, with_relays: bool) -> list[Client]:
     """Stock providers take one address. The providers on `the whole run` are never replaced."""
     everywhere = upstreams("roaming", chosen)
     routes = {"one node": (chosen,), "three nodes": everywhere, "the whole run": tuple(NODES)}
     if with_relays:
         routes |= {f"the {relay} relay": (relay,) for relay in RELAYS}
         routes["a relay and a node"] = ("pinned", everywhere[1])
-    return [
+    proxied = "pinned" if with_relays and plan.proxies_relay else chosen
+    over_http = [kind for kind in OURS + STOCK if not kind.endswith("flagd")]
+    return [Client(kind, "nginx", (proxied,), plan.prefix) for kind in over_http] + [
         Client(kind, route, servers)
         for route, servers in routes.items()
         for kind in (OURS + STOCK if len(servers) == 1 else OURS)

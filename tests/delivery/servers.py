@@ -6,12 +6,14 @@ import resource
 import signal
 import subprocess
 import tempfile
+import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from local_cluster import LocalCluster, spawn, wait_for
+from nginx import start_nginx
 from node_process import free_port, start_node
 
 import reference
@@ -30,6 +32,7 @@ class Servers(LocalCluster):
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.cut_off: tuple[str, int] | None = None
         self.operated, self.sign_in = NODES[0], ""
+        self.relay_tokens = 0
         join = ""
         for node in NODES:
             peer = free_port()
@@ -46,14 +49,29 @@ class Servers(LocalCluster):
         self.token = self.create_token("shop --role evaluate --role track")
         self.browser_token = self.create_token("site --role browser --client-flags --in production")
         if with_relays:
-            Path(self.folder, "relay.token").write_text(self.create_token("edge --role relay --in production"))
+            self.issue_relay_token()
+        self.proxy_ports = {(server, prefix): free_port() for server in self.ports for prefix in reference.PREFIXES}
+        blocks = [
+            f"""server {{ listen 127.0.0.1:{port}; location {prefix}/ {{
+                proxy_pass {self.url(server)}/; {prefix and f"proxy_set_header X-Forwarded-Prefix {prefix};"}
+            }} }}"""
+            for (server, prefix), port in self.proxy_ports.items()
+        ]
+        start_nginx(stack, "\n".join(blocks), self.proxy_ports[NODES[0], ""])
+
+    def issue_relay_token(self) -> None:
+        self.relay_tokens += 1
+        secret = self.create_token(f"edge-{self.relay_tokens} --role relay --in production")
+        Path(self.folder, "relay.token").write_text(secret)
 
     @property
     def address(self) -> str:
         """Commands go to a node that the fault spares."""
         return f"127.0.0.1:{self.ports[self.operated]}"
 
-    def url(self, server: str) -> str:
+    def url(self, server: str, prefix: str | None = None) -> str:
+        if prefix is not None:
+            return f"http://127.0.0.1:{self.proxy_ports[server, prefix]}{prefix}"
         return f"http://127.0.0.1:{self.ports[server]}"
 
     def run(self, line: str, attempts: int = 1) -> str:
@@ -113,6 +131,11 @@ class Servers(LocalCluster):
             self.kill(server)
         if fault == "node-cut-off":
             self.cut_off = (chosen, pid)
+        elif fault == "relay-token-rotated" and self.relays:
+            self.issue_relay_token()
+            self.run(f"token revoke edge-{self.relay_tokens - 1}")
+            # A revoked token's stream lasts up to a second.
+            time.sleep(1.5)
         elif fault == "disk-full":
             resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, resource.RLIM_INFINITY))
         elif fault == "cluster-down-relays-restarted":

@@ -60,7 +60,9 @@ AREAS = {
     "delivery": Area(scripts={"trips": ".ci/checks/delivery"}),
     "demo": Area(scripts={"texts": end_to_end("texts")}),
     "deploy": Area(
-        tests=["test_connections"], scripts={"files": ".ci/deploy"}, imports=["tests/deploy", "tests/history"]
+        tests=["test_connections", "test_proxy"],
+        scripts={"files": ".ci/deploy"},
+        imports=["tests/deploy", "tests/history", "tests/relay"],
     ),
     "guardrails": Area(scripts={name: end_to_end("guardrail_evidence", name) for name in GUARDRAIL_SCENARIOS}),
     "history": Area(

@@ -99,7 +99,7 @@ impl Fields {
         let given = [
             ("flag", !self.flag.is_empty()),
             ("more_flags", !self.more_flags.is_empty()),
-            ("key", !self.key.is_empty()),
+            ("key", !self.key.is_empty() && self.key != self.flag),
             ("value", !self.value.is_empty()),
             ("percent", self.percent.is_some()),
             ("hours", self.hours.is_some()),

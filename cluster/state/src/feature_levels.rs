@@ -88,7 +88,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 8] = [
          their intent; a ship respects prerequisites; imports know their project; members can request a resume, or a change to a \
          shared segment; a rejected request can be amended; loads record their columns and periods, and verdicts wait for \
          settled rows; loaded experiments follow their rows and can be edited; the autopilot may ship at its verdict, and removes \
-         a harmful variant alone",
+         a harmful variant alone; a member's role can apply to all teams; lost relays stay listed",
     ),
 ];
 
@@ -104,6 +104,14 @@ fn needed(kind: &C) -> u32 {
                 .any(|external| external.by_visitor || external.ramp_end_time.is_some()) =>
         {
             crate::loads::TABLES_LEVEL
+        }
+        C::CreateToken(create)
+            if create
+                .token
+                .iter()
+                .any(|token| token.limited_to_teams || !token.all_teams_roles.is_empty()) =>
+        {
+            crate::teams::ROLE_SCOPE_LEVEL
         }
         _ if crate::relays::needs_level(kind) => crate::relays::LEVEL,
         _ if crate::teams::needs_level(kind) => crate::teams::LEVEL,

@@ -8,6 +8,8 @@ use crate::learning::{DAY_MS, KEYLESS};
 use crate::store::{AggregateKind, Resource, WhenFull};
 
 pub const LEVEL: u32 = 7;
+/// From this feature level, a silent relay stays listed until it is removed, because it may still serve old rules.
+pub(crate) const LASTING_LEVEL: u32 = 8;
 /// The trips that a relay's status names.
 pub const MAX_TRIPS: usize = 200;
 

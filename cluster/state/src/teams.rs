@@ -1,18 +1,23 @@
 //! Teams: who belongs to them, which flags they own, and what a member who is limited to them may change.
 
 use featureops_proto::check_id;
+use featureops_proto::internal::roles::{is_limited, reaches_all_teams};
+use featureops_proto::internal::token::{LOCAL_ROLES, adds};
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Principal, Team, Token, Webhook, principal};
 
 use crate::State;
-use crate::apply::{Context, invalid, not_permitted, wrong_state};
+use crate::apply::{Context, described, invalid, not_permitted, wrong_state};
+use crate::changes::part;
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, Change, Resource};
 
 /// The feature level of teams, comments, and audit records that name their flags.
 pub const LEVEL: u32 = 7;
+/// The feature level from which each of a member's roles has its own teams.
+pub(crate) const ROLE_SCOPE_LEVEL: u32 = 8;
 /// Starts a member that stands for a group of the single sign-on.
 pub const GROUP: &str = "group:";
 const MAX_MEMBERS: usize = 500;
@@ -82,6 +87,49 @@ pub(crate) fn needs_level(command: &C) -> bool {
             .any(|own| !own.requested_reviewer.is_empty() || own.file.is_some()),
         C::ReviewChange(review) => review.verdict() == featureops_proto::log::review_change::Verdict::Comment,
         _ => false,
+    }
+}
+
+/// The roles of which each allows a command. Empty where that depends on more than its kind.
+fn sufficient_roles(command: &C, resource: &str) -> &'static [Role] {
+    match command {
+        C::TripFlag(_) | C::ResumeFlag(_) | C::SetOversight(_) | C::SetFlagAutonomy(_) | C::EraseUnit(_) => {
+            &[Role::Operate]
+        }
+        C::ChangeRollout(_) => &[Role::Edit, Role::Operate],
+        C::ResolveDecision(_) => &[Role::Approve],
+        C::SetFlag(_)
+        | C::ArchiveFlag(_)
+        | C::RevertFlag(_)
+        | C::ImportFlags(_)
+        | C::SetEnvironment(_)
+        | C::SetSegment(_)
+        | C::DeleteSegment(_)
+        | C::UpdateSegmentUnits(_)
+        | C::SetMetric(_)
+        | C::CreateExperiment(_)
+        | C::UpdateExperiment(_)
+        | C::StartExperiment(_)
+        | C::PauseExperiment(_)
+        | C::StopExperiment(_)
+        | C::SetAllocation(_)
+        | C::ChangeAddedMetrics(_)
+        | C::CloseEnrollment(_)
+        | C::StartRollout(_)
+        | C::SetLayer(_)
+        | C::DeleteLayer(_)
+        | C::SetHoldout(_)
+        | C::DeleteHoldout(_)
+        | C::CreateSchedule(_)
+        | C::CancelSchedule(_) => &[Role::Edit],
+        C::PutRecord(_) | C::DeleteRecord(_) => match part(resource, 2) {
+            "guards" | "guard-settings" | "incidents" | "incident-events" | "webhooks" | "webhook-events"
+            | "samples" => &[Role::Operate],
+            "experiment-guards" | "cleanups" | "scans" | "memory-imports" | "applied-files"
+            | "waiting-edits" => &[Role::Edit],
+            _ => &[],
+        },
+        _ => &[],
     }
 }
 
@@ -163,8 +211,27 @@ impl State {
     }
 
     pub(crate) fn is_limited(&self, who: &Principal) -> bool {
-        let has = |token: &Token, role: Role| token.roles.contains(&role.into());
-        self.token_of(who).is_some_and(|token| has(token, Role::Member) && !has(token, Role::Admin))
+        self.token_of(who)
+            .is_some_and(|token| is_limited(token) && !token.roles.contains(&Role::Admin.into()))
+    }
+
+    /// Whether someone may give a command only about what their teams own.
+    pub(crate) fn is_limited_in(&self, who: &Principal, command: &C) -> bool {
+        let Some(token) = self.token_of(who).filter(|_| self.is_limited(who)) else { return false };
+        let (_, resource) = described(command);
+        let environment = if part(&resource, 0) == "environments" { part(&resource, 1) } else { "" };
+        let is_unlimited = |role: &Role| reaches_all_teams(&token.all_teams_roles, *role, environment);
+        match sufficient_roles(command, &resource) {
+            [] => {
+                let is_held = |role: &Role| {
+                    token.roles().any(|held| held == *role || (held, *role) == (Role::Agent, Role::Edit))
+                        || adds(&token.environment_roles, *role, environment)
+                };
+                !LOCAL_ROLES.iter().any(is_unlimited)
+                    || LOCAL_ROLES.iter().any(|role| is_held(role) && !is_unlimited(role))
+            }
+            roles => !roles.iter().any(is_unlimited),
+        }
     }
 
     /// Whether a key is one of these teams', or would become that.
@@ -176,7 +243,7 @@ impl State {
     pub(crate) fn check_teams(&self, ctx: &Context, command: &C) -> Result<(), Refusal> {
         // The steps of a change are checked when they apply, and an assignment has rules of its own.
         let is_checked_later = matches!(command, C::SubmitChange(_) | C::ReviewChange(_) | C::AssignTeam(_));
-        if is_checked_later || !self.is_limited(&ctx.principal) {
+        if is_checked_later || !self.is_limited_in(&ctx.principal, command) {
             return Ok(());
         }
         let (teams, concerns) = (self.teams_of(&ctx.principal), self.concerns_with_imports(ctx, command));

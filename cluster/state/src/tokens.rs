@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_proto::internal::roles::reaches_all_teams;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::token::Role;
@@ -96,8 +97,12 @@ impl State {
         let has_role = has(role) || has(Role::Admin) || (role == Role::Edit && has(Role::Agent));
         let has_role =
             has_role || featureops_proto::internal::token::adds(&token.environment_roles, role, &flag.0);
-        let is_owned =
-            || flag.1.is_empty() || !self.is_limited(who) || self.is_owned_by(&self.teams_of(who), &flag.1);
+        let is_owned = || {
+            flag.1.is_empty()
+                || !self.is_limited(who)
+                || reaches_all_teams(&token.all_teams_roles, role, &flag.0)
+                || self.is_owned_by(&self.teams_of(who), &flag.1)
+        };
         has_role && is_in && flag.1.starts_with(&token.flag_prefix) && is_owned()
     }
 

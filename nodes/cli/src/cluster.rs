@@ -54,7 +54,16 @@ pub enum ClusterCommand {
   featureops cluster remove 3
   featureops serve --node 3 --peer-listen 127.0.0.1:7413 --join 127.0.0.1:7411
   featureops cluster promote 3")]
-    Remove(NodeArgs),
+    Remove {
+        /// Node ID.
+        #[arg(value_name = "NODE", required_unless_present = "relay")]
+        node: Option<u64>,
+        /// Instead, forget a lost relay, by its name or id. One that still runs is listed again at its next report.
+        #[arg(long, value_name = "NAME", conflicts_with = "node")]
+        relay: Option<String>,
+        #[command(flatten)]
+        request: RequestArgs,
+    },
     /// Replace a voter with a non-voting member in one change.
     #[command(after_help = "Example: replace the failed node 1 with node 4
   featureops serve --node 4 --peer-listen 127.0.0.1:7414 --join 127.0.0.1:7412
@@ -106,7 +115,7 @@ Any running node accepts this command; select one with --server.")]
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// List the members.
+    /// List the nodes and relays.
     Members,
     /// Show cluster status as seen by the contacted node.
     Status {
@@ -137,7 +146,7 @@ async fn write<R: Rpc + Default>(
 
 pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failure> {
     let gone = match &command {
-        ClusterCommand::Remove(NodeArgs { node, .. }) => Some(*node),
+        ClusterCommand::Remove { node, .. } => *node,
         ClusterCommand::Replace { old, .. } => Some(*old),
         _ => None,
     };
@@ -162,8 +171,12 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             let message = v1::PromoteMemberRequest { node, ..v1::PromoteMemberRequest::default() };
             write(session, request.id()?, message).await?
         }
-        ClusterCommand::Remove(NodeArgs { node, request }) => {
-            let message = v1::RemoveMemberRequest { node, ..v1::RemoveMemberRequest::default() };
+        ClusterCommand::Remove { node, relay, request } => {
+            let message = v1::RemoveMemberRequest {
+                node: node.unwrap_or_default(),
+                relay: relay.unwrap_or_default(),
+                ..v1::RemoveMemberRequest::default()
+            };
             write(session, request.id()?, message).await?
         }
         ClusterCommand::Replace { old, new, request } => {
@@ -392,6 +405,18 @@ fn members(page: &mut Page, cluster: &Cluster) {
             ("FAULT", Cell::new(&member.fault)),
         ]
     });
+    if !cluster.relays.is_empty() {
+        page.blank();
+        page.list(&cluster.relays, "", |relay| {
+            [
+                ("RELAY", Cell::new(&relay.name)),
+                ("ID", Cell::new(&relay.id)),
+                ("ENVIRONMENT", Cell::new(&relay.environment)),
+                ("LAST REPORT", Cell::new(moment_text(relay.report_time.as_ref()))),
+                ("FAULT", Cell::new(&relay.fault).tone(Tone::Bad)),
+            ]
+        });
+    }
     if cluster.leader != 0 && cluster.leader != cluster.node && !cluster.members.is_empty() {
         page.line(
             Tone::Faint,

@@ -10,9 +10,10 @@ use featureops_text::span::moment_text;
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let health = fetch(session).await?;
+    let server = session.client.server().await;
     session.show(&health, |page| {
         let (word, tone) = if health.ready { ("ready", Tone::Good) } else { ("NOT ready", Tone::Bad) };
-        page.line(tone, format!("node {} at {} is {word}", health.node, session.settings.server));
+        page.line(tone, format!("node {} at {server} is {word}", health.node));
         page.facts([
             ("version", health.version.clone()),
             ("position", health.position.clone()),

@@ -113,6 +113,7 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
         EnvironmentCommand::Delete { id, write } => {
             let (name, writer) = (name(session, Some(&id))?, session.writer(&write)?);
             let request = v1::DeleteEnvironmentRequest { name, ..Default::default() };
+            confirm_deletion(session, &request, write.dry_run).await?;
             let answer = writer.write(request).await?;
             let flags = featureops_text::format::plural(answer.archived_flags.into(), "flag");
             let text = match write.dry_run {
@@ -121,6 +122,32 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
             };
             session.show_done(&answer, text)
         }
+    }
+}
+
+/// Warns if applications use the environment. If the rehearsal is refused, the deletion reports that.
+async fn confirm_deletion(
+    session: &Session,
+    request: &v1::DeleteEnvironmentRequest,
+    is_dry_run: bool,
+) -> Result<(), Failure> {
+    use featureops_text::format::{key_of, plural};
+    let rehearsal = v1::DeleteEnvironmentRequest { validate_only: true, ..request.clone() };
+    let usage = match session.client.read(rehearsal, featureops_api::internal::unary).await {
+        Err(failure) if failure.exit == crate::failure::Exit::Unavailable => return Err(failure),
+        Ok(usage) if usage.recent_requests > 0 || usage.application_tokens > 0 => usage,
+        _ => return Ok(()),
+    };
+    crate::session::progress(&format!(
+        "warning: {} is in use, with {} in the last day and {}; applications will get their code defaults, and its segments cannot be restored",
+        key_of(&request.name),
+        plural(usage.recent_requests, "request"),
+        plural(usage.application_tokens.into(), "application token")
+    ));
+    if is_dry_run || crate::ask::agrees_or_is_absent("Delete it?") {
+        Ok(())
+    } else {
+        Err(Failure::refused("the environment was not deleted"))
     }
 }
 

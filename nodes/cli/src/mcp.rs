@@ -25,6 +25,7 @@ pub struct McpArgs {
 }
 
 pub async fn run(session: &Session, args: McpArgs) -> Result<(), Failure> {
+    session.client.server().await;
     let settings = &session.settings;
     let server = featureops_mcp::Server {
         channel: session.client.channel()?,

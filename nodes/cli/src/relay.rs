@@ -23,7 +23,8 @@ use super::signals::Signals;
   featureops token create edge --role relay --in production
   featureops relay --upstream https://flags-1:7400,https://flags-2:7400 --token-file edge.token --data /var/lib/relay
 
-Applications use their own tokens, as on a node. The relay serves its token's environment.")]
+Applications use their own tokens, as on a node. The relay serves its token's environment, and rereads the token file
+every second.")]
 pub struct RelayArgs {
     /// Comma-separated URLs of nodes. The relay follows one that is current [default: --server].
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
@@ -79,17 +80,16 @@ fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn upstream(global: &GlobalArgs, urls: &[String]) -> Result<Upstream, Failure> {
-    let servers =
-        if urls.is_empty() { vec![global.server.clone()] } else { urls.iter().cloned().map(Some).collect() };
-    let (mut nodes, mut bearer) = (Vec::new(), None);
-    for server in servers {
-        let settings = Settings::resolve(&GlobalArgs { server, ..global.clone() })?;
-        bearer = settings.token.as_ref().map(Token::bearer).transpose()?;
-        if nodes.iter().all(|(url, _)| *url != settings.server) {
-            nodes.push((settings.server.clone(), Client::new(&settings)?.channel()?));
-        }
-    }
-    Ok(Upstream::new(nodes, bearer))
+    let server = if urls.is_empty() { global.server.clone() } else { Some(urls.join(",")) };
+    let settings = Settings::resolve(&GlobalArgs { server, ..global.clone() })?;
+    let bearer = settings.token.as_ref().map(Token::bearer).transpose()?;
+    // With a plain address, no certificates are read again.
+    let global = GlobalArgs { server: Some("127.0.0.1".to_owned()), ..global.clone() };
+    let upstream = Upstream::new(Client::new(&settings)?.channels()?, bearer.clone());
+    Ok(match bearer {
+        Some(_) => upstream.reloading(move || Settings::resolve(&global).ok()?.token?.bearer().ok()),
+        None => upstream,
+    })
 }
 
 fn listener_settings(args: &RelayArgs) -> Result<NodeConfig, Failure> {

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 
 use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
-use featureops_proto::internal::token as roles;
+use featureops_proto::internal::roles::{self, ScopedRole};
 use featureops_proto::v1;
 use featureops_proto::v1::token::Role;
 use featureops_terminal::surroundings;
@@ -14,21 +14,14 @@ use super::failure::{Exit, Failure};
 use super::listing::{MAX_LISTED, read_pages};
 use super::page::{Cell, Page, Tone};
 use super::session::{Session, WriteArgs, principal_text, verb};
-use featureops_server::access::role_text;
 use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token. Its secret is shown once.
     Create(CreateArgs),
-    /// Replace a token's roles and environments. Its secret and a person's session stay valid.
-    Update {
-        name_or_secret: String,
-        #[command(flatten)]
-        rights: RightsArgs,
-        #[command(flatten)]
-        write: WriteArgs,
-    },
+    /// Change a token's roles. Its secret and a person's session stay valid.
+    Update(UpdateArgs),
     /// List tokens with their roles, scopes, expiry and last use.
     List,
     /// Show a token.
@@ -133,9 +126,10 @@ pub struct CreateArgs {
 
 #[derive(Debug, Args)]
 pub struct RightsArgs {
-    /// Role to grant, or ROLE@ENVIRONMENT for view, edit, approve or operate in one environment. Repeatable.
+    /// Role to grant, or ROLE@ENVIRONMENT for view, edit, approve or operate in one environment. The ending /teams
+    /// limits edit, approve or operate to the holder's teams, and /all lifts a member's limit. Repeatable.
     #[arg(long = "role", value_name = "ROLE", required = true, value_parser = RoleParser)]
-    roles: Vec<(Role, Option<String>)>,
+    roles: Vec<ScopedRole>,
     /// Restrict to this environment. Repeatable [default: all].
     #[arg(long = "in", value_name = "ENVIRONMENT")]
     environments: Vec<String>,
@@ -143,17 +137,41 @@ pub struct RightsArgs {
 
 impl RightsArgs {
     fn token(&self, id: &str) -> Result<v1::Token, Failure> {
-        let token = roles::with_roles(&self.roles, &self.environments).map_err(Failure::usage)?;
+        let token = roles::token_with(&self.roles, &self.environments).map_err(Failure::usage)?;
         Ok(v1::Token { name: name_of(id), ..token })
     }
 }
 
-/// Reads a [`RoleName`], or a role with its environment.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops token update shop --add-role track
+  featureops token update on-call --add-role operate/all   # a team's member may then trip every team's flags
+
+A change that widens a scope prints a warning, and asks first at a terminal.")]
+pub struct UpdateArgs {
+    name_or_secret: String,
+    /// Add a role, within the token's environments and teams. Repeatable.
+    #[arg(long, value_name = "ROLE", value_parser = RoleParser, hide_possible_values = true, conflicts_with_all = ["roles", "environments"])]
+    add_role: Vec<ScopedRole>,
+    /// Remove a role, and keep the others' scopes. Repeatable.
+    #[arg(long, value_name = "ROLE", value_parser = RoleParser, hide_possible_values = true, conflicts_with_all = ["roles", "environments"])]
+    remove_role: Vec<ScopedRole>,
+    /// Replace all roles and environments; see `token create`. Repeatable.
+    #[arg(long = "role", value_name = "ROLE", value_parser = RoleParser, required_unless_present_any = ["add_role", "remove_role"])]
+    roles: Vec<ScopedRole>,
+    /// With --role, restrict to this environment. Repeatable [default: all].
+    #[arg(long = "in", value_name = "ENVIRONMENT")]
+    environments: Vec<String>,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+/// Reads a [`RoleName`], or a role with its scope.
 #[derive(Clone)]
 struct RoleParser;
 
 impl TypedValueParser for RoleParser {
-    type Value = (Role, Option<String>);
+    type Value = ScopedRole;
 
     fn parse_ref(
         &self,
@@ -161,10 +179,10 @@ impl TypedValueParser for RoleParser {
         arg: Option<&clap::Arg>,
         value: &OsStr,
     ) -> Result<Self::Value, clap::Error> {
-        if value.as_encoded_bytes().contains(&b'@') {
-            return roles::parse_role.parse_ref(command, arg, value);
+        if value.to_string_lossy().contains(['@', '/']) {
+            return str::parse::<ScopedRole>.parse_ref(command, arg, value);
         }
-        EnumValueParser::<RoleName>::new().parse_ref(command, arg, value).map(|name| (name.role(), None))
+        EnumValueParser::<RoleName>::new().parse_ref(command, arg, value).map(|name| name.role().into())
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
@@ -191,13 +209,7 @@ fn id_of(token: &v1::Token) -> &str {
 pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(args) => create(session, args).await,
-        TokenCommand::Update { name_or_secret, rights, write } => {
-            let (token, writer) =
-                (Some(rights.token(&resolve(session, name_or_secret).await?)?), session.writer(&write)?);
-            let request = v1::UpdateTokenRequest { token, ..Default::default() };
-            let token = writer.write(request).await?;
-            session.show_write(&token, &write, describe)
-        }
+        TokenCommand::Update(args) => update(session, args).await,
         TokenCommand::List => list(session).await,
         TokenCommand::Get { name_or_secret } => {
             let id = resolve(session, name_or_secret).await?;
@@ -218,6 +230,32 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
             session.show_done(&answer, format!("{verb} {id}{effect}"))
         }
     }
+}
+
+async fn update(session: &Session, args: UpdateArgs) -> Result<(), Failure> {
+    let writer = session.writer(&args.write)?;
+    let name = name_of(&resolve(session, args.name_or_secret).await?);
+    let before = session.read(v1::GetTokenRequest { name: name.clone() }).await?;
+    let after = if args.roles.is_empty() {
+        roles::changed(&before, &args.add_role, &args.remove_role)
+    } else {
+        roles::token_with(&args.roles, &args.environments)
+    };
+    let after = v1::Token { name, ..after.map_err(Failure::usage)? };
+    if let Some(warning) = roles::widening_warning(&before, &after) {
+        let hint = if args.roles.is_empty() { "" } else { "; --add-role and --remove-role keep the scopes" };
+        crate::session::progress(&format!("warning: {warning}{hint}"));
+        if !args.write.dry_run && !crate::ask::agrees_or_is_absent("Widen it?") {
+            return Err(Failure::refused("the token was not changed"));
+        }
+    }
+    let token = writer.write(v1::UpdateTokenRequest { token: Some(after), ..Default::default() }).await?;
+    session.show_write(&token, &args.write, |page, token| {
+        page.line(Tone::Plain, format!("before: {}", what(&before)));
+        page.line(Tone::Good, format!("after:  {}", what(token)));
+        page.blank();
+        describe(page, token);
+    })
 }
 
 async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
@@ -302,12 +340,14 @@ async fn list(session: &Session) -> Result<(), Failure> {
 
 /// `edit, approve in production of checkout-*`.
 fn what(token: &v1::Token) -> String {
-    let mut text = token.roles().map(role_text).collect::<Vec<_>>().join(", ");
+    let (plain, local): (Vec<_>, Vec<_>) =
+        roles::roles_of(token).into_iter().partition(|held| held.environment.is_none());
+    let mut text = roles::listed(&plain);
     if !token.environments.is_empty() {
         text.push_str(&format!(" in {}", token.environments.join(", ")));
     }
-    for own in &token.environment_roles {
-        text.push_str(&format!(", {}", roles::role_text(own)));
+    for held in local {
+        text.push_str(&format!(", {held}"));
     }
     if !token.flag_prefix.is_empty() {
         text.push_str(&format!(" of {}*", token.flag_prefix));

@@ -122,7 +122,11 @@ impl Context {
     pub fn may_in(&self, role: Role, environment: &str) -> bool {
         let has = self.caller.roles().any(|held| held == role)
             || featureops_proto::internal::token::adds(&self.caller.environment_roles, role, environment);
-        has && self.is_foreign.get().is_none()
+        has && (self.is_foreign.get().is_none() || self.reaches_all_teams(role, environment))
+    }
+
+    fn reaches_all_teams(&self, role: Role, environment: &str) -> bool {
+        featureops_proto::internal::roles::reaches_all_teams(&self.caller.all_teams_roles, role, environment)
     }
 
     /// Whether the caller may change flags in an environment, or ask for that because they edit them in another.
@@ -134,7 +138,9 @@ impl Context {
 
     /// Whether the caller's teams let them change a flag of this team.
     pub fn may_change(&self, team: &String) -> bool {
-        self.caller.roles().all(|held| held != Role::Member) || self.caller.teams.contains(team)
+        !self.caller.limited_to_teams
+            || self.caller.teams.contains(team)
+            || self.reaches_all_teams(Role::Edit, &self.environment)
     }
 
     /// Whether the cluster's feature level has teams and comments.

@@ -217,5 +217,5 @@ async fn events(cx: &Context) -> Result<Response> {
     });
     let stream =
         Sse::new(events.take_until(tokio::time::sleep(STREAM_LIFETIME))).keep_alive(KeepAlive::default());
-    Ok(([("x-accel-buffering", "no")], stream).into_response())
+    Ok(stream.into_response())
 }

@@ -189,6 +189,8 @@ pub fn token(token: Token) -> Token {
         expire_time: token.expire_time,
         description: token.description,
         groups: token.groups,
+        limited_to_teams: token.limited_to_teams,
+        all_teams_roles: token.all_teams_roles,
         ..Token::default()
     }
 }

@@ -89,6 +89,18 @@ macro_rules! meant {
     )*};
 }
 
+impl Meant for v1::RemoveMemberRequest {
+    const KIND: &'static str = "RemoveMemberRequest";
+
+    fn request_id(&self) -> &str {
+        &self.request_id
+    }
+
+    fn meant(self) -> Self {
+        Self { request_id: String::new(), ..self }
+    }
+}
+
 meant! {
     ApproveDecisionRequest {}
     RejectDecisionRequest {}

@@ -20,3 +20,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The relay {{ $labels.instance }} dropped events. Its log says why."
+      - alert: FeatureOpsRelayCheckFailing
+        expr: featureops_check_failing == 1 and on (job, instance) featureops_relay_current
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The check '{{ $labels.check }}' fails on the relay {{ $labels.instance }}. Its log has the fix."

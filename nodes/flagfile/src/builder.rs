@@ -103,11 +103,29 @@ pub(crate) struct Builder {
     /// By a native segment's id: its name in `shared`.
     segments: BTreeMap<String, String>,
     depth: usize,
+    /// The size of the flags' rules so far, as JSON in both forms, and its limit.
+    rule_bytes: usize,
+    max_rule_bytes: usize,
     /// Notes about the flag being converted.
     pending: BTreeSet<Remark>,
 }
 
 impl Builder {
+    /// A list that many flags share may be copied into each, so their rules are limited to a multiple of the file's size.
+    pub fn for_file(bytes: usize) -> Self {
+        Self { max_rule_bytes: (32 << 20) + 16 * bytes, ..Self::default() }
+    }
+
+    pub fn check_size(&self) -> Result<()> {
+        if self.rule_bytes > self.max_rule_bytes {
+            return Err(format!(
+                "its rules grow beyond {} MiB, because many flags copy a long list; export fewer flags at a time",
+                self.max_rule_bytes >> 20
+            ));
+        }
+        Ok(())
+    }
+
     pub fn note(&mut self, message: impl Into<String>) {
         self.pending.insert(Remark { text: message.into(), is_of_logic: false });
     }
@@ -124,6 +142,9 @@ impl Builder {
 
     /// Adds a flag with the description and tags of `source`, or records why it is skipped.
     pub fn add(&mut self, key: &str, source: &Value, convert: impl FnOnce(&mut Self) -> Result<Flag>) {
+        if self.check_size().is_err() {
+            return;
+        }
         let flag = self
             .check_key(key)
             .and_then(|()| convert(self))
@@ -133,6 +154,7 @@ impl Builder {
             Ok((entry, Flag { rule, off, .. })) => {
                 let logic =
                     view(&rule, Form::Logic).and_then(|rule| with_targeting(entry.clone(), rule, &off));
+                self.rule_bytes += rule.to_string().len();
                 self.keys.insert(key.to_owned());
                 self.flags.push(Converted {
                     key: key.to_owned(),

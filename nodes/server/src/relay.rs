@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::http::header;
+use axum::http::{StatusCode, header};
 use axum::routing::get;
-use featureops_actors::supervisor::{Handle, Task};
+use featureops_actors::supervisor::{self, Handle, Task};
 use featureops_automation::Automation;
 use featureops_cluster::{Environment, Member, NoSink};
 use featureops_core::{Caches, Core, StartError, mirror};
@@ -26,6 +26,7 @@ use crate::fronts::Fronts;
 use crate::fronts::settings::Ports;
 use crate::host::Host;
 use crate::node::listen;
+use crate::observe::doctor::relays::checks_of_relay;
 use crate::observe::exposition;
 use crate::replication::replica::Replica;
 use crate::replication::unit_key::KeyFile;
@@ -71,7 +72,32 @@ fn default_name(folder: &Folder) -> String {
     format!("{}-{}", machine.as_deref().map_or("relay", str::trim), folder.id().get(..4).unwrap_or_default())
 }
 
+/// Logs each check when it begins to fail, and has the relay report it.
+async fn keep_checking((host, relay): (Arc<Host>, Arc<Relay>)) {
+    const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+    loop {
+        let mut failing = checks_of_relay(&host, &relay);
+        failing.retain(|check| !check.ok);
+        let names = failing.iter().map(|check| check.name.clone()).collect();
+        let earlier = std::mem::replace(&mut relay.health.lock().failing_checks, names);
+        for check in failing.iter().filter(|check| !earlier.contains(&check.name)) {
+            tracing::warn!("{}: {}; {}", check.name, check.detail, check.remedy);
+        }
+        supervisor::sleep(INTERVAL).await;
+    }
+}
+
 fn status_routes(host: &Arc<Host>, relay: &Arc<Relay>) -> Router {
+    // It listens only once it has rules, and stays ready in an outage. While its token is refused, flags change without it.
+    let checked = Arc::clone(relay);
+    let ready = move || async move {
+        match &checked.health.lock().refusal {
+            None => (StatusCode::OK, "ready\n"),
+            Some(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "not ready: the cluster refuses this relay's token\n")
+            }
+        }
+    };
     let (host, relay) = (Arc::clone(host), Arc::clone(relay));
     let metrics = move || async move {
         (
@@ -79,12 +105,11 @@ fn status_routes(host: &Arc<Host>, relay: &Arc<Relay>) -> Router {
             exposition::of_relay(&host, &relay),
         )
     };
-    // It listens only once it has rules, and serving them is its job also in an outage.
     let ok = get(|| async { "ok\n" });
     Router::new()
         .route("/livez", ok.clone())
         .route("/healthz", ok)
-        .route("/readyz", get(|| async { "ready\n" }))
+        .route("/readyz", get(ready))
         .route("/metrics", get(metrics))
 }
 
@@ -140,7 +165,7 @@ impl RunningRelay {
             automation: Automation::new(core, owners, featureops_llm::Llm::new(config.llm.clone())),
             console: OnceLock::new(),
             telemetry: crate::telemetry::Telemetry::new(0, machine.entropy.as_ref()),
-            observe_process: false,
+            observe_process: config.observe_process,
             exports_traces: false,
             fronts: Fronts::new(config.fronts.clone()),
             connectors: Connectors::of_relay(Arc::clone(&relay)),
@@ -154,7 +179,9 @@ impl RunningRelay {
             budget: Budget::new(config.limits.request_bytes_in_flight),
             vital: Arc::default(),
         });
-        let mut tasks = relay.tasks(&host, digest);
+        let mut tasks =
+            vec![Task::with("relay checks", &(Arc::clone(&host), Arc::clone(&relay)), keep_checking)];
+        tasks.extend(relay.tasks(&host, digest));
         tasks.extend(host.tls.as_ref().map(|tls| {
             Task::with("certificate reload", tls, move |tls| {
                 tls.follow(Arc::clone(&machine.compute), Arc::clone(&machine.clock))

@@ -16,6 +16,8 @@ const FILLED: (usize, usize) = (1 << 20, 128);
 const HOLLOW: (usize, usize) = (1 << 20, 1_024);
 /// For telemetry that fills the collector's tables, whose capacity does not depend on requests.
 const TABLES: (usize, usize) = (64 << 20, 0);
+/// For a file whose shared parts are copied into each flag, up to a fixed size.
+const EXPANDED: (usize, usize) = (128 << 20, 128);
 const NOW_MS: i64 = 1_790_000_000_000;
 
 fn field(number: u32, parts: &[&[u8]]) -> Vec<u8> {
@@ -194,12 +196,77 @@ fn rules(excess: &mut Excess, dice: &mut Dice) {
     }
 }
 
+fn segment_messages(excess: &mut Excess, dice: &mut Dice) {
+    let long = "k".repeat(dice.about(7_000));
+    let keys = dice.list(700, |n| format!(r#""{n}":1"#));
+    let message = |properties: &str| {
+        format!(r#"{{"type":"track","userId":"u","event":"e","properties":{{{properties}}}}}"#)
+    };
+    for (case, context, batch) in [
+        ("empty messages", "", dice.list(1_000, |_| "{}".to_owned())),
+        ("a context that many inherit", &keys, dice.list(200, |_| message(""))),
+        ("many keys below a long one", "", message(&format!(r#""{long}":{{{keys}}}"#))),
+        (
+            "a list of small objects",
+            "",
+            message(&format!(r#""a":[{}]"#, dice.list(2_000, |_| r#"{"":0}"#.to_owned()))),
+        ),
+    ] {
+        let body = format!(r#"{{"context":{{"traits":{{{context}}}}},"batch":[{batch}]}}"#);
+        let read = || featureops_connectors::segment::read_all(body.as_bytes());
+        excess.measure(&format!("Segment, {case}"), body.len(), FILLED, read).expect(case);
+    }
+}
+
+/// In each file, many flags share one large part.
+fn flag_imports(excess: &mut Excess, dice: &mut Dice) {
+    let values = dice.list(100, |n| format!(r#""{n:0>900}""#));
+    let mut flags = |flag: &str| dice.list(600, |n| flag.replace("KEY", &format!("f{n}")));
+    let flagd =
+        r#""KEY":{"state":"ENABLED","variants":{"true":true},"defaultVariant":"true","targeting":TARGETING}"#;
+    let test = format!(r#"{{"in":[{{"var":"a"}},[{values}]]}}"#);
+    let referring = flags(&flagd.replace("TARGETING", r#"{"$ref":"s"}"#));
+    let aliased = flags(&flagd.replace("TARGETING", " *s "));
+    let launchdarkly = flags(
+        r#""KEY":{"on":true,"variations":[true,false],"fallthrough":{"variation":1},"rules":[{"variation":0,"clauses":[{"op":"segmentMatch","values":["s"]}]}]}"#,
+    );
+    let unleash = flags(r#"{"name":"KEY","enabled":true,"strategies":[{"name":"default","segments":[1]}]}"#);
+    let growthbook =
+        flags(r#""KEY":{"defaultValue":false,"rules":[{"force":true,"condition":{"a":{"$inGroup":"s"}}}]}"#);
+    for (case, text) in [
+        ("flagd's evaluators", format!(r#"{{"$evaluators":{{"s":{test}}},"flags":{{{referring}}}}}"#)),
+        ("YAML's aliases", format!("shared: &s {test}\nflags: {{{aliased}}}")),
+        (
+            "LaunchDarkly's segments",
+            format!(r#"{{"segments":{{"s":{{"included":[{values}]}}}},"flags":{{{launchdarkly}}}}}"#),
+        ),
+        (
+            "Unleash's segments",
+            format!(
+                r#"{{"segments":[{{"id":1,"constraints":[{{"contextName":"a","operator":"IN","values":[{values}]}}]}}],"features":[{unleash}]}}"#
+            ),
+        ),
+        (
+            "GrowthBook's groups",
+            format!(r#"{{"savedGroups":{{"s":[{values}]}},"features":{{{growthbook}}}}}"#),
+        ),
+    ] {
+        let import = || {
+            let document = featureops_flagfile::read(&text, None)?.document.to_string();
+            let imported = featureops_evaluation::flagd::import(&document, "production", &Default::default());
+            imported.map(|imported| imported.flags.len()).map_err(|error| format!("{error:?}"))
+        };
+        // A file is read or refused with a reason, and never seems empty.
+        assert_ne!(excess.measure(&format!("import, {case}"), text.len(), EXPANDED, import), Ok(0), "{case}");
+    }
+}
+
 /// One test, because the allocator counts all threads.
 #[test]
 fn every_reader_stays_within_a_multiple_of_its_input() {
     let mut excess = Excess::default();
     for mut dice in seeds() {
-        for reader in [otlp, remote_write, event_batches, contexts, rules] {
+        for reader in [otlp, remote_write, event_batches, contexts, rules, segment_messages, flag_imports] {
             reader(&mut excess, &mut dice);
         }
     }

@@ -12,11 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::failure::{Exit, Failure};
 use super::secrets::Token;
+use super::servers::Servers;
 use super::session::progress;
 use super::settings::Settings;
 use super::surroundings;
@@ -48,7 +49,7 @@ pub enum Intent<'a> {
 /// A connection to a node, made when first used.
 #[derive(Debug, Clone)]
 pub struct Client {
-    channel: Channel,
+    servers: Arc<Servers>,
     principal: MetadataValue<Ascii>,
     token: Option<MetadataValue<Ascii>>,
     timeout: Duration,
@@ -64,31 +65,13 @@ impl Client {
     /// # Errors
     /// When the server's address is not a URL.
     pub fn new(settings: &Settings) -> Result<Self, Failure> {
-        let endpoint = Endpoint::from_shared(settings.server.clone())
-            .map_err(|_| {
-                Failure::usage(format!(
-                    "server '{}' is not a URL such as http://127.0.0.1:7400",
-                    settings.server
-                ))
-            })?
-            .connect_timeout(settings.request_timeout.min(Duration::from_secs(5)))
-            .http2_keep_alive_interval(Duration::from_secs(20))
-            .keep_alive_timeout(Duration::from_secs(10))
-            .keep_alive_while_idle(true)
-            .tcp_nodelay(true);
-        let endpoint = match &settings.tls {
-            None => endpoint,
-            Some(tls) => endpoint.tls_config(tls.config()).map_err(|error| {
-                Failure::usage(format!("the certificates for {} cannot be used: {error}", settings.server))
-            })?,
-        };
         let principal = settings
             .principal
             .parse()
             .map_err(|_| Failure::usage(format!("principal '{}' cannot be sent", settings.principal)))?;
         Ok(Self {
             recording: None,
-            channel: surroundings::channel().unwrap_or_else(|| endpoint.connect_lazy()),
+            servers: Arc::new(Servers::new(settings)?),
             principal,
             token: settings.token.as_ref().map(Token::bearer).transpose()?,
             timeout: settings.request_timeout,
@@ -99,7 +82,24 @@ impl Client {
 
     /// The channel for any request. It is withheld while a change is recorded, so that no write can be sent.
     pub fn channel(&self) -> Result<Channel, Failure> {
-        if self.recording.is_some() { Err(crate::recording::unsupported()) } else { Ok(self.channel.clone()) }
+        if self.recording.is_some() {
+            Err(crate::recording::unsupported())
+        } else {
+            Ok(self.servers.current().1.clone())
+        }
+    }
+
+    /// Each server's URL and channel.
+    #[doc(hidden)]
+    pub fn channels(&self) -> Result<Vec<(String, Channel)>, Failure> {
+        self.channel().map(|_| self.servers.all().cloned().collect())
+    }
+
+    /// Chooses among several servers, unless that has been done, and returns the URL in use.
+    #[doc(hidden)]
+    pub async fn server(&self) -> &str {
+        Box::pin(self.servers.choose(|| self.request(Default::default()))).await;
+        &self.servers.current().0
     }
 
     /// Where writes go instead of to the node, if a change is being recorded.
@@ -189,15 +189,16 @@ impl Client {
     }
 
     async fn attempts(&self, intent: Intent<'_>, mut call: Attempt<'_>) -> Result<Answer, Failure> {
-        let channel = match intent {
-            Intent::Read => self.channel.clone(),
-            Intent::Write { .. } => self.channel()?,
-        };
+        if matches!(intent, Intent::Write { .. }) {
+            self.channel()?;
+        }
         let deadline = tokio::time::Instant::now() + self.timeout;
         let mut may_have_arrived = false;
         let mut backoff = FIRST_BACKOFF;
         let mut attempt = 1;
         loop {
+            self.server().await;
+            let (_, channel) = self.servers.current();
             let began = tokio::time::Instant::now();
             let left = deadline.saturating_duration_since(began);
             let mut request = self.request(());
@@ -217,7 +218,8 @@ impl Client {
             self.warn_if_stale(status.metadata());
             may_have_arrived |= !never_connected(&status) && !nothing_written(&status);
             // A node that refuses after so long has waited for a leader on our behalf: what it says is worth more than another wait.
-            let has_waited = nothing_written(&status) && began.elapsed() >= WAITED;
+            let has_waited =
+                nothing_written(&status) && began.elapsed() >= WAITED && self.servers.all().count() == 1;
             let more = attempt < MAX_ATTEMPTS
                 && !has_waited
                 && can_repeat(&status)
@@ -225,6 +227,7 @@ impl Client {
             if !more {
                 return Err(self.failure(intent, &status, may_have_arrived));
             }
+            self.servers.leave();
             tokio::time::sleep(jittered(backoff)).await;
             backoff = backoff.saturating_mul(2);
             attempt += 1;
@@ -237,6 +240,7 @@ impl Client {
         F: FnOnce(Channel, Request<M>) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
+        self.server().await;
         let answer = call(self.channel()?, self.request(message)).await;
         let response = answer.map_err(|status| self.failure(Intent::Read, &status, false))?;
         self.warn_if_stale(response.metadata());

@@ -9,6 +9,7 @@ pub mod page;
 pub mod recording;
 pub mod render;
 pub mod secrets;
+mod servers;
 pub mod session;
 pub mod settings;
 #[doc(hidden)]

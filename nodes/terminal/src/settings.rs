@@ -35,7 +35,7 @@ pub enum Output {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// Server URL [default: http://127.0.0.1:7400].
+    /// Server URL, or several with commas, of which the first current one is used [default: http://127.0.0.1:7400].
     #[arg(long, global = true, value_name = "URL", env = "FEATUREOPS_SERVER")]
     pub server: Option<String>,
     /// Environment to work in [default: production].
@@ -80,6 +80,7 @@ pub struct GlobalArgs {
 /// The settings in force.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
+    /// One URL, or several with commas.
     pub server: String,
     pub environment: String,
     pub principal: String,
@@ -181,8 +182,14 @@ impl Settings {
             (None, Some(file)) => Some(Token::of_file(&file)?),
             (None, None) => None,
         };
-        let server = with_scheme(&text(&args.server, "server", "http://127.0.0.1:7400")?)?;
-        if token.is_some() && !args.insecure_token && is_open_way(&server) {
+        let servers: Vec<String> = text(&args.server, "server", "http://127.0.0.1:7400")?
+            .split(',')
+            .map(with_scheme)
+            .collect::<Result<_, _>>()?;
+        if token.is_some()
+            && !args.insecure_token
+            && let Some(server) = servers.iter().find(|server| is_open_way(server))
+        {
             return Err(Failure::usage(format!(
                 "refusing to send the token unencrypted to {server}; use https (--ca-cert) or a tunnel to \
                  the node's loopback address, or override with --insecure-token"
@@ -193,9 +200,13 @@ impl Settings {
             path(&args.client_cert, "client_cert")?,
             path(&args.client_key, "client_key")?,
         ];
-        let tls = if server.starts_with("https://") { Some(Tls::read(files)?) } else { None };
+        let tls = if servers.iter().any(|server| server.starts_with("https://")) {
+            Some(Tls::read(files)?)
+        } else {
+            None
+        };
         let settings = Self {
-            server,
+            server: servers.join(","),
             environment: text(&args.environment, "environment", "production")?,
             principal: text(&args.principal, "principal", "human:local")?,
             token,

@@ -3,6 +3,7 @@
 pub mod flag;
 pub mod number;
 pub mod operation;
+pub mod roles;
 pub mod targeting;
 pub mod token;
 pub mod value;

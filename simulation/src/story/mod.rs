@@ -48,6 +48,7 @@ pub struct Story {
     environment: Environment,
     /// Holds the node's keys.
     machine: Machine,
+    disk: MemoryDisk,
     channel: Channel,
     command_line: RefCell<CommandLine>,
     /// Holds the event history and the story's files.
@@ -94,6 +95,7 @@ impl Story {
         let _entered = runtime.enter();
         let machine = Machine::new(seed, 1);
         let network = Network::new();
+        let disk = MemoryDisk::default();
         Self {
             node: RefCell::new(None),
             config,
@@ -101,11 +103,12 @@ impl Story {
             environment: Environment {
                 clock: Arc::new(PausedClock::starting_at(EPOCH_MS)),
                 entropy: machine.environment().entropy,
-                storage: Arc::new(MemoryDisk::default()),
+                storage: Arc::new(disk.clone()),
                 transport: Arc::new(network),
                 compute: Arc::new(OneAtATime),
             },
             machine,
+            disk,
             command_line: RefCell::default(),
             folder: tempfile::tempdir().expect("a temporary folder should be available"),
             background: RefCell::default(),
@@ -144,6 +147,12 @@ impl Story {
     /// Someone without a token, who may do everything until the first token exists.
     pub const fn operator(&self) -> Person<'_> {
         Person::without_token(self)
+    }
+
+    /// The node's log and snapshots.
+    #[must_use]
+    pub const fn disk(&self) -> &MemoryDisk {
+        &self.disk
     }
 
     /// Writes a file, and returns its path for use in a command.

@@ -221,7 +221,7 @@ impl Steward {
     }
 
     async fn remove(&mut self, node: u64) -> bool {
-        let request = v1::RemoveMemberRequest { node, request_id: self.request_id() };
+        let request = v1::RemoveMemberRequest { node, request_id: self.request_id(), ..Default::default() };
         let act =
             |channel, request| async move { ClusterServiceClient::new(channel).remove_member(request).await };
         matches!(self.ask(&format!("remove {node}"), request, act).await, Answer::Ok(_))

@@ -8,7 +8,6 @@ import shlex
 import socket
 import socketserver
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -155,14 +154,14 @@ class NodeTest(unittest.TestCase):
 
         eventually(is_current, expected)
 
-    def provider(self, url: str | list[str] = "", *, extra: bool = True, **options: Any) -> FeatureOpsProvider:
-        """Without `extra`, it is made as if `in-process` were not installed, so it keeps no rules."""
+    def provider(self, url: str | list[str] = "", *, fetches_rules: bool = True, **options: Any) -> FeatureOpsProvider:
+        """Without `fetches_rules`, it has only the last known values in an outage."""
         self.addCleanup(api.shutdown)
         self.events: list[str] = []
         for event in (ProviderEvent.PROVIDER_STALE, ProviderEvent.PROVIDER_ERROR, ProviderEvent.PROVIDER_READY):
             name = event.value.removeprefix("PROVIDER_")
             api.add_handler(event, self.recorder(name))
-        with nullcontext() if extra else patch.dict(sys.modules, {"featureops.sync": None}):
+        with nullcontext() if fetches_rules else patch("featureops.sync.Sync.refresh"):
             return FeatureOpsProvider(url or self.url, **{"token": self.token, "timeout": 30, **options})
 
     def recorder(self, name: str) -> Callable[[Any], None]:

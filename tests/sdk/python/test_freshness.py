@@ -47,7 +47,7 @@ class Freshness(NodeTest):
         self.cli("trip undo --reason test")
         self.expect_current(edge, False)
         urls = [node.url, edge, frozen.url]
-        remote = self.client("remote", urls, extra=False, timeout=3)
+        remote = self.client("remote", urls, fetches_rules=False, timeout=3)
         local = self.client("local", urls, in_process=True, timeout=10)
         self.assertEqual([read(remote, "undo")[0], read(local, "undo")[0]], ["old", "old"])
         node.mode = "down"
@@ -71,7 +71,7 @@ class Freshness(NodeTest):
         (edge, link), node = self.edge(), self.relay()
         cut_off = self.client("cut-off", edge, in_process=True)
         alone = self.client("alone", node.url, in_process=True)
-        remote = self.client("remote", node.url, extra=False)
+        remote = self.client("remote", node.url, fetches_rules=False)
         clients = [cut_off, alone, remote]
         for flag in ("careful", "dependent", "patient"):
             eventually(lambda: {read(client, flag)[0] for client in clients}, {"new"})  # noqa: B023

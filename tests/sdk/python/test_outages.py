@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from unittest.mock import patch
 
 import requests
 from node_process import free_port
@@ -54,10 +55,21 @@ class Outages(NodeTest):
         self.expect_counts(flag, served)
         self.assertEqual(self.events, ["READY"])
 
+    def test_visitors_keep_their_variant_and_no_read_waits_once_the_stream_has_hung(self) -> None:
+        flag, relay = self.experiment("visitors"), self.relay()
+        provider, client = self.connect(relay.url, in_process=True)
+        served = serve(client, flag, users(flag))
+        relay.mode = "hung"
+        eventually(lambda: provider._remote._outage is None, False)
+        with patch("featureops.remote.Remote._ask", side_effect=AssertionError):
+            for visitor, variant in served.items():
+                context = EvaluationContext(f"member-{visitor}", {"anonymousId": visitor})
+                self.assertEqual(client.get_string_value(flag, "fallback", context), variant)
+
     def test_exposures_that_a_node_lost_are_reported_again(self) -> None:
         flag = self.experiment("replay")
         with forgetful_node(self.url, self.token, flag) as url:
-            _, client = self.connect([url, self.url], extra=False)
+            _, client = self.connect([url, self.url], fetches_rules=False)
             served = serve(client, flag, users(flag, 8))
         self.expect_counts(flag, {})
         served |= serve(client, flag, ["replay-last"])
@@ -65,7 +77,7 @@ class Outages(NodeTest):
 
     def test_last_known_values_and_events_through_an_outage(self) -> None:
         flag, relay = self.experiment("outage"), self.relay()
-        provider, client = self.connect(relay.url, extra=False)
+        provider, client = self.connect(relay.url, fetches_rules=False)
         served = serve(client, flag, users(flag))
         relay.mode = "down"
         self.assertEqual(serve(client, flag, served), served)
@@ -135,7 +147,7 @@ class Outages(NodeTest):
 
     def test_the_cache_keeps_only_the_latest_values(self) -> None:
         flag, relay = self.experiment("bounded"), self.relay()
-        _, client = self.connect(relay.url, cache_bytes=2_000, extra=False)
+        _, client = self.connect(relay.url, cache_bytes=2_000, fetches_rules=False)
         served = list(serve(client, flag, users(flag)).values())
         relay.mode = "down"
         recalled = list(serve(client, flag, users(flag)).values())
@@ -177,7 +189,7 @@ class Outages(NodeTest):
 
     def test_an_evaluation_is_repeated_once_if_its_kept_connection_breaks(self) -> None:
         relay = self.relay()
-        _, client = self.connect(relay.url, extra=False)
+        _, client = self.connect(relay.url, fetches_rules=False)
         for at, (breaks, is_answered) in enumerate([(0, True), (1, True), (1, True), (2, False)]):
             relay.breaks = breaks
             # A key that was asked before would get its remembered answer.

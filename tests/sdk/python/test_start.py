@@ -129,7 +129,7 @@ class Start(NodeTest):
         for line in ("flag create", "rollout start --by-time --stages 20,100", "rollout advance", "rollout advance"):
             self.cli(f"{line} launched")
         node = self.relay()
-        _, client = self.connect(node.url, extra=False)
+        _, client = self.connect(node.url, fetches_rules=False)
         self.assertTrue(client.get_boolean_value("launched", False, EvaluationContext("ada")))
         node.mode = "down"
         self.assertTrue(client.get_boolean_value("launched", False, EvaluationContext("ben", {"plan": "free"})))

@@ -24,7 +24,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn may_only_request(&self, who: &Principal, command: &Command) -> bool {
-        if self.feature_level() < INTENT_LEVEL || !self.is_limited(who) {
+        if self.feature_level() < INTENT_LEVEL || !self.is_limited_in(who, command) {
             return false;
         }
         match command {

@@ -112,7 +112,16 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         self.check_may_manage(ctx)?;
-        let Some(Token { name, roles, environments, environment_roles, .. }) = c.token.clone() else {
+        let Some(Token {
+            name,
+            roles,
+            environments,
+            environment_roles,
+            all_teams_roles,
+            limited_to_teams,
+            ..
+        }) = c.token.clone()
+        else {
             return invalid("token", "", "missing");
         };
         let id = id_of(&name, "token.name")?;
@@ -130,7 +139,10 @@ impl State {
             return invalid("token.roles", "", message);
         }
         let was = told(&before);
-        let definition = checked(ctx, &Token { roles, environments, environment_roles, ..before })?;
+        let definition = checked(
+            ctx,
+            &Token { roles, environments, environment_roles, all_teams_roles, limited_to_teams, ..before },
+        )?;
         let detail = format!("{was} -> {}", told(&definition));
         let record = TokenRecord { definition: Some(definition), ..held.as_ref().clone() };
         if !is_whole_admin(&record)
@@ -311,6 +323,21 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         };
         return invalid("token.environment_roles", role_text(own), message);
     }
+    for (index, unlimited) in given.all_teams_roles.iter().enumerate() {
+        let is_held = if unlimited.environment.is_empty() {
+            has(unlimited.role())
+        } else {
+            given.environment_roles.contains(unlimited)
+        };
+        let is_repeated = given.all_teams_roles.iter().take(index).any(|earlier| earlier == unlimited);
+        if !is_held || is_repeated || !LOCAL_ROLES.contains(&unlimited.role()) {
+            return invalid(
+                "token.all_teams_roles",
+                role_text(unlimited),
+                "must name the token's roles edit, approve or operate, each once",
+            );
+        }
+    }
     let prefix = &given.flag_prefix;
     if !prefix.is_empty() && environment_of(&format!("environments/{prefix}.")).is_err() {
         let message = "no flag's key begins so: up to 127 letters, digits or . _ - :".to_owned();
@@ -343,6 +370,8 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         client_flags_only: given.client_flags_only,
         environment_roles: given.environment_roles.clone(),
         groups: given.groups.clone(),
+        limited_to_teams: given.limited_to_teams,
+        all_teams_roles: given.all_teams_roles.clone(),
         ..Token::default()
     })
 }
@@ -356,6 +385,12 @@ fn told(token: &Token) -> String {
     }
     for own in &token.environment_roles {
         text.push_str(&format!(", {}", role_text(own)));
+    }
+    if token.limited_to_teams {
+        text.push_str(", limited to its teams");
+    }
+    for unlimited in &token.all_teams_roles {
+        text.push_str(&format!(", {} for all teams", role_text(unlimited).trim_end_matches('@')));
     }
     if !token.flag_prefix.is_empty() {
         text.push_str(&format!(", flags {}*", token.flag_prefix));

@@ -56,7 +56,7 @@ impl State {
     /// Applies retention after log time has moved on from `before_ms`.
     pub(crate) fn expire_stored(&mut self, before_ms: i64) {
         let now_ms = self.log_time_ms();
-        self.store.expire_records(now_ms);
+        self.store.expire_records(now_ms, self.feature_level());
         self.store.expire_aggregates(now_ms);
         if before_ms / blobs::GRACE_MS != now_ms / blobs::GRACE_MS {
             self.store.collect_blobs(now_ms);

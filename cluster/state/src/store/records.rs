@@ -98,8 +98,13 @@ impl Store {
         counts
     }
 
-    pub(super) fn expire_records(&mut self, now_ms: i64) {
+    pub(super) fn expire_records(&mut self, now_ms: i64, level: u32) {
         for kind in RECORDS {
+            if level >= crate::relays::LASTING_LEVEL
+                && kind.collection == featureops_proto::v1::RelayStatus::COLLECTION
+            {
+                continue;
+            }
             let (Some(retention_ms), Some(table)) = (kind.retention_ms, self.tables.get_mut(kind.collection))
             else {
                 continue;

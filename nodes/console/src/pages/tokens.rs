@@ -1,6 +1,6 @@
 //! Access tokens, for people and for programs.
 
-use featureops_proto::internal::token as roles;
+use featureops_proto::internal::roles::{self, ScopedRole, Teams};
 
 use crate::pages::prelude::*;
 
@@ -107,8 +107,12 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     row![
         ui::titled(html! { strong { (name) } }, &token.description),
         html! {
-            @for role in token.roles() { span.tag { (text::label(role.as_str_name())) } " " }
-            @for own in &token.environment_roles { span.tag { (text::label(own.role().as_str_name())) " in " (own.environment) } " " }
+            @for held in roles::roles_of(token) { span.tag {
+                (text::label(held.role.as_str_name()))
+                @if let Some(environment) = &held.environment { " in " (environment) }
+                @if held.teams == Teams::Own { " for their teams" }
+                @if held.teams == Teams::All { " for all teams" }
+            } " " }
         },
         ui::titled(
             environments,
@@ -120,24 +124,22 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
 }
 
 const ROLES_HINT: &str =
-    "As view, edit@staging. A role without an environment applies in all of the token's.";
+    "As view, edit@staging, approve/teams. A role without an environment applies in all of the token's.";
 
 fn update_dialog(cx: &Context, token: &v1::Token) -> Markup {
-    let plain = token.roles().map(|role| role.as_str_name().to_ascii_lowercase());
-    let all: Vec<String> = plain.chain(token.environment_roles.iter().map(roles::role_text)).collect();
     html! { @if cx.caller.feature_level >= 6 { (cx.confirm("update", "Change roles", "", html! {
         (hidden("updated", &token.name))
-        label.field { span { "Roles" } input name="new_roles" value=(all.join(", ")) required; small { (ROLES_HINT) } }
+        label.field { span { "Roles" } input name="new_roles" value=(roles::listed(&roles::roles_of(token))) required; small { (ROLES_HINT) } }
         label.field { span { "Only in these environments" } input name="scope" value=(token.environments.join(", ")) placeholder="All"; }
         @if token.single_sign_on { p { "At their next sign-in, the identity provider's roles apply again." } }
     })) } }
 }
 
-fn read_roles(cx: &Context, field: &str) -> Result<Vec<(Role, Option<String>)>> {
+fn read_roles(cx: &Context, field: &str) -> Result<Vec<ScopedRole>> {
     cx.form
         .list(field)
         .iter()
-        .map(|text| roles::parse_role(text).map_err(|problem| invalid(field, problem)))
+        .map(|text| text.parse().map_err(|problem: String| invalid(field, problem)))
         .collect()
 }
 
@@ -170,14 +172,18 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         return cx.save(request, "Token revoked").await;
     }
     if cx.action() == "update" {
-        let token = roles::with_roles(&read_roles(cx, "new_roles")?, &cx.form.list("scope"))
+        let token = roles::token_with(&read_roles(cx, "new_roles")?, &cx.form.list("scope"))
             .map_err(Status::invalid_argument)?;
-        let token = Some(v1::Token { name: cx.form.text("updated"), ..token });
-        return cx.save(v1::UpdateTokenRequest { token, ..Default::default() }, "Roles changed").await;
+        let before = cx.read(v1::GetTokenRequest { name: cx.form.text("updated") }).await?;
+        let warning = roles::widening_warning(&before, &token);
+        let notice = warning
+            .map_or_else(|| "Roles changed".to_owned(), |warning| format!("Roles changed, and {warning}"));
+        let token = Some(v1::Token { name: before.name, ..token });
+        return cx.save(v1::UpdateTokenRequest { token, ..Default::default() }, &notice).await;
     }
-    let plain = cx.form.all("role").iter().filter_map(|name| Some((Role::from_str_name(name)?, None)));
+    let plain = cx.form.all("role").iter().filter_map(|name| Role::from_str_name(name).map(ScopedRole::from));
     let all: Vec<_> = plain.chain(read_roles(cx, "further")?).collect();
-    let rights = roles::with_roles(&all, &cx.form.list("environments"))
+    let rights = roles::token_with(&all, &cx.form.list("environments"))
         .map_err(|problem| invalid("roles", problem))?;
     let roles: Vec<Role> = rights.roles().collect();
     let token = v1::Token {

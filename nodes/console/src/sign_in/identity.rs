@@ -1,5 +1,10 @@
 //! Maps a provider's claims to a token name and roles.
 
+use std::collections::BTreeSet;
+
+use featureops_proto::internal::roles::{ScopedRole, Teams};
+use featureops_proto::internal::token::LOCAL_ROLES;
+use featureops_proto::v1::Team;
 use featureops_proto::v1::token::Role;
 use serde_json::{Map, Value};
 
@@ -9,6 +14,7 @@ use crate::session::fingerprint;
 const READABLE_BYTES_MAX: usize = 80;
 /// As a token allows.
 const GROUPS_MAX: usize = 100;
+const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
 
 /// Where a provider keeps what the console needs.
 #[derive(Debug, Clone, Default)]
@@ -46,6 +52,25 @@ pub struct Identity {
     email: Option<String>,
     /// `None`: no group claim was sent.
     groups: Option<Vec<String>>,
+    /// Entra ID leaves the groups out if there are over 200.
+    are_groups_withheld: bool,
+    /// Google verifies the work address of a personal account too, which outlives employment.
+    is_personal_account: bool,
+}
+
+/// A claim that the provider did not send.
+#[derive(Clone, Copy)]
+enum Missing {
+    Groups,
+    Address,
+    HostedDomain,
+}
+
+fn groups_of(teams: &[Team]) -> impl Iterator<Item = &str> {
+    teams
+        .iter()
+        .flat_map(|team| team.members.iter().chain(&team.reviewers))
+        .filter_map(|name| name.strip_prefix("group:"))
 }
 
 impl Identity {
@@ -62,7 +87,15 @@ impl Identity {
             Value::Object(names) => names.keys().cloned().collect(),
             name => Vec::from_iter(name.as_str().map(str::to_owned)),
         };
+        let reads_groups =
+            settings.group_claims.is_empty() || settings.group_claims.iter().any(|name| name == "groups");
+        let has_overage = claims.contains_key("hasgroups")
+            || claims.get("_claim_names").is_some_and(|names| names.get("groups").is_some());
+        let is_google =
+            claims.get("iss").is_some_and(|issuer| GOOGLE_ISSUERS.iter().any(|google| issuer == google));
         Self {
+            are_groups_withheld: reads_groups && has_overage && !claims.contains_key("groups"),
+            is_personal_account: is_google && !claims.contains_key("hd"),
             subject: claims.get("sub").and_then(Value::as_str).unwrap_or_default().to_owned(),
             email: find(claims, &settings.email_claims, "email").find_map(address),
             groups: find(claims, &settings.group_claims, "groups").map(names).reduce(|a, b| [a, b].concat()),
@@ -70,46 +103,31 @@ impl Identity {
     }
 
     /// Whether the user info endpoint could add nothing that matters.
-    pub fn is_complete(&self, roles: &RoleMap) -> bool {
-        self.email.is_some() && (self.groups.is_some() || !roles.uses_groups())
+    pub fn is_complete(&self, needs_groups: bool) -> bool {
+        self.email.is_some() && (self.groups.is_some() || !needs_groups)
     }
 
-    /// Why the user has no role, and which setting would change that.
-    pub fn rejection(&self, claims: &Map<String, Value>, roles: &RoleMap) -> String {
-        let mut text = format!(
-            "{} has no role here. Ask an admin to add your verified address or group to oidc.roles.",
-            self.display()
-        );
-        if self.email.is_none() && !claims.contains_key("email_verified") {
-            text += " The provider sent no verified address; see oidc.trust_email and oidc.email_claims.";
-        }
-        if claims.get("_claim_names").is_some_and(|names| names.get("groups").is_some()) {
-            text += " You are in too many groups for the provider to send them; use app roles, and oidc.group_claims.";
-        } else if self.groups.is_none() && roles.uses_groups() {
+    fn remedy(&self, missing: Missing, claims: &Map<String, Value>) -> String {
+        match missing {
+        Missing::Address => "The provider sent no verified address; see oidc.trust_email and oidc.email_claims.".to_owned(),
+        Missing::HostedDomain => "This is a personal Google account, without the claim hd; use your organization's account.".to_owned(),
+        Missing::Groups if self.are_groups_withheld => "You are in too many groups for the provider to send them; use app roles, and oidc.group_claims.".to_owned(),
+        Missing::Groups => {
             let names: Vec<&str> = claims.keys().map(String::as_str).take(40).collect();
-            text += &format!(
-                " The provider sent no groups; oidc.group_claims can name one of {}.",
-                names.join(", ")
-            );
+            format!("The provider sent no groups; oidc.group_claims can name one of {}.", names.join(", "))
         }
-        text
+    }
     }
 
     /// Those of the user's groups that one of these teams names.
-    pub fn groups_in(&self, teams: &[featureops_proto::v1::Team]) -> Vec<String> {
-        let named = || {
-            teams
-                .iter()
-                .flat_map(|team| team.members.iter().chain(&team.reviewers))
-                .filter_map(|own| own.strip_prefix("group:"))
-        };
-        self.groups
-            .iter()
-            .flatten()
-            .filter(|group| named().any(|own| own == *group))
-            .take(GROUPS_MAX)
-            .cloned()
-            .collect()
+    pub fn groups_in(&self, teams: &[Team]) -> Vec<String> {
+        let is_named = |group: &&String| groups_of(teams).any(|named| named == *group);
+        self.groups.iter().flatten().filter(is_named).take(GROUPS_MAX).cloned().collect()
+    }
+
+    fn is_listed_in(&self, teams: &[Team]) -> bool {
+        let mut names = teams.iter().flat_map(|team| team.members.iter().chain(&team.reviewers));
+        names.any(|name| name.eq_ignore_ascii_case(self.display()) || *name == self.token_id())
     }
 
     pub fn display(&self) -> &str {
@@ -129,19 +147,22 @@ impl Identity {
         }
     }
 
-    fn matches(&self, pattern: &str) -> bool {
+    fn matches(&self, pattern: &str) -> Result<bool, Missing> {
         if let Some(group) = pattern.strip_prefix("group:") {
-            return self.groups.iter().flatten().any(|own| own == group);
+            return Ok(self.groups.as_ref().ok_or(Missing::Groups)?.iter().any(|name| name == group));
         }
-        self.email.as_ref().is_some_and(|email| match pattern.strip_prefix("*@") {
-            Some(domain) => email.rsplit_once('@').is_some_and(|(_, own)| own.eq_ignore_ascii_case(domain)),
-            None => email.eq_ignore_ascii_case(pattern),
-        })
+        let email = self.email.as_ref().ok_or(Missing::Address)?;
+        let Some(domain) = pattern.strip_prefix("*@") else { return Ok(email.eq_ignore_ascii_case(pattern)) };
+        let has_domain = email.rsplit_once('@').is_some_and(|(_, name)| name.eq_ignore_ascii_case(domain));
+        if has_domain && self.is_personal_account && !email.ends_with("@gmail.com") {
+            return Err(Missing::HostedDomain);
+        }
+        Ok(has_domain)
     }
 }
 
 /// The setting `oidc.roles`.
-pub struct RoleMap(Vec<(String, (Role, Option<String>))>);
+pub struct RoleMap(Vec<(String, ScopedRole)>);
 
 impl RoleMap {
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -156,21 +177,18 @@ impl RoleMap {
                 format!("oidc.roles: '{entry}' must be group:NAME=ROLE, EMAIL=ROLE or *@DOMAIN=ROLE")
             })?;
             for name in roles.split('+') {
-                match featureops_proto::internal::token::parse_role(name) {
-                    Ok(
-                        role @ (
-                            Role::View
-                            | Role::Edit
-                            | Role::Approve
-                            | Role::Operate
-                            | Role::Admin
-                            | Role::Member,
-                            _,
-                        ),
-                    ) => grants.push((who.trim().to_owned(), role)),
+                match name.parse::<ScopedRole>() {
+                    Ok(given)
+                        if [Role::View, Role::Admin, Role::Member]
+                            .iter()
+                            .chain(&LOCAL_ROLES)
+                            .any(|role| *role == given.role) =>
+                    {
+                        grants.push((who.trim().to_owned(), given))
+                    }
                     _ => {
                         return Err(format!(
-                            "oidc.roles: '{name}' must be view, edit, approve, operate, member or admin, and the first four may end in @ENVIRONMENT"
+                            "oidc.roles: '{name}' must be view, edit, approve, operate, member or admin, and the first four may end in @ENVIRONMENT; edit, approve and operate may then add /teams or /all"
                         ));
                     }
                 }
@@ -179,12 +197,65 @@ impl RoleMap {
         Ok(Self(grants))
     }
 
-    pub fn uses_groups(&self) -> bool {
-        self.0.iter().any(|(who, _)| who.starts_with("group:"))
+    pub fn needs_groups(&self, teams: &[Team]) -> bool {
+        self.0.iter().any(|(who, _)| who.starts_with("group:")) || groups_of(teams).next().is_some()
     }
 
-    pub fn roles(&self, identity: &Identity) -> Vec<(Role, Option<String>)> {
-        self.0.iter().filter(|(who, _)| identity.matches(who)).map(|(_, role)| role.clone()).collect()
+    fn roles(&self, identity: &Identity) -> Vec<ScopedRole> {
+        self.0
+            .iter()
+            .filter(|(who, _)| identity.matches(who).unwrap_or(false))
+            .map(|(_, role)| role.clone())
+            .collect()
+    }
+
+    /// The missing claim that could limit these roles, or without which they would allow nothing.
+    ///
+    /// Providers send no group claim for someone without groups, so one that could only add roles is not required.
+    fn lacking(&self, identity: &Identity, roles: &[ScopedRole], teams: &[Team]) -> Option<Missing> {
+        let has = |role: Role| roles.iter().any(|given| given.role == role);
+        if has(Role::Admin) {
+            return None;
+        }
+        let is_member = has(Role::Member) || roles.iter().any(|given| given.teams == Teams::Own);
+        let lacks_teams = is_member
+            && identity.groups.is_none()
+            && groups_of(teams).next().is_some()
+            && !identity.is_listed_in(teams);
+        if lacks_teams || (identity.are_groups_withheld && self.needs_groups(teams)) {
+            return Some(Missing::Groups);
+        }
+        let can_be_limited = !has(Role::Member)
+            && roles.iter().any(|given| given.teams == Teams::Unstated && LOCAL_ROLES.contains(&given.role));
+        let mut limits = self.0.iter().filter(|(_, given)| can_be_limited && given.role == Role::Member);
+        limits.find_map(|(who, _)| identity.matches(who).err())
+    }
+
+    /// The user's roles, or why they cannot sign in and what would change that.
+    pub fn admit(
+        &self,
+        identity: &Identity,
+        claims: &Map<String, Value>,
+        teams: &[Team],
+    ) -> Result<Vec<ScopedRole>, String> {
+        let roles = self.roles(identity);
+        let who = identity.display();
+        if roles.is_empty() {
+            let missing = self.0.iter().filter_map(|(pattern, _)| identity.matches(pattern).err());
+            let remedies: BTreeSet<String> =
+                missing.map(|claim| format!(" {}", identity.remedy(claim, claims))).collect();
+            return Err(format!(
+                "{who} has no role here. Ask an admin to add your verified address or group to oidc.roles.{}",
+                String::from_iter(remedies)
+            ));
+        }
+        match self.lacking(identity, &roles, teams) {
+            Some(claim) => Err(format!(
+                "The roles or teams of {who} depend on a missing claim; tell an admin. {}",
+                identity.remedy(claim, claims)
+            )),
+            None => Ok(roles),
+        }
     }
 }
 
@@ -201,14 +272,88 @@ mod tests {
     #[test]
     fn roles_need_a_verified_address_or_a_group() {
         let map = RoleMap::parse("*@example.com=view, group:sre=edit+operate").unwrap();
-        assert_eq!(map.roles(&identity("A@Example.com", true, &[])), [(Role::View, None)]);
+        assert_eq!(map.roles(&identity("A@Example.com", true, &[])), [Role::View.into()]);
         assert_eq!(
             map.roles(&identity("a@example.com", false, &["sre"])),
-            [(Role::Edit, None), (Role::Operate, None)]
+            [Role::Edit.into(), Role::Operate.into()]
         );
         assert_eq!(map.roles(&identity("a@not-example.com", true, &["sre-2"])), []);
         for invalid in ["", "sre=edit", "group:sre=join", "group:sre="] {
             assert!(RoleMap::parse(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    /// What a sign-in allows on another team's flags, by role and environment. `None` if it is refused.
+    fn rights(map: &RoleMap, claims: &Value, teams: &[Team]) -> Option<BTreeSet<(Role, &'static str)>> {
+        let claims = claims.as_object().unwrap();
+        let roles = map.admit(&Identity::of(claims, &ClaimSettings::default()), claims, teams).ok()?;
+        let token = featureops_proto::internal::roles::token_with(&roles, &[]).ok()?;
+        let has = |role: Role| token.roles.contains(&role.into());
+        let allows = |&(role, environment): &(Role, &str)| {
+            let lists = |roles: &[featureops_proto::v1::EnvironmentRole]| {
+                roles.iter().any(|held| held.role() == role && environment.starts_with(&held.environment))
+            };
+            (token.environments.is_empty() || token.environments == [environment])
+                && (role == Role::View
+                    || (has(role) || lists(&token.environment_roles))
+                        && (!(has(Role::Member) || token.limited_to_teams) || lists(&token.all_teams_roles)))
+        };
+        let all = [Role::View, Role::Edit, Role::Operate]
+            .into_iter()
+            .flat_map(|role| [(role, "staging"), (role, "production")]);
+        Some(all.filter(allows).collect())
+    }
+
+    #[test]
+    fn no_missing_claim_adds_a_right() {
+        let roles =
+            ["view", "member", "edit", "edit@staging", "edit/teams", "member+edit", "operate", "operate/all"];
+        let complete = serde_json::json!({
+            "iss": GOOGLE_ISSUERS[0], "sub": "1", "email": "a@example.com", "email_verified": true, "hd": "example.com", "groups": ["web"]
+        });
+        for choice in 0..roles.len().pow(3) {
+            let [by_domain, by_address, by_group] =
+                [0, 1, 2].map(|place| roles[choice / roles.len().pow(place) % roles.len()]);
+            let setting =
+                format!("*@example.com={by_domain},a@example.com={by_address},group:web={by_group}");
+            let map = RoleMap::parse(&setting).unwrap();
+            let granted = rights(&map, &complete, &[]).unwrap();
+            for left_out in 1..16 {
+                let mut claims = complete.clone();
+                for (bit, name) in ["email", "email_verified", "hd", "groups"].into_iter().enumerate() {
+                    claims
+                        .as_object_mut()
+                        .unwrap()
+                        .retain(|claim, _| claim != name || left_out >> bit & 1 == 0);
+                }
+                assert!(
+                    rights(&map, &claims, &[]).is_none_or(|fewer| fewer.is_subset(&granted)),
+                    "{setting}: {claims}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_sign_in_needs_the_claims_that_decide() {
+        let teams = [Team { members: vec!["group:web".into()], ..Team::default() }];
+        for (setting, further, is_admitted) in [
+            ("*@example.com=view", serde_json::json!({"iss": GOOGLE_ISSUERS[0]}), false),
+            ("*@example.com=view", serde_json::json!({"iss": GOOGLE_ISSUERS[0], "hd": "example.com"}), true),
+            ("a@example.com=view", serde_json::json!({"iss": GOOGLE_ISSUERS[0]}), true),
+            ("*@example.com=view,group:web=edit", serde_json::json!({}), true),
+            ("*@example.com=view", serde_json::json!({"_claim_names": {"groups": "source"}}), false),
+            ("*@example.com=edit/teams", serde_json::json!({}), false),
+            ("*@example.com=edit/teams", serde_json::json!({"groups": []}), true),
+        ] {
+            let mut claims = further;
+            claims["email"] = "a@example.com".into();
+            claims["email_verified"] = true.into();
+            assert_eq!(
+                rights(&RoleMap::parse(setting).unwrap(), &claims, &teams).is_some(),
+                is_admitted,
+                "{setting}: {claims}"
+            );
         }
     }
 

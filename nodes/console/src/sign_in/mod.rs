@@ -20,7 +20,7 @@ pub async fn serve(console: &Console, cx: &Context, jar: &mut Jar<'_>) -> Result
     let next = local_target(cx.form.raw("next"));
     let target = match (cx.path.as_str(), cx.posted, &console.oidc) {
         ("sign-in", true, _) => with_token(cx, jar).await.map(|()| next.to_owned()),
-        ("sign-in/oidc", false, Some(provider)) => provider.begin(jar, next).await,
+        ("sign-in/oidc", false, Some(provider)) => provider.begin(cx, jar, next).await,
         ("sign-in/callback", false, Some(provider)) => provider.finish(cx, jar).await,
         ("sign-out", true, provider) => {
             if let Some((_, provider)) =

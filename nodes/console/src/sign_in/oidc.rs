@@ -102,7 +102,8 @@ impl Provider {
     }
 
     /// Returns the provider's sign-in page.
-    pub async fn begin(&self, jar: &mut Jar<'_>, next: &str) -> Result<String> {
+    pub async fn begin(&self, cx: &Context, jar: &mut Jar<'_>, next: &str) -> Result<String> {
+        let needs_groups = self.roles.needs_groups(&self.teams(cx).await?);
         let metadata = self.discover().await?;
         let groups = metadata
             .scopes_supported()
@@ -119,7 +120,7 @@ impl Provider {
                 Nonce::new_random,
             )
             .add_scope(Scope::new("email".to_owned()))
-            .add_scopes(groups.filter(|_| self.roles.uses_groups()))
+            .add_scopes(groups.filter(|_| needs_groups))
             .add_scopes(self.claims.scopes.iter().cloned().map(Scope::new))
             .set_pkce_challenge(challenge)
             .url();
@@ -139,22 +140,25 @@ impl Provider {
                 "The identity provider declined the sign-in ({error})."
             )));
         }
-        let claims = self.claims(cx.form.text("code"), verifier, &nonce).await?;
+        let teams = self.teams(cx).await?;
+        let claims =
+            self.claims(cx.form.text("code"), verifier, &nonce, self.roles.needs_groups(&teams)).await?;
         let identity = Identity::of(&claims, &self.claims);
-        let roles = self.roles.roles(&identity);
         let name = format!("tokens/{}", identity.token_id());
-        if roles.is_empty() {
-            // What they scheduled with a role that they have lost must not be applied.
-            self.revoke(cx, name).await?;
-            return Err(Status::permission_denied(identity.rejection(&claims, &self.roles)));
-        }
-        let teams = self.admin(cx).call(v1::ListTeamsRequest {}).await.map_err(admin_failed)?.teams;
+        let roles = match self.roles.admit(&identity, &claims, &teams) {
+            Ok(roles) => roles,
+            Err(rejection) => {
+                // What they scheduled with a role that they have lost must not be applied.
+                self.revoke(cx, name).await?;
+                return Err(Status::permission_denied(rejection));
+            }
+        };
         let token = v1::Token {
             name,
             groups: identity.groups_in(&teams),
             expire_time: Some(timestamp(cx.token_time_ms.saturating_add(Session::SECONDS * 1_000))),
             description: "Console single sign-on".to_owned(),
-            ..featureops_proto::internal::token::with_roles(&roles, &[]).map_err(Status::permission_denied)?
+            ..featureops_proto::internal::roles::token_with(&roles, &[]).map_err(Status::permission_denied)?
         };
         jar.set(&Session { issued: true, ..Session::new(self.replace(cx, token).await?)? })?;
         Ok(next)
@@ -204,6 +208,10 @@ impl Provider {
         }
     }
 
+    async fn teams(&self, cx: &Context) -> Result<Vec<v1::Team>> {
+        Ok(self.admin(cx).call(v1::ListTeamsRequest {}).await.map_err(admin_failed)?.teams)
+    }
+
     fn admin(&self, cx: &Context) -> Api {
         Api { token: self.settings.admin_token.clone(), ..cx.api.clone() }
     }
@@ -225,6 +233,7 @@ impl Provider {
         code: String,
         verifier: PkceCodeVerifier,
         nonce: &Nonce,
+        needs_groups: bool,
     ) -> Result<Map<String, Value>> {
         let client = self.client(self.discover().await?);
         let exchange = client.exchange_code(AuthorizationCode::new(code)).map_err(failed)?;
@@ -251,7 +260,7 @@ impl Provider {
             .decode(id_token.to_string().split('.').nth(1).unwrap_or_default())
             .map_err(failed)?;
         let mut claims: Map<String, Value> = serde_json::from_slice(&payload).map_err(failed)?;
-        let is_complete = Identity::of(&claims, &self.claims).is_complete(&self.roles);
+        let is_complete = Identity::of(&claims, &self.claims).is_complete(needs_groups);
         if let Some(url) = client.user_info_url().filter(|_| !is_complete) {
             let request = axum::http::Request::get(url.as_str())
                 .header("authorization", format!("Bearer {}", tokens.access_token().secret()));

@@ -315,6 +315,7 @@ impl Access {
     /// Waits until a grant is no longer valid, polling once a second.
     pub async fn revoked(&self, grant: &Grant, log_ms: impl Fn() -> i64) {
         while self.holds(grant, log_ms()) {
+            grant.used(log_ms());
             tokio::time::sleep(STANDING_INTERVAL).await;
         }
     }

@@ -300,6 +300,26 @@ fn check_producer(producer: &str) -> Result<(), Status> {
     Ok(())
 }
 
+/// Takes out the outcomes that every node would reject, whatever its metrics are, and returns their verdicts.
+#[doc(hidden)]
+pub fn remove_invalid(outcomes: &mut Vec<Outcome>) -> Vec<EventVerdict> {
+    let mut verdicts = Vec::new();
+    let mut index = 0;
+    outcomes.retain(|outcome| {
+        let non_finite = outcome.value.filter(|value| !value.is_finite()).map(|_| Verdict::NonFinite);
+        let verdict = check_outcome(outcome).err().or(non_finite).map(i32::from);
+        verdicts.extend(verdict.map(|verdict| EventVerdict {
+            index,
+            verdict,
+            detail: detail(verdict).to_owned(),
+            stored: false,
+        }));
+        index += 1;
+        verdict.is_none()
+    });
+    verdicts
+}
+
 pub(super) fn check_outcome(event: &Outcome) -> Result<(), Verdict> {
     check_unit(&event.unit)?;
     check_key(&event.metric)?;

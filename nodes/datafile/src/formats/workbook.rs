@@ -10,6 +10,10 @@ use super::{Sink, header};
 use crate::batch::Kind;
 use crate::options::Header;
 
+/// Cells share their texts, so a small file can describe a very large row or sample.
+const MAX_SAMPLE_BYTES: usize = 4 << 20;
+const MAX_ROW_BYTES: usize = 16 << 20;
+
 type Workbook = Xlsx<BufReader<File>>;
 type Cells = Vec<(Kind, String)>;
 
@@ -27,9 +31,11 @@ pub fn read(file: File, sink: &mut Sink) -> Result<(), String> {
     let mut candidates = Vec::new();
     for sheet in sheets {
         let mut sample: Vec<Vec<String>> = Vec::new();
+        let mut bytes = 0;
         each_row(&mut workbook, &sheet, |_, cells| {
+            bytes += cells.iter().map(|cell| size_of_val(cell) + cell.1.len()).sum::<usize>();
             sample.push(cells.into_iter().map(|(_, text)| text).collect());
-            Ok(sample.len() < header::SAMPLE_ROWS)
+            Ok(sample.len() < header::SAMPLE_ROWS && bytes < MAX_SAMPLE_BYTES)
         })?;
         let (titles, named) = header::find(&sample, &sink.options.expected);
         candidates.extend(sample.into_iter().nth(titles).map(|names| (named, sheet, titles, names)));
@@ -73,6 +79,7 @@ fn each_row(
 ) -> Result<(), String> {
     let mut reader = workbook.worksheet_cells_reader(sheet).map_err(damaged)?;
     let (mut line, mut cells) = (0, Cells::new());
+    let mut row_bytes = 0;
     while let Some(cell) = reader.next_cell().map_err(damaged)? {
         let (row, column) = cell.get_position();
         if u64::from(row) + 1 != line && !cells.is_empty() && !visit(line, std::mem::take(&mut cells))? {
@@ -80,6 +87,13 @@ fn each_row(
         }
         line = u64::from(row) + 1;
         let (kind, text) = convert(cell.get_value().clone().into());
+        row_bytes = text.len() + if cells.is_empty() { 0 } else { row_bytes };
+        if row_bytes > MAX_ROW_BYTES {
+            return Err(format!(
+                "has over {} MiB of text in row {line}; remove the columns that are not needed",
+                MAX_ROW_BYTES >> 20
+            ));
+        }
         if !text.is_empty() {
             cells.resize((column as usize).min(MAX_COLUMNS), (Kind::Null, String::new()));
             cells.push((kind, text));

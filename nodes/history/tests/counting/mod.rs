@@ -26,6 +26,11 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
+/// The bytes that all threads hold now.
+pub fn held() -> usize {
+    HELD.load(Relaxed)
+}
+
 /// The most that `work` held at once, on all threads.
 pub fn peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = HELD.load(Relaxed);

@@ -2,6 +2,7 @@
 
 import threading
 import time
+from collections.abc import Callable
 from contextlib import closing
 
 from openfeature.exception import ProviderNotReadyError
@@ -18,7 +19,8 @@ SEARCH_SECONDS = 3
 
 
 class InProcess:
-    def __init__(self, sync: Sync, status: Status, timeout: float) -> None:
+    def __init__(self, sync: Sync, status: Status, timeout: float, on_hang: Callable[[Unavailable], None]) -> None:
+        self._on_hang = on_hang
         self.sync, self._nodes, self._status, self._timeout = sync, sync.nodes, status, timeout
         self.problem: Unavailable | None = Unavailable("the provider is not initialized")
         # Set once waiting longer would not help the start.
@@ -112,6 +114,8 @@ class InProcess:
         self.problem, has_rules = problem, self.sync.snapshot is not None
         if problem:
             self._status.failed("rules", problem, has_values=has_rules)
+            if problem.busy and has_rules:
+                self._on_hang(problem)
         else:
             self._status.succeeded("rules")
         if has_rules or (problem and problem.refusal):

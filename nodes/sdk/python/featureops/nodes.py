@@ -14,6 +14,8 @@ from .freshness import Stamp
 
 T = TypeVar("T")
 CONNECTIONS = 32
+# A failure that took this long, as when a host is gone, costs a caller as much as a timeout.
+SLOW_FAILURE_SECONDS = 1
 CHECK_PATH = "/ofrep/v1/check"
 # What a lost connection raises, and an answer that is not a node's.
 # TLS raises RecursionError if gevent patched `ssl` after its import.
@@ -158,8 +160,9 @@ class Nodes:
             answer, stamp = max(answers, key=lambda own: own[1].position)
             self.current = stamp.url
             return answer, stamp
+        was_slow = time.monotonic() - (deadline - timeout) >= SLOW_FAILURE_SECONDS
         raise Unavailable(
             "; ".join(f"{url}: {problem}" for url, problem in problems),
             refusal=max(problem.refusal for _, problem in problems),
-            busy=any(problem.busy for _, problem in problems),
+            busy=was_slow or any(problem.busy for _, problem in problems),
         )

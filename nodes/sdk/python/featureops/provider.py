@@ -12,7 +12,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
@@ -24,18 +24,17 @@ from openfeature.track import TrackingEventDetails
 
 from .answers import Kind, Read
 from .context import flatten, text, with_text_keys
+from .in_process import InProcess
 from .log import logger
 from .nodes import CONNECTIONS, Nodes, Unavailable, parse_urls
 from .process import Runtime, WorkerExit
 from .remote import Remote
 from .reporter import Reporter
+from .rules_file import RulesFile
 from .start import Start
 from .status import ERROR, READY, Status, renew_lock
+from .sync import Sync
 from .usage import Usage
-
-if TYPE_CHECKING:
-    from .in_process import InProcess
-    from .sync import Sync
 
 # How long a start waits for a server to check the token and the environment.
 CHECK_SECONDS = 2
@@ -86,7 +85,7 @@ class FeatureOpsProvider(AbstractProvider):
     `in_process` evaluates here, on rules that follow the nodes. `local` takes another provider that does so.
     `timeout` limits an evaluation, the first load of the rules and the flush at exit, in seconds.
     `cache_bytes` limits the last known values, which are served while no node answers.
-    `rules_file` keeps the latest rules, for a start while no node answers. It needs the extra `in-process`.
+    `rules_file` keeps the latest rules, for a start while no node answers.
 
     The start fails if a server refuses the token or does not know the environment.
     """
@@ -120,22 +119,12 @@ class FeatureOpsProvider(AbstractProvider):
         self._urls, self._headers = urls, headers
         self._local = local
         self._local_has_grpc = local is not None and _has_grpc(local)
-        self._sync: Sync | None = None
+        self._sync = None if local else self._new_sync(rules_file, environment)
         self._in_process: InProcess | None = None
-        if in_process or rules_file:
-            try:
-                self._sync = self._new_sync(rules_file, environment)
-            except ModuleNotFoundError as error:
-                message = f"in_process and rules_file need the extra 'in-process'; install featureops with it ({error})"
-                raise ModuleNotFoundError(message, name=error.name) from error
-        elif not local:
-            # Without the extra, an outage has only the last known values.
-            with suppress(ImportError):
-                self._sync = self._new_sync()
-        if in_process and self._sync:
-            self._follow(self._sync)
         refresh = self._sync.refresh if self._sync and not in_process else None
         self._remote = Remote(Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes, refresh)
+        if in_process and self._sync:
+            self._follow(self._sync)
         self._start: Start | None = None
         self._pool = ThreadPoolExecutor(CONNECTIONS, "featureops")
         self._lock = threading.Lock()
@@ -265,18 +254,12 @@ class FeatureOpsProvider(AbstractProvider):
 
     def _new_sync(
         self, path: str | os.PathLike[str] | None = None, environment: str | None = None, selector: str | None = None
-    ) -> "Sync":
-        # These need the extra `in-process`.
-        from .rules_file import RulesFile
-        from .sync import Sync
-
+    ) -> Sync:
         headers = self._headers | ({"flagd-selector": selector} if selector else {})
         return Sync(Nodes(self._urls, headers), RulesFile(path, environment or "") if path else None)
 
-    def _follow(self, sync: "Sync") -> None:
-        from .in_process import InProcess
-
-        self._sync, self._in_process = sync, InProcess(sync, self._status, self._timeout)
+    def _follow(self, sync: Sync) -> None:
+        self._sync, self._in_process = sync, InProcess(sync, self._status, self._timeout, self._remote.stream_hung)
 
     def _replace_grpc(self, *, is_inherited: bool = False) -> bool:
         """flagd's channel cannot be reopened, and crashes forked children. Its rules serve until ours are loaded."""
@@ -374,8 +357,6 @@ class FeatureOpsProvider(AbstractProvider):
         if details := self._resolve_here(read, context):
             return details
         deadline = (queued_at or time.monotonic()) + self._timeout
-        if self._in_process and "anonymousId" in read.fields:
-            self._reporter.publish(str(read.fields["anonymousId"]), self._timeout / 5)
         return self._remote.resolve(read, deadline, lambda: self._sync.snapshot if self._sync else None)
 
     def _resolve_here(self, read: Read, context: EvaluationContext | None) -> FlagResolutionDetails[Any] | None:
@@ -389,6 +370,8 @@ class FeatureOpsProvider(AbstractProvider):
             if details := self._remote.newer_than(read, held):
                 return details
             answer = held.answer(read.flag, read.fields)
+            if answer and held.rules.is_assignment(read.flag, answer):
+                self._remote.assignments.note(read, answer["variant"], held.rules)
             return self._usage.from_rules(read, answer, held.rules) if answer else self._remote.reuse(read, held)
         if self._local:
             resolve = getattr(self._local, f"resolve_{read.kind}_details")

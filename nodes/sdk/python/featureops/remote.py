@@ -15,6 +15,7 @@ from openfeature.flag_evaluation import Reason
 from requests import Response
 
 from .answers import Read
+from .assignments import Assignments
 from .context import RECEIPT, encode
 from .freshness import Stamp
 from .last_known import Known, LastKnown, is_for_everyone
@@ -32,8 +33,8 @@ PATH = "/ofrep/v1/evaluate/flags/"
 # A node that dies loses the exposures in its queue. Those of its last seconds are reported again.
 REPLAY_SECONDS = 10
 REPLAY_MAX = 5_000
-# While nodes hang, the probe waits for them, and so does one evaluation this often: a serverless process may be frozen
-# before any probe ends.
+# While nodes hang, only the probe waits for them. If no probe ends for this long, one evaluation does, because a
+# serverless process may be frozen during each.
 ATTEMPT_SECONDS = 10
 # How long an in-process provider reuses a node's answer while the rules stay the same.
 REUSE_SECONDS = 60
@@ -69,6 +70,7 @@ class Remote:
         self._nodes, self._status, self._reporter, self._timeout = nodes, status, reporter, timeout
         self._usage, self._last_known, self._on_answer = Usage(reporter), LastKnown(cache_bytes), on_answer
         self._exposures: deque[tuple[float, str, str, dict[str, Any], str]] = deque(maxlen=REPLAY_MAX)
+        self.assignments = Assignments()
         self._outage: Unavailable | None = None
         # The time of the last word from a current server.
         self._heard = -math.inf
@@ -115,6 +117,18 @@ class Remote:
     def failed(self, error: Unavailable) -> None:
         """Reports the outage, and probes until it is over."""
         self._status.failed("evaluations", error)
+        self._begin_outage(error)
+
+    def stream_hung(self, error: Unavailable) -> None:
+        """Spares the next read the wait that the stream of rules has had."""
+        if not self._outage:
+            self._postpone_attempt()
+            self._begin_outage(error)
+
+    def _postpone_attempt(self) -> None:
+        self._next_attempt = time.monotonic() + self._timeout + ATTEMPT_SECONDS
+
+    def _begin_outage(self, error: Unavailable) -> None:
         with self._lock:
             self._outage = error
             if self._stop_probe is None and not is_uwsgi_loader():
@@ -162,7 +176,13 @@ class Remote:
             raise FlagNotFoundError(f"flag {read.flag[:100]!r} does not exist")
         if (outage := self._outage) and outage.busy and time.monotonic() < self._next_attempt:
             return self._recall(read, held, outage)
-        self._next_attempt = time.monotonic() + self._timeout + ATTEMPT_SECONDS
+        # Until an outage is over, a node may not have learned the variants that were served here.
+        if outage and held and "anonymousId" in read.fields and self.assignments.variant(read, held.rules):
+            with suppress(GeneralError):
+                return self._recall(read, held, outage)
+        if not outage and "anonymousId" in read.fields:
+            self._reporter.publish(str(read.fields["anonymousId"]), self._timeout / 5)
+        self._postpone_attempt()
         started, remaining = time.time(), deadline - time.monotonic()
         if remaining <= 0:
             return self._recall(read, held, Unavailable("too many evaluations are waiting"))
@@ -184,6 +204,7 @@ class Remote:
             self._last_known.put(read, answer, Known(content, stamp, held.digest if held else ""))
         details = read.details(answer)
         if receipt := details.flag_metadata.get(RECEIPT):
+            self.assignments.note(read, answer["variant"], held.rules if held else None)
             self._exposures.append((started, read.flag, answer["variant"], read.fields, str(receipt)))
         return details
 
@@ -211,7 +232,7 @@ class Remote:
         if details := self._remembered(read, held, lambda _stamp: True):
             return details
         if held and (answer := held.answer(read.flag, read.fields, approximate=True)):
-            return _stale(self._usage.from_rules(read, answer, held.rules))
+            return _stale(self._usage.from_rules(read, self.assignments.keep(read, answer, held.rules), held.rules))
         raise GeneralError(f"no node answers, and this context has no last known value ({outage})")
 
     def _remembered(self, read: Read, held: "Snapshot | None", is_usable: Callable[[Stamp], bool]) -> Details | None:
@@ -221,7 +242,7 @@ class Remote:
             known = None
         is_newer = held and is_usable(held.stamp) and not (known and known.stamp.position >= held.stamp.position)
         if held and is_newer and (answer := held.answer(read.flag, read.fields)):
-            return _stale(self._usage.from_rules(read, answer, held.rules))
+            return _stale(self._usage.from_rules(read, self.assignments.keep(read, answer, held.rules), held.rules))
         if known:
             return _stale(self._usage.from_memory(read, known.answer(self._silence(held)), held and held.rules))
         return None
@@ -242,9 +263,12 @@ class Remote:
         for pause in pauses():
             if stop.wait(pause):
                 return
+            frozen_after = time.monotonic() + self._timeout + 1
             try:
                 stamp = self.check(self._timeout)
             except Unavailable as error:
+                if time.monotonic() < frozen_after:
+                    self._postpone_attempt()
                 if not stop.is_set():
                     self.failed(error)
             else:

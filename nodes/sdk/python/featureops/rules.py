@@ -55,6 +55,7 @@ class Rules:
         self._stale: dict[str, dict[str, Any]] = document.get("featureops", {}).get("stale", {})
         # None for a rule that only a node can evaluate.
         self._compiled: dict[str, Rule | None] = {}
+        self._fingerprints: dict[str, int] = {}
 
     @property
     def can_expire(self) -> bool:
@@ -72,6 +73,20 @@ class Rules:
         limits = self._limits.get(key, {})
         may_be_split = reason == "SPLIT" or not limits.get("native")
         return reason != "STALE" and bool(limits.get("needsNode") or (limits.get("assigns") and may_be_split))
+
+    def is_assignment(self, key: str, answer: dict[str, Any]) -> bool:
+        """Whether an experiment on users chose the answer."""
+        limits = self._limits.get(key, {})
+        return answer.get("reason") == "SPLIT" and bool(limits.get("assigns")) and not limits.get("ids")
+
+    def assigned(self, key: str, variant: str) -> dict[str, Any] | None:
+        return _served(self._flags[key], variant, "SPLIT")
+
+    def fingerprint(self, key: str) -> int:
+        """Changes with the flag's rules and its experiment's shares."""
+        if key not in self._fingerprints:
+            self._fingerprints[key] = hash(json.dumps(self._flags.get(key, {}).get("targeting")))
+        return self._fingerprints[key]
 
     def changed_since(self, earlier: "Rules") -> list[str]:
         def shown(rules: Rules, key: str) -> object:

@@ -149,7 +149,7 @@ export class FeatureOpsProvider implements Provider {
       ? (this.remote.aheadOfRules(flag) ?? this.sync.answer(flag, fields) ?? this.sync.notReady(flag))
       : undefined;
     if (!answer && !local) {
-      if (this.isInProcess && fields.anonymousId !== undefined) await this.reporter.publish(String(fields.anonymousId));
+      if (this.remote.isHealthy && fields.anonymousId !== undefined) await this.reporter.publish(String(fields.anonymousId));
       // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
       const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);
       // An edge runtime is too short-lived for rules to be of use.
@@ -182,7 +182,7 @@ export class FeatureOpsProvider implements Provider {
     host?.on("beforeExit", this.beforeExit).on("exit", this.exit);
     const onChange = (flagsChanged: string[]): void => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
     this.sync.restore();
-    if (this.isInProcess) this.sync.follow(this.health, onChange);
+    if (this.isInProcess) this.sync.follow(this.health, onChange, (error) => this.remote.streamHung(error));
   }
 
   /** An empty event loop need not be the end: a serverless process is frozen and called again. Each backlog gets one flush. */

@@ -19,10 +19,11 @@ export class Unavailable extends Error {
   constructor(
     message: string,
     readonly faults: Fault[] = [],
+    wasSlow = false,
   ) {
     super(message);
     this.rejected = faults.includes(401) || faults.includes(403) || faults.includes("UNKNOWN_ENVIRONMENT");
-    this.busy = faults.includes(408) || faults.includes(429);
+    this.busy = wasSlow || faults.includes(408) || faults.includes(429);
   }
 }
 
@@ -46,6 +47,8 @@ export interface Call<T> {
 
 /** The part of the timeout that one node gets when the caller can do without its answer. */
 export const BRIEFLY = 1 / 3;
+/** A failure that took this long, as when a host is gone, costs a caller as much as a timeout. */
+const SLOW_FAILURE_MS = 1_000;
 
 /** Unlike `sleep`, keeps a Node.js process alive. */
 export function delay(ms: number): Promise<void> {
@@ -136,7 +139,7 @@ export class Nodes {
         if (status !== 401 && status !== 403 && status !== 429) call.onFailure?.();
       }
     }
-    if (!best) throw new Unavailable(problems.join("; "), faults);
+    if (!best) throw new Unavailable(problems.join("; "), faults, performance.now() - (deadline - call.timeoutMs) >= SLOW_FAILURE_MS);
     this.current = best.url;
     return best;
   }

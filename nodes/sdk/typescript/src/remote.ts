@@ -18,8 +18,8 @@ type Question<T> = { flag: string; fallback: T; type: string; fields: Fields; bo
 const REPLAY_MS = 10_000;
 const REPLAY_MAX = 5_000;
 /**
- * While nodes hang, the probe waits for them, and so does one evaluation this often: a serverless process may be frozen
- * before any probe ends.
+ * While nodes hang, only the probe waits for them. If no probe ends for this long, one evaluation does, because a
+ * serverless process may be frozen during each.
  */
 const ATTEMPT_MS = 10_000;
 /** A provider in process reuses a node's answer for this long, unless the rules change. */
@@ -83,6 +83,14 @@ export class Remote {
     this.status.forget(this);
   }
 
+  /** Spares the next read the wait that the stream of rules has had. */
+  streamHung(error: Unavailable): void {
+    if (this.outage) return;
+    this.outage = error;
+    this.postponeAttempt();
+    this.probe();
+  }
+
   /** The flags that are marked for clients. Undefined while no node answers. */
   async clientFlags(fields: Fields): Promise<Answer[] | undefined> {
     if (this.outage?.busy) return undefined;
@@ -122,7 +130,11 @@ export class Remote {
   private async ask<T>(question: Question<T>): Promise<ResolutionDetails<T>> {
     const [{ flag, fallback, type, fields, body }, at] = [question, Date.now()];
     if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(question);
-    this.nextAttempt = performance.now() + this.timeoutMs + ATTEMPT_MS;
+    // Until an outage is over, a node may not have learned the variants that were served here.
+    const { assignments, held } = this.sync;
+    const isKnownHere = !this.isHealthy && held && "anonymousId" in fields && assignments.variant(flag, fields, held.rules);
+    if (isKnownHere && this.sync.answer(flag, fields, true)) return this.recall(question);
+    this.postponeAttempt();
     let reply: Reply<Answer>;
     try {
       const [path, headers] = [`${PATH}/${encodeURIComponent(text(flag))}`, { [TYPE_HEADER]: type }];
@@ -143,9 +155,14 @@ export class Remote {
     }
     const resolved = details(answer, fallback);
     const receipt = resolved.flagMetadata?.[RECEIPT];
+    if (receipt) assignments.note(flag, fields, answer.variant, held?.rules);
     if (receipt) this.exposures.push({ at, flag, variant: answer.variant, fields, receipt });
     if (this.exposures.length > REPLAY_MAX) this.exposures.shift();
     return resolved;
+  }
+
+  private postponeAttempt(): void {
+    this.nextAttempt = performance.now() + this.timeoutMs + ATTEMPT_MS;
   }
 
   private known({ flag, body, fields }: Question<unknown>): Known | undefined {
@@ -219,10 +236,12 @@ export class Remote {
     void (async () => {
       for (let failures = 0; !signal.aborted; failures++) {
         await sleep(pause(failures));
+        const frozenAfter = performance.now() + this.timeoutMs + 1_000;
         await this.nodes.check(this.timeoutMs, signal).then(
           (reply) => signal.aborted || this.answered(reply),
           (error) => signal.aborted || this.failed(error),
         );
+        if (performance.now() < frozenAfter) this.postponeAttempt();
       }
     })();
   }

@@ -70,7 +70,8 @@ export class Reporter {
     private readonly batchBytes: number,
   ) {}
 
-  track(name: string, context: Attributes = {}, { value, ...details }: Attributes = {}): void {
+  track(name: string, context: Attributes = {}, { value: given, ...details }: Attributes = {}): void {
+    const value = typeof given === "string" && given.trim() ? Number(given) : given;
     const metric = text(name);
     const { [EVENT_ID]: id, ...attributes } = { ...context, ...details };
     const { targetingKey: unit, ...fields } = flatten({ ...attributes, targetingKey: context.targetingKey }, this.log);

@@ -4,6 +4,7 @@ import { bytes, type Fields, RECEIPT } from "./context.js";
 import type { Version } from "./hashing.js";
 import { type Choice, compileChoice, Inexact, lookUp } from "./logic.js";
 import type { Answer } from "./ofrep.js";
+import { digest } from "./storage.js";
 
 type Definition = { state: string; variants: Record<string, unknown>; defaultVariant?: string; targeting?: unknown; metadata?: FlagMetadata };
 /** What a node says about evaluating one flag here. */
@@ -35,6 +36,7 @@ export class Rules {
   private readonly expiries: Map<string, Expiry>;
   /** Null for a rule that only a node can evaluate. */
   private readonly compiled = new Map<string, Choice | null>();
+  private readonly fingerprints = new Map<string, string>();
 
   constructor(readonly document: Document) {
     const { flags, featureops } = document;
@@ -53,6 +55,19 @@ export class Rules {
     const keys = new Set([...earlier.flags.keys(), ...this.flags.keys()]);
     const shown = (rules: Rules, key: string): string => JSON.stringify([rules.flags.get(key), rules.limits.get(key)?.fractional]);
     return [...keys].filter((key) => shown(earlier, key) !== shown(this, key));
+  }
+
+  /** Whether an experiment on users chose the answer. */
+  isAssignment({ key, reason }: Answer): boolean {
+    const limits = this.limits.get(key);
+    return reason === "SPLIT" && limits?.assigns === true && !limits.ids?.length;
+  }
+
+  /** Changes with the flag's rules and its experiment's shares. */
+  fingerprint(key: string): string {
+    const fingerprint = this.fingerprints.get(key) ?? digest(this.flags.get(key)?.targeting ?? null);
+    this.fingerprints.set(key, fingerprint);
+    return fingerprint;
   }
 
   /** Nodes remember something about this flag's users, such as who is held out. */

@@ -1,4 +1,5 @@
 // Holds the rules. A provider in process follows a current node's stream; a remote one fetches them now and then, for outages.
+import { Assignments } from "./assignments.js";
 import type { Fields } from "./context.js";
 import { SILENCE_MS, Timeline } from "./freshness.js";
 import { type Call, type Nodes, pause, type Reply, sleep, Unavailable } from "./nodes.js";
@@ -8,7 +9,7 @@ import { type LocalAnswer, Rules } from "./rules.js";
 import type { Status } from "./status.js";
 import { headers, messages, type NodeStatus, PATH, REQUEST } from "./sync-stream.js";
 
-type Follower = { status: Status; onChange: (flags: string[]) => void };
+type Follower = { status: Status; onChange: (flags: string[]) => void; onHang: (error: Unavailable) => void };
 
 /** Often enough that an outage soon after a trip does not undo it. */
 const REFRESH_MS = 3_000;
@@ -21,6 +22,7 @@ const UNSTATED: NodeStatus = { position: 0, current: true, ageMs: 0 };
 
 export class Sync {
   held?: Held;
+  readonly assignments = new Assignments();
   /** The position from which the rules are known to be as they are. */
   changedAt = 0;
   private timeline = new Timeline();
@@ -48,8 +50,8 @@ export class Sync {
     this.timeline = new Timeline(this.held?.position);
   }
 
-  follow(status: Status, onChange: Follower["onChange"]): void {
-    this.follower = { status, onChange };
+  follow(status: Status, onChange: Follower["onChange"], onHang: Follower["onHang"]): void {
+    this.follower = { status, onChange, onHang };
     this.started = new Promise((resolve) => void this.run(status, this.running.signal, resolve));
   }
 
@@ -87,7 +89,11 @@ export class Sync {
   /** Undefined if it takes a node, or if there are no rules. */
   answer(key: string, fields: Fields, approximate = false): LocalAnswer | undefined {
     const { held } = this;
-    return held?.rules.answer(key, { ...fields, ...held.context }, Date.now() - held.at, approximate);
+    const answer = held?.rules.answer(key, { ...fields, ...held.context }, Date.now() - held.at, approximate);
+    if (!answer || !held?.rules.isAssignment(answer)) return answer;
+    const served = approximate ? this.assignments.keep(answer, fields, held.rules) : answer;
+    this.assignments.note(key, fields, served.variant, held.rules);
+    return served;
   }
 
   /** The error for every flag until there are rules. */
@@ -116,7 +122,9 @@ export class Sync {
             if (error.status !== 408 || signal.aborted) return;
             this.nodes.leave(url);
             // The next attempt at the same node would take seconds to fail.
-            if (this.nodes.urls.length === 1) status.answered(this, false);
+            if (this.nodes.urls.length > 1) return;
+            status.answered(this, false);
+            this.follower?.onHang(new Unavailable(`${url}: timed out`, [408]));
           });
           if (performance.now() - start > LONGEST_STALE_MS) failures = 0;
         }
@@ -125,6 +133,7 @@ export class Sync {
         const unavailable = error as Unavailable;
         this.problem = unavailable.message;
         status.failed(this, unavailable, this.held !== undefined);
+        if (unavailable.busy && this.held) this.follower?.onHang(unavailable);
         if (unavailable.rejected) onStart(unavailable);
         else if (this.held) onStart();
       }

@@ -12,8 +12,10 @@ mod connectors;
 mod event_history;
 mod guardrails;
 mod log;
-mod relays;
+pub(crate) mod relays;
 mod tasks;
+pub(super) mod tokens;
+pub(super) mod webhooks;
 
 use std::sync::atomic::Ordering;
 
@@ -84,6 +86,16 @@ impl Finding {
     }
 }
 
+/// The first few problems in one line. `None` without any.
+fn some_of(mut problems: impl Iterator<Item = String>) -> Option<String> {
+    const NAMED: usize = 5;
+    let named = Vec::from_iter(problems.by_ref().take(NAMED)).join("; ");
+    match problems.count() {
+        0 => Some(named).filter(|named| !named.is_empty()),
+        more => Some(format!("{named}; and {more} more")),
+    }
+}
+
 /// Runs the checks after querying the peers.
 pub async fn look_around(host: &Host) -> NodeHealth {
     let members = host.replica.member().survey().await;
@@ -111,7 +123,9 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
     findings.push(connections::finding(host));
-    findings.extend(relays::finding(host));
+    findings.extend(host.replica.read(relays::finding));
+    findings.extend(host.replica.read(webhooks::finding));
+    findings.extend(tokens::finding(host));
     findings.extend(around::findings(host, &health, log_time_ms, members));
     findings.extend(host.tls.as_ref().map(|tls| certificates::of_listeners(tls, host.clock.unix_ms())));
     findings.extend(peer_findings(host, &health));

@@ -6,6 +6,7 @@ use crate::guard::health;
 use featureops_actors::supervisor::Standing;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::node_health::Check;
 use featureops_proto::v1::{Connector, Decision, NodeHealth, decision};
 use featureops_serving::relay::Relay;
 use featureops_state::State;
@@ -38,7 +39,8 @@ pub(crate) async fn with_peers(host: &Host) -> String {
 
 fn with_checks(host: &Host, checked: &NodeHealth) -> String {
     let mut metrics = Metrics::new();
-    metrics.checks(host, checked);
+    metrics.checks(host, &checked.checks);
+    host.replica.read(|state| metrics.deliveries(state));
     let (observation, health) = (&host.observation, host.replica.health());
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     metrics.counters("evaluations", "evaluations by reason", "reason", observation.evaluations());
@@ -129,11 +131,11 @@ fn with_checks(host: &Host, checked: &NodeHealth) -> String {
     metrics.text()
 }
 
-/// The values of one scrape. The encoder appends `_total` to the names of counters.
 /// A relay in Prometheus text.
 pub(crate) fn of_relay(host: &Host, relay: &Relay) -> String {
     let (mut metrics, counters) = (Metrics::new(), &relay.counters);
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    metrics.checks(host, &doctor::relays::checks_of_relay(host, relay));
     let (position, is_current) = crate::replication::freshness::status(host);
     metrics.counters("evaluations", "evaluations by reason", "reason", host.observation.evaluations());
     metrics.gauge("connections", "open connections", read(&host.observation.connections));
@@ -167,6 +169,7 @@ pub(crate) fn of_relay(host: &Host, relay: &Relay) -> String {
     metrics.text()
 }
 
+/// The values of one scrape. The encoder appends `_total` to the names of counters.
 struct Metrics(Registry);
 
 impl Metrics {
@@ -247,9 +250,9 @@ impl Metrics {
         self.gauge("store_budget_bytes", "memory budget of records, telemetry and decisions", usage.budget);
     }
 
-    fn checks(&mut self, host: &Host, checked: &NodeHealth) {
+    fn checks(&mut self, host: &Host, checks: &[Check]) {
         let failing = Family::<[(&str, String); 1], Gauge>::default();
-        for check in &checked.checks {
+        for check in checks {
             let gauge = failing.get_or_create(&[("check", check.name.replace(['"', '\\', '\n'], ""))]);
             gauge.set(gauge.get().max((!check.ok).into()));
         }
@@ -268,12 +271,29 @@ impl Metrics {
             "for",
             ends,
         );
-        let backup = host.replica.read(|state| state.last_backup().and_then(|own| own.record_time));
+        if let Some((end_ms, _)) = doctor::tokens::expiring(host).first() {
+            self.gauge(
+                "token_expiry_timestamp_seconds",
+                "when the first of the tokens in use expires",
+                end_ms / 1_000,
+            );
+        }
+    }
+
+    fn deliveries(&mut self, state: &State) {
+        let backup = state.last_backup().and_then(|backup| backup.record_time);
         self.gauge(
             "backup_timestamp_seconds",
             "when the last backup was made, or 0",
             backup.map_or(0, |time| time.seconds),
         );
+        self.gauge(
+            "webhooks_failing",
+            "webhooks whose receivers do not take their events",
+            doctor::webhooks::failing(state).count(),
+        );
+        let failing = doctor::relays::listed(state).into_iter().filter(|relay| !relay.fault.is_empty());
+        self.gauge("relays_failing", "relays that are silent or fail a check", failing.count());
     }
 
     fn history(&mut self, host: &Host) {

@@ -17,6 +17,7 @@ use featureops_proto::v1::{
 };
 use featureops_state::liveness::{OWNER_WEIGHT, weight_of};
 use featureops_state::placement::{Candidate, Owned, moves};
+use featureops_state::store::delete_record;
 use featureops_state::{MAX_MEMBERS, State};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
@@ -25,6 +26,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::access::caller;
 use crate::config::is_reachable;
 use crate::host::{Host, Write};
+use crate::observe::doctor::relays;
 use crate::refusal;
 use crate::replication::identity::{give_identity, take_key};
 use crate::replication::replica::failure;
@@ -194,7 +196,10 @@ impl Clusters {
     }
 
     async fn cluster(&self) -> Cluster {
+        const MAX_RELAYS: usize = 1_000;
         let mut cluster = self.shown();
+        cluster.relays = self.0.replica.read(relays::listed);
+        cluster.relays.truncate(MAX_RELAYS);
         self.0.replica.read(|state| note_of(&mut cluster, state));
         let (owned, candidates) =
             self.0.replica.read(|state| (state.running_experiments(), state.candidates()));
@@ -386,7 +391,20 @@ impl ClusterService for Clusters {
     }
 
     async fn remove_member(&self, request: Request<RemoveMemberRequest>) -> Reply<Cluster> {
-        let RemoveMemberRequest { node, request_id } = request.get_ref().clone();
+        let RemoveMemberRequest { node, request_id, relay } = request.get_ref().clone();
+        if node == 0 && !relay.is_empty() {
+            let listed = self
+                .0
+                .replica
+                .read(relays::listed)
+                .into_iter()
+                .find(|listed| listed.id == relay || listed.name == relay);
+            let listed = listed.ok_or_else(|| refusal::not_found("relay", &relay))?;
+            let command =
+                delete_record::<featureops_proto::v1::RelayStatus>(&listed.environment, &listed.id, "");
+            self.0.write(Write::new(&sent(request).0, &request_id, false, command), |_, _| Some(())).await?;
+            return Ok(Response::new(self.cluster().await));
+        }
         self.change(&request, &request_id, Change::Remove(number(node, "node")?)).await
     }
 

@@ -49,6 +49,23 @@ const EVALUATORS: &str = "$evaluators";
 /// The service.
 pub struct Environments(pub Arc<Host>);
 
+fn signs_of_use(state: &State, environment: &str) -> DeleteEnvironmentResponse {
+    use featureops_proto::v1::token::Role::{Browser, Evaluate, Relay};
+    use featureops_state::learning::{DAY_MS, TRAFFIC};
+    let hours = state.aggregates(&TRAFFIC, &[environment], state.log_time_ms() - DAY_MS);
+    let mut tokens = state.tokens("", usize::MAX);
+    tokens.retain(|token| {
+        !token.expired
+            && token.environments.iter().any(|name| name == environment)
+            && token.roles().any(|role| matches!(role, Evaluate | Browser | Relay))
+    });
+    DeleteEnvironmentResponse {
+        recent_requests: hours.iter().filter_map(|hour| hour.values.first()).sum::<f64>() as u64,
+        application_tokens: tokens.len() as u32,
+        archived_flags: 0,
+    }
+}
+
 #[tonic::async_trait]
 impl EnvironmentService for Environments {
     async fn get_environment(&self, request: Request<GetEnvironmentRequest>) -> Reply<Environment> {
@@ -92,11 +109,21 @@ impl EnvironmentService for Environments {
         &self,
         request: Request<DeleteEnvironmentRequest>,
     ) -> Reply<DeleteEnvironmentResponse> {
+        let caller =
+            self.0.principal_of(crate::access::grant::granted(request.extensions()), request.metadata())?;
+        if caller.kind() != featureops_proto::v1::principal::Kind::Human {
+            return Err(refusal::coded(
+                featureops_proto::ErrorCode::NotPermitted,
+                "only a person can delete an environment",
+            ));
+        }
         let (from, DeleteEnvironmentRequest { name, request_id, validate_only }) = sent(request);
-        environment_of(&name).map_err(refusal::bad_name("name"))?;
+        let id = environment_of(&name).map_err(refusal::bad_name("name"))?;
+        let usage = self.0.replica.read(|state| signs_of_use(state, id));
         let command = entry::Command::DeleteEnvironment(log::DeleteEnvironment { name });
-        let answer =
-            |_: &State, done: &Done| Some(DeleteEnvironmentResponse { archived_flags: done.version as u32 });
+        let answer = |_: &State, done: &Done| {
+            Some(DeleteEnvironmentResponse { archived_flags: done.version as u32, ..usage })
+        };
         let write = Write::new(&from, &request_id, validate_only, command);
         self.0.write(write, answer).await.map(Response::new)
     }

@@ -44,8 +44,13 @@ impl OverviewService for Overviews {
             None => self.0.replica.read(|state| inbox::environments(state, "", ENVIRONMENTS_MAX)),
         };
         let me = self.0.principal_of(grant, request.metadata())?;
+        let token =
+            grant.and_then(|grant| self.0.replica.read(|state| state.token(grant.id()))).unwrap_or_default();
         Ok(Response::new(v1::Caller {
             teams: self.0.replica.read(|state| state.teams_of(&me)),
+            limited_to_teams: featureops_proto::internal::roles::is_limited(&token)
+                && !roles.contains(&Admin),
+            all_teams_roles: token.all_teams_roles,
             id: grant.map(|grant| grant.id().to_owned()).unwrap_or_default(),
             roles: roles.iter().map(|role| i32::from(*role)).collect(),
             environments,

@@ -17,8 +17,6 @@ use tokio::time::Instant;
 use super::checkpoint::{Checkpoint, note_error};
 use crate::host::Host;
 
-/// How the error of a failed pass begins.
-pub const STUCK: &str = "an erasure cannot finish";
 /// The tables that name users.
 const TABLES: [&str; 2] = ["exposures", "outcomes"];
 const TURN: Duration = Duration::from_millis(100);
@@ -83,10 +81,13 @@ impl Eraser {
         self.paused_until = Some(Instant::now() + least.max(pass.began.elapsed() * PAUSE_FACTOR));
         checkpoint
             .save(|value, status| match pass.error {
-                Some(error) => note_error(host, status, &format!("{STUCK}: {error}")),
+                Some(error) => {
+                    note_error(host, status, &format!("an erasure cannot finish: {error}"));
+                    value.erasure_failure_time = status.last_error_time;
+                }
                 None => {
                     value.erased_position = pass.position;
-                    if status.last_error.starts_with(STUCK) {
+                    if value.erasure_failure_time.take() == status.last_error_time {
                         (status.last_error, status.last_error_time) = (String::new(), None);
                     }
                 }

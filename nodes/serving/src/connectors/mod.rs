@@ -156,7 +156,7 @@ fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector>
     }
     if let (Job::Warehouse, Some(pending)) = (job, state.export_erasures()) {
         status.pending_erasures = pending.len() as u64;
-        status.healthy &= pending.is_empty() || !status.last_error.starts_with(export_erasure::STUCK);
+        status.healthy &= pending.is_empty() || stored.value.erasure_failure_time.is_none();
     }
     Some(status)
 }

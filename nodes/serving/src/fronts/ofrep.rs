@@ -230,7 +230,10 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
     body.extend_from_slice(br#"],"metadata":"#);
     answer::append(&mut body, &Object(scalars(selection.metadata(&asked.scope)).as_ref()));
     body.extend_from_slice(br#","eventStreams":"#);
-    let endpoint = Endpoint { request_uri: sse::uri_with_ticket(&asked.scope, &parts.extensions) };
+    // Stock providers add the address to their URL's origin, and ours to the whole URL.
+    let prefix = if is_own { "" } else { sse::forwarded_prefix(&parts.headers) };
+    let endpoint =
+        Endpoint { request_uri: prefix.to_owned() + &sse::uri_with_ticket(&asked.scope, &parts.extensions) };
     answer::append(
         &mut body,
         &[EventStream { r#type: "sse", endpoint, inactivity_delay_sec: INACTIVITY_DELAY_S }],

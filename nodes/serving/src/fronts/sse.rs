@@ -117,6 +117,17 @@ pub(super) fn uri_with_ticket(scope: &Scope, extensions: &Extensions) -> String 
     }
 }
 
+/// The path that a proxy has removed from the request. It is empty unless it stays on the same origin.
+pub(super) fn forwarded_prefix(headers: &axum::http::HeaderMap) -> &str {
+    let is_path = |prefix: &&str| {
+        prefix.starts_with('/')
+            && !prefix.contains("//")
+            && prefix.chars().all(|c| c.is_ascii_alphanumeric() || "/-._~".contains(c))
+    };
+    let prefix = headers.get("x-forwarded-prefix").and_then(|value| value.to_str().ok());
+    prefix.filter(is_path).unwrap_or_default().trim_end_matches('/')
+}
+
 /// The endpoint. A browser's event source sends no headers, so the selector may stand in the query.
 pub async fn events(State(host): State<Arc<Host>>, request: Request) -> Response {
     let (mut parts, _) = request.into_parts();

@@ -71,9 +71,18 @@ impl Kept {
 }
 
 #[derive(Default)]
-pub(super) struct Answers {
+struct Cache {
     /// The younger and the older generation.
     shards: [Mutex<[Generation; 2]>; SHARDS],
+}
+
+#[derive(Default)]
+pub(super) struct Answers {
+    cache: Cache,
+    /// The variants that experiments gave, by user or visitor.
+    assignments: Cache,
+    /// No node can be reached, so no request waits for one.
+    is_suspended: AtomicBool,
     paused_until_ms: AtomicU64,
     refetches: Mutex<Refetches>,
 }
@@ -101,8 +110,59 @@ impl Answers {
     /// Lets the next request ask a node, because clients refetch as soon as the relay is current again.
     pub(super) fn end_pause(&self) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
+        self.is_suspended.store(false, Ordering::Relaxed);
     }
 
+    pub(super) fn suspend(&self) {
+        self.is_suspended.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Ordering::Relaxed)
+    }
+
+    fn note_assignment(&self, flag: &CompiledFlag, context: &Context<'_>, variant: Option<&str>) {
+        let Some(key) = assignment_keys(flag, context).next() else { return };
+        let is_same =
+            |entry: Arc<Entry>| entry.of_node.iter().any(|known| known.variant.as_deref() == variant);
+        if !self.assignments.get(key).is_some_and(is_same) {
+            let answer = NodeAnswer {
+                variant: variant.map(str::to_owned),
+                reason: Reason::Split,
+                receipt: String::new(),
+                propensity: None,
+            };
+            self.assignments.put(key, Some(answer), 0);
+        }
+    }
+
+    /// As on a node, a user keeps their variant, or else takes the one that they had as a visitor.
+    fn keep_assignment<'a>(
+        &self,
+        flag: &'a CompiledFlag,
+        context: &Context<'_>,
+        hashed: Evaluation<'a>,
+    ) -> Evaluation<'a> {
+        if hashed.assignment.is_none() {
+            return hashed;
+        }
+        let known = assignment_keys(flag, context).find_map(|key| self.assignments.get(key));
+        let earlier = known
+            .and_then(|entry| with_variant(flag, entry.of_node.as_ref()?.variant.as_deref(), hashed.reason));
+        let evaluation = Evaluation { assignment: hashed.assignment, ..earlier.unwrap_or(hashed) };
+        self.note_assignment(flag, context, evaluation.variant);
+        evaluation
+    }
+}
+
+/// The user's key, and then the visitor's. An experiment on accounts has none.
+fn assignment_keys(flag: &CompiledFlag, context: &Context<'_>) -> impl Iterator<Item = u128> {
+    let key = |id: &str| xxh3_128_with_seed(id.as_bytes(), seed(flag));
+    let keys = [context.unit().map(key), context.anonymous_id().map(|id| key(id.as_str()))];
+    keys.into_iter().flatten().filter(|_| flag.unit_attribute().is_none())
+}
+
+impl Cache {
     fn get(&self, key: u128) -> Option<Arc<Entry>> {
         self.shards
             .get(key as usize % SHARDS)?
@@ -223,22 +283,30 @@ impl Relay {
             candidates.retain(|flag| selection.find(flag.key()).is_some());
         }
         let (view, now_ms) = (View::new(host, &published, &self.environment), host.clock.monotonic_ms());
-        if now_ms < self.answers.paused_until_ms.load(Ordering::Relaxed) {
+        if self.answers.is_suspended() || now_ms < self.answers.paused_until_ms.load(Ordering::Relaxed) {
             self.answers.refetches.lock().request(now_ms);
             return None;
         }
         let context = Context::new(attributes);
+        if !featureops_core::replication::freshness::status(host).1 {
+            // A node that is cut off has not learned the latest visitors' variants.
+            candidates.retain(|flag| {
+                assignment_keys(flag, &context).all(|key| self.answers.assignments.get(key).is_none())
+            });
+        }
         let missing = candidates.iter().filter_map(|flag| {
             let key = evaluate(&rules, (snapshot, flag), (attributes, &context), view.now_ms()).1?;
             let is_known =
-                self.answers.get(key).is_some_and(|own| own.of_node.is_some() && own.is_fresh(now_ms));
+                self.answers.cache.get(key).is_some_and(|own| own.of_node.is_some() && own.is_fresh(now_ms));
             (!is_known).then(|| (flag.key().to_owned(), flag.flag_version(), key))
         });
         let flags = Some(Vec::from_iter(missing)).filter(|own| !own.is_empty())?;
         let follows_visitor = as_visitor(attributes, &context).iter().any(|visitor| {
             let mut entries =
-                candidates.iter().filter_map(|flag| self.answers.get(identity_key(flag, visitor)));
-            entries.any(|own| now_ms < own.time_ms + TRANSIT_MS)
+                candidates.iter().filter_map(|flag| self.answers.cache.get(identity_key(flag, visitor)));
+            entries.any(|own| {
+                now_ms < own.time_ms + TRANSIT_MS || (own.of_node.is_none() && self.queued_bytes() > 0)
+            })
         });
         Some(Missing { flags, follows_visitor })
     }
@@ -272,7 +340,7 @@ impl Relay {
             }
             if let Some(own) = answer.filter(is_current) {
                 let (reason, propensity) = (own.reason(), own.propensity_basis_points);
-                self.answers.put(
+                self.answers.cache.put(
                     key,
                     Some(NodeAnswer { variant: own.variant, reason, receipt: own.receipt, propensity }),
                     now_ms,
@@ -291,18 +359,22 @@ impl Relay {
         let rules = mirror::rules(host).unwrap_or_default();
         let (own, key) = evaluate(&rules, (snapshot, flag), (attributes, context), view.now_ms());
         let Some(key) = key else { return Answer { evaluation: own, kept: None } };
-        let (entry, now_ms) = (self.answers.get(key), host.clock.monotonic_ms());
+        let (entry, now_ms) = (self.answers.cache.get(key), host.clock.monotonic_ms());
         let of_node = entry.as_ref().and_then(|entry| entry.of_node.as_ref());
         if let Some(evaluation) =
             of_node.and_then(|answer| with_variant(flag, answer.variant.as_deref(), answer.reason))
         {
+            if of_node.is_some_and(|answer| answer.propensity.is_some()) {
+                self.answers.note_assignment(flag, context, evaluation.variant);
+            }
             return Answer { evaluation, kept: entry.map(Kept) };
         }
         if own.error.is_some() {
             return Answer { evaluation: own, kept: None };
         }
+        let own = self.answers.keep_assignment(flag, context, own);
         let entry = entry.filter(|own| own.of_node.is_none() && own.is_fresh(now_ms));
-        let entry = entry.unwrap_or_else(|| self.answers.put(key, None, now_ms));
+        let entry = entry.unwrap_or_else(|| self.answers.cache.put(key, None, now_ms));
         Answer { evaluation: Evaluation { reason: Reason::Stale, ..own }, kept: Some(Kept(entry)) }
     }
 
@@ -334,9 +406,9 @@ impl Relay {
         let key =
             hash_of(question.attributes, [TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE].into_iter(), 0);
         let now_ms = question.host.clock.monotonic_ms();
-        let is_new = self.answers.get(key).is_none_or(|own| !own.is_fresh(now_ms));
+        let is_new = self.answers.cache.get(key).is_none_or(|own| !own.is_fresh(now_ms));
         if is_new {
-            self.answers.put(key, None, now_ms);
+            self.answers.cache.put(key, None, now_ms);
         }
         is_new
     }

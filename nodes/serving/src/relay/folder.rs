@@ -5,10 +5,15 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
+
 const ID: &str = "relay.id";
 const LOCK: &str = "relay.lock";
 pub(super) const RULES: &str = "rules";
 pub(super) const QUEUE: &str = "queue";
+/// Precedes a message's checksum. Both form protobuf's field 15, which releases without checksums skip.
+const CHECKSUM_TAG: u8 = 15 << 3 | 1;
 
 /// Only its owner can read it, because queued events hold users' keys.
 pub struct Folder {
@@ -71,6 +76,21 @@ impl Folder {
         };
         write().inspect_err(|_| drop(fs::remove_file(&draft)))
     }
+}
+
+/// A message with its checksum, as a file holds it.
+pub(super) fn seal(message: &impl Message) -> Vec<u8> {
+    let bytes = message.encode_to_vec();
+    [&[CHECKSUM_TAG][..], &xxh3_64(&bytes).to_le_bytes(), &bytes].concat()
+}
+
+pub(super) fn unseal<M: Message + Default>(file: &[u8]) -> io::Result<M> {
+    if let Some(([CHECKSUM_TAG, checksum @ ..], bytes)) = file.split_first_chunk::<9>()
+        && *checksum != xxh3_64(bytes).to_le_bytes()
+    {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file's checksum is wrong"));
+    }
+    Ok(M::decode(file)?)
 }
 
 /// Runs disk work off the event loop.

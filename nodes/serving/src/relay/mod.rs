@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use featureops_actors::supervisor::Task;
+use featureops_actors::supervisor::{self, Task};
 use featureops_evaluation::CompiledFlag;
 use featureops_proto::v1::RelayRules;
 
@@ -28,6 +28,7 @@ pub use folder::Folder;
 pub use rules::first_rules;
 pub use upstream::Upstream;
 
+const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping relay tries to send its queue.
 const LAST_ATTEMPT: Duration = Duration::from_secs(3);
 
@@ -41,6 +42,20 @@ pub struct Relay {
     queue: queue::Queue,
     reads: events::Reads,
     pub counters: Counters,
+    #[doc(hidden)]
+    pub health: parking_lot::Mutex<Health>,
+}
+
+#[doc(hidden)]
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Health {
+    /// Why nodes refuse the relay's token.
+    pub refusal: Option<String>,
+    /// Why the latest rules are not on disk.
+    pub unsaved_rules: Option<String>,
+    /// The names that the relay reports to the cluster.
+    pub failing_checks: Vec<String>,
 }
 
 /// Since the relay's start.
@@ -67,8 +82,19 @@ impl Relay {
     ) -> Result<Arc<Self>, String> {
         let folder = Arc::new(folder);
         let queue = queue::Queue::open(Arc::clone(&folder), queue_bytes)?;
-        let (answers, forwarder, reads, counters) = Default::default();
-        Ok(Arc::new(Self { environment, name, upstream, folder, answers, forwarder, queue, reads, counters }))
+        let (answers, forwarder, reads, counters, health) = Default::default();
+        Ok(Arc::new(Self {
+            environment,
+            name,
+            upstream,
+            folder,
+            answers,
+            forwarder,
+            queue,
+            reads,
+            counters,
+            health,
+        }))
     }
 
     #[must_use]
@@ -97,6 +123,12 @@ impl Relay {
         vec![
             Task::with("relay rules", &both, move |(relay, host)| {
                 rules::follow(relay, host, Arc::clone(&digest))
+            }),
+            Task::with("relay token", self, |relay| async move {
+                loop {
+                    supervisor::sleep(TOKEN_INTERVAL).await;
+                    relay.upstream.reload_token().await;
+                }
             }),
             Task::with("relay status", &both, |(relay, host)| status::keep_reporting(relay, host)),
             Task::with("relay reads", self, forward::keep_forwarding),

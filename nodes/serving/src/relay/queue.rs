@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{Notify, oneshot};
 
-use super::folder::{Folder, QUEUE, blocking};
+use super::folder::{Folder, QUEUE, blocking, seal, unseal};
 use crate::services::relay::MAX_BATCHES;
 
 /// A file takes whole blocks.
@@ -47,7 +47,7 @@ struct Inner {
 pub struct Oldest {
     pub batches: Vec<RelayedBatch>,
     pub files: usize,
-    /// The one file cannot be decoded.
+    /// The one file cannot be decoded, or its checksum is wrong.
     pub is_damaged: bool,
 }
 
@@ -126,7 +126,7 @@ impl Queue {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
                     read => read?,
                 };
-                let batches = ReportRelayRequest::decode(file.as_slice()).unwrap_or_default().batches;
+                let batches = unseal::<ReportRelayRequest>(&file).unwrap_or_default().batches;
                 bytes += file.len();
                 let fits = bytes <= PART_BYTES && oldest.batches.len() + batches.len() <= MAX_BATCHES;
                 if oldest.files > 0 && (!fits || batches.is_empty()) {
@@ -176,7 +176,7 @@ impl Inner {
             }
         }
         if !callers.is_empty() {
-            let result = self.write(file.encode_to_vec()).await;
+            let result = self.write(seal(&file)).await;
             callers.into_iter().for_each(|caller| drop(caller.send(result.clone())));
         }
     }
@@ -230,7 +230,10 @@ mod tests {
         tokio::task::yield_now().await;
         drop(queue);
 
-        std::fs::write(root.path().join(name(1)), [0xff; 9]).unwrap();
+        // This changes the batch's id, so the file still decodes.
+        let mut file = std::fs::read(root.path().join(name(1))).unwrap();
+        *file.last_mut().unwrap() ^= 4;
+        std::fs::write(root.path().join(name(1)), file).unwrap();
         let queue = open();
         for (expected, is_damaged) in [(vec![batch(0)], false), (vec![], true), (vec![batch(2)], false)] {
             let oldest = queue.oldest(10).await.unwrap();

@@ -1,6 +1,7 @@
 //! Keeps a relay's rules current: it leaves a node that is silent or behind, and never goes back to older rules.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,11 +10,10 @@ use featureops_actors::supervisor::{self, idle};
 use featureops_core::mirror;
 use featureops_core::replication::freshness;
 use featureops_proto::v1::{RulesUpdate, WatchRulesRequest};
-use prost::Message as _;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use super::folder::{Folder, RULES, blocking};
+use super::folder::{Folder, RULES, blocking, seal, unseal};
 use super::upstream::{describe, within};
 use super::{Relay, Upstream};
 use crate::host::Host;
@@ -42,16 +42,28 @@ async fn next(stream: &mut Streaming<RulesUpdate>, time: Duration) -> Result<Rul
     within(time, stream.message()).await?.ok_or_else(|| Status::unavailable("the node ended the stream"))
 }
 
-/// If the rules cannot be saved, the older ones are deleted, so that a restart cannot undo a trip.
-fn save(folder: &Folder, bytes: &[u8]) {
-    if let Err(error) = folder.write(RULES, bytes) {
-        let _ = std::fs::remove_file(folder.path(RULES));
-        tracing::error!(%error, "cannot save the rules; after a restart this relay serves nothing until it reaches a node");
-    }
+/// If the rules cannot be saved, the older ones are deleted or emptied, so that a restart cannot undo a trip.
+fn save(folder: &Folder, bytes: &[u8]) -> Result<(), String> {
+    let Err(error) = folder.write(RULES, bytes) else { return Ok(()) };
+    let path = folder.path(RULES);
+    let discarded = std::fs::remove_file(&path)
+        .or_else(|_| File::options().write(true).truncate(true).open(&path)?.sync_all());
+    let consequence = match discarded {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            "the older ones cannot be deleted either, so a restart may undo a trip"
+        }
+        _ => "after a restart this relay serves nothing until it reaches a node",
+    };
+    Err(format!("cannot save the rules ({error}); {consequence}"))
 }
 
 fn saved(folder: &Folder) -> Option<RulesUpdate> {
-    let read = std::fs::read(folder.path(RULES)).and_then(|bytes| Ok(RulesUpdate::decode(bytes.as_slice())?));
+    // A file that cannot be written may have missed a trip.
+    let read = File::options().read(true).write(true).open(folder.path(RULES)).and_then(|mut file| {
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        unseal::<RulesUpdate>(&bytes)
+    });
     match read {
         Ok(update) => update.rules.is_some().then_some(RulesUpdate { current: false, ..update }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -85,7 +97,7 @@ pub async fn first_rules(
     for attempt in 1_usize.. {
         match open(upstream, &parent, 0).await {
             Ok((_, first)) if first.current || first.position >= position => {
-                save(folder, &first.encode_to_vec());
+                save(folder, &seal(&first)).unwrap_or_else(|problem| tracing::error!("{problem}"));
                 return Ok(first);
             }
             Ok(_) => {}
@@ -101,7 +113,7 @@ pub async fn first_rules(
                     return Err(problem);
                 }
                 if attempt <= upstream.len() || attempt % 60 == 0 {
-                    tracing::warn!("cannot load the rules from {problem}");
+                    tracing::warn!("cannot load the rules from {problem}; a proxy in between must pass gRPC");
                 }
             }
         }
@@ -125,11 +137,28 @@ struct Follower {
     heard: Instant,
     /// What was last logged of each node.
     problems: std::collections::BTreeMap<String, String>,
+    /// The latest rules, until they are on disk.
+    unsaved: Option<Arc<[u8]>>,
 }
 
 impl Follower {
-    /// Returns why it left the node.
-    async fn follow_node(&mut self) -> Result<std::convert::Infallible, Status> {
+    async fn save_rules(&mut self) -> io::Result<()> {
+        let Some(bytes) = self.unsaved.clone() else { return Ok(()) };
+        let folder = Arc::clone(&self.relay.folder);
+        let problem = idle(blocking(move || Ok(save(&folder, &bytes).err()))).await?;
+        let mut health = self.relay.health.lock();
+        match &problem {
+            None => self.unsaved = None,
+            Some(text) if health.unsaved_rules != problem => tracing::error!("{text}"),
+            Some(_) => {}
+        }
+        health.unsaved_rules = problem;
+        Ok(())
+    }
+
+    /// Returns why it left the node, or nothing once the relay has another token.
+    async fn follow_node(&mut self) -> Result<(), Status> {
+        let key_id = self.relay.upstream.key_id();
         let (relay, host) = (Arc::clone(&self.relay), Arc::clone(&self.host));
         let (mut stream, mut update) =
             idle(open(&relay.upstream, &relay.parent(), self.digest.load(Ordering::Relaxed))).await?;
@@ -139,14 +168,17 @@ impl Follower {
         }
         loop {
             let (is_current, digest) = (update.current, update.digest);
-            if is_current && !freshness::status(&host).1 {
+            relay.health.lock().refusal = None;
+            if relay.answers.is_suspended() || (is_current && !freshness::status(&host).1) {
                 relay.answers.end_pause();
             }
             if update.rules.is_some() {
-                let (folder, bytes, host) =
-                    (Arc::clone(&relay.folder), update.encode_to_vec(), Arc::clone(&host));
+                self.unsaved = Some(seal(&update).into());
+            }
+            self.save_rules().await?;
+            if update.rules.is_some() {
+                let host = Arc::clone(&host);
                 let apply = move || {
-                    save(&folder, &bytes);
                     mirror::apply(&host, update);
                     Ok(())
                 };
@@ -162,6 +194,9 @@ impl Follower {
             if is_current && !std::mem::take(&mut self.problems).is_empty() {
                 tracing::info!("following {}", relay.upstream.url());
             }
+            if relay.upstream.key_id() != key_id {
+                return Ok(());
+            }
             update = idle(next(&mut stream, SILENCE)).await?;
         }
     }
@@ -174,9 +209,21 @@ pub(super) async fn follow(relay: Arc<Relay>, host: Arc<Host>, digest: Arc<Atomi
         digest,
         heard: Instant::now(),
         problems: Default::default(),
+        unsaved: None,
     };
     loop {
-        let Err(status) = follower.follow_node().await;
+        let key_id = relay.upstream.key_id();
+        let Err(status) = follower.follow_node().await else { continue };
+        relay.upstream.reload_token().await;
+        if relay.upstream.key_id() != key_id {
+            continue;
+        }
+        if follower.heard.elapsed() >= SILENCE {
+            relay.answers.suspend();
+        }
+        if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) {
+            relay.health.lock().refusal = Some(status.message().to_owned());
+        }
         let (url, problem) = (relay.upstream.url(), describe(&status));
         if follower.problems.insert(url.to_owned(), problem.clone()).as_ref() != Some(&problem) {
             tracing::warn!("cannot follow {url}: {problem}");
@@ -186,5 +233,31 @@ pub(super) async fn follow(relay: Arc<Relay>, host: Arc<Host>, digest: Arc<Atomi
         if follower.problems.len() >= relay.upstream.len() {
             supervisor::sleep(RETRY).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_that_are_damaged_or_could_not_be_replaced_are_not_served() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = Folder::open(root.path(), 1).unwrap();
+        let update = RulesUpdate { position: 5, rules: Some(Default::default()), ..Default::default() };
+        let mut damaged = seal(&update);
+        damaged[10] ^= 2;
+        for (file, is_served) in
+            [(damaged, false), (prost::Message::encode_to_vec(&update), true), (seal(&update), true)]
+        {
+            save(&folder, &file).unwrap();
+            assert_eq!(saved(&folder), is_served.then(|| update.clone()));
+        }
+        // A folder can be neither written nor deleted as a file.
+        std::fs::create_dir(folder.path("rules.draft")).unwrap();
+        assert!(save(&folder, &[]).unwrap_err().contains("serves nothing"));
+        assert_eq!(saved(&folder), None);
+        std::fs::create_dir(folder.path(RULES)).unwrap();
+        assert!(save(&folder, &[]).unwrap_err().contains("may undo a trip"));
     }
 }

@@ -36,6 +36,8 @@ fn status(relay: &Relay, host: &Host) -> RelayStatus {
         trips: trips.into_iter().take(MAX_TRIPS).collect(),
         dropped_events: relay.counters.dropped_events.load(Ordering::Relaxed),
         queued_bytes: relay.queued_bytes(),
+        failing_checks: relay.health.lock().failing_checks.clone(),
+        key_id: relay.upstream.key_id(),
     }
 }
 
@@ -65,7 +67,7 @@ pub(super) async fn keep_reporting(relay: Arc<Relay>, host: Arc<Host>) {
         revisions.borrow_and_update();
         let now = status(&relay, &host);
         let is_news = told.as_ref().is_none_or(|(before, at)| {
-            (&before.trips, before.dropped_events) != (&now.trips, now.dropped_events)
+            RelayStatus { queued_bytes: now.queued_bytes, ..before.clone() } != now
                 || at.elapsed() >= STATUS_INTERVAL
         });
         if !send(&relay, &host, is_news.then(|| now.clone()), false).await {
@@ -75,7 +77,13 @@ pub(super) async fn keep_reporting(relay: Arc<Relay>, host: Arc<Host>) {
         if is_news {
             told = Some((now, Instant::now()));
         }
-        let _ = supervisor::idle(tokio::time::timeout(COUNTS_INTERVAL, revisions.changed())).await;
+        let key_id = told.as_ref().map(|(status, _)| status.key_id.clone());
+        let next_report = Instant::now() + COUNTS_INTERVAL;
+        while Instant::now() < next_report && key_id == Some(relay.upstream.key_id()) {
+            if supervisor::idle(tokio::time::timeout(RETRY, revisions.changed())).await.is_ok() {
+                break;
+            }
+        }
     }
 }
 

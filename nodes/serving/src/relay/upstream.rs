@@ -1,10 +1,12 @@
 //! The nodes that a relay follows. All its calls go to the one whose rules it is following.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
 use featureops_api::rpc::relay_service_client::RelayServiceClient;
 use featureops_proto::v1::{ReportRelayRequest, ReportRelayResponse};
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -13,9 +15,12 @@ use tonic::{Request, Status};
 const MAX_RULES_BYTES: usize = 256 << 20;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
+type TokenSource = Arc<dyn Fn() -> Option<MetadataValue<Ascii>> + Send + Sync>;
+
 pub struct Upstream {
     nodes: Vec<(String, Channel)>,
-    bearer: Option<MetadataValue<Ascii>>,
+    bearer: RwLock<Option<MetadataValue<Ascii>>>,
+    token_source: Option<TokenSource>,
     /// How often the relay has moved to the next node.
     moves: watch::Sender<usize>,
 }
@@ -24,7 +29,33 @@ impl Upstream {
     /// `nodes` are URLs with their channels.
     #[must_use]
     pub fn new(nodes: Vec<(String, Channel)>, bearer: Option<MetadataValue<Ascii>>) -> Self {
-        Self { nodes, bearer, moves: watch::Sender::new(0) }
+        Self { nodes, bearer: RwLock::new(bearer), token_source: None, moves: watch::Sender::new(0) }
+    }
+
+    /// `source` is asked every second, and may block. While it gives nothing, the last token stays in use.
+    #[must_use]
+    pub fn reloading(
+        self,
+        source: impl Fn() -> Option<MetadataValue<Ascii>> + Send + Sync + 'static,
+    ) -> Self {
+        Self { token_source: Some(Arc::new(source)), ..self }
+    }
+
+    pub(super) async fn reload_token(&self) {
+        let Some(source) = self.token_source.clone() else { return };
+        let Ok(Some(bearer)) = idle(tokio::task::spawn_blocking(move || source())).await else { return };
+        let earlier = self.bearer.write().replace(bearer.clone());
+        if earlier != Some(bearer) {
+            tracing::info!("the token file has changed; using the key {}", self.key_id());
+        }
+    }
+
+    /// The public part of the token's secret. Empty without a token.
+    pub(super) fn key_id(&self) -> String {
+        let bearer = self.bearer.read();
+        let key_id =
+            bearer.as_ref().and_then(|bearer| featureops_text::secret::key_id(bearer.to_str().ok()?));
+        key_id.unwrap_or_default().to_owned()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -51,7 +82,7 @@ impl Upstream {
 
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(bearer) = &self.bearer {
+        if let Some(bearer) = &*self.bearer.read() {
             request.metadata_mut().insert("authorization", bearer.clone());
         }
         request

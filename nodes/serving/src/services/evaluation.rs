@@ -194,8 +194,18 @@ impl Evaluations {
     }
 }
 
+/// A token of one environment need not name it.
+fn fill_environment(environment: &mut String, grant: Option<&Arc<Grant>>) {
+    if environment.is_empty()
+        && let Some([only]) = grant.and_then(|grant| grant.environments())
+    {
+        environment.clone_from(only);
+    }
+}
+
 /// Checks the caller's scope and the request, and returns the expected type.
 fn validate(request: &mut EvaluateRequest, grant: Option<&Arc<Grant>>) -> Result<ValueType, Status> {
+    fill_environment(&mut request.environment, grant);
     check(grant, &request.environment, &request.flag)?;
     let expected = ValueType::try_from(request.expected_type).map_err(|_| {
         refusal::invalid(
@@ -230,6 +240,7 @@ impl EvaluationService for Evaluations {
     async fn evaluate_all(&self, request: Request<EvaluateAllRequest>) -> Reply<EvaluateAllResponse> {
         let (_, extensions, mut request) = request.into_parts();
         let grant = granted(&extensions);
+        fill_environment(&mut request.environment, grant);
         check(grant, &request.environment, "")?;
         let attributes = self.attributes(&request.environment, None, request.context.take()).await?;
         // One snapshot for all flags, however long they take.
@@ -291,6 +302,7 @@ impl EvaluationService for Evaluations {
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Reply<ExplainResponse> {
         let (_, extensions, mut request) = request.into_parts();
+        fill_environment(&mut request.environment, granted(&extensions));
         check(granted(&extensions), &request.environment, &request.flag)?;
         if self.0.connectors.relay().is_some() {
             return Err(Status::unimplemented("a relay cannot explain an evaluation; ask a node"));

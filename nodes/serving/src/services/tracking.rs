@@ -264,7 +264,8 @@ impl TrackingService for Tracking {
             return self.record(request, headers.as_ref(), grant, false).await.map(Response::new);
         };
         self.validate(&mut request, grant)?;
+        let verdicts = featureops_core::ingest::validation::remove_invalid(&mut request.outcomes);
         relay.track(&self.0, request, grant.map(Arc::as_ref)).await?;
-        Ok(Response::new(ReportActivityResponse::default()))
+        Ok(Response::new(ReportActivityResponse { verdicts, ..Default::default() }))
     }
 }

@@ -231,6 +231,10 @@ impl Front {
         if let Some(origin) = page {
             cors::open(response.headers_mut(), origin);
         }
+        if streams {
+            // By default, nginx holds a response back until its buffer is full.
+            response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+        }
         Outgoing::of(response, account, until, lasts)
     }
 

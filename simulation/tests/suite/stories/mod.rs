@@ -3,7 +3,9 @@
 mod advice;
 mod changes;
 mod generated;
+mod grants;
 mod harness;
+mod operations;
 mod rollouts;
 mod switches;
 mod tables;

@@ -24,7 +24,7 @@ fn connectors_read_and_write_their_golden_bytes() {
         outbox_bytes: 3,
         delivered: 4,
         writing: 5,
-        erased_position: 0,
+        ..Default::default()
     };
     golden.keeps("checkpoint", &checkpoint);
     let entry = log::OutboxEntry {

@@ -125,11 +125,9 @@ pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Marku
 
 /// Whether the caller's teams keep them from acting on a change, as far as its first flag tells.
 async fn is_of_others(cx: &Context, change: &v1::ChangeRequest) -> Result<bool> {
-    let Some(key) = change
-        .flags
-        .first()
-        .filter(|_| cx.may(Role::Member) && !change.awaited_teams.iter().any(|team| cx.may_change(team)))
-    else {
+    let Some(key) = change.flags.first().filter(|_| {
+        cx.caller.limited_to_teams && !change.awaited_teams.iter().any(|team| cx.may_change(team))
+    }) else {
         return Ok(false);
     };
     let flag = cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?;

@@ -126,6 +126,10 @@ spec:
             httpGet: {path: /livez, port: api, scheme: HTTPS}
             periodSeconds: 10
             failureThreshold: 6
+          # Kubernetes removes the endpoint while it stops the pod, so requests still arrive for a moment.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           readinessProbe:
             httpGet: {path: /readyz, port: api, scheme: HTTPS}
             periodSeconds: 3

@@ -83,14 +83,14 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
             )
         }
         _ if level < 2 => "not recorded below feature level 2 (featureops upgrade plan)".to_owned(),
-        _ => "none recorded (featureops backup create FOLDER)".to_owned(),
+        _ => "none recorded (featureops backup create FOLDER --with-history --with-unit-key)".to_owned(),
     };
     let old = age_days.is_some_and(|days| days >= BACKUP_DAYS_MAX);
     Finding::advice(
         "backup",
         old.then(|| detail.clone()),
         detail,
-        "run featureops backup create FOLDER, and check your scheduled backup job",
+        "run featureops backup create FOLDER --with-history --with-unit-key, and check your scheduled backup job",
     )
 }
 

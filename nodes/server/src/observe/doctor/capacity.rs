@@ -21,14 +21,18 @@ pub fn disk_bytes(host: &Host) -> Option<(u64, u64)> {
     Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
 }
 
-pub(super) fn findings(host: &Host) -> Vec<Finding> {
-    let disk = disk_bytes(host).map(|(free, total)| {
+pub(super) fn disk(host: &Host) -> Option<Finding> {
+    disk_bytes(host).map(|(free, total)| {
         let detail = format!("{} of {} MiB are free", count_text(free >> 20), count_text(total >> 20));
         let is_low = free < FREE.1 && (free as f64) < FREE.0 * total as f64;
         let remedy =
             "free space or grow the volume; a node with a full disk takes no writes and falls behind";
         Finding::advice("disk space", is_low.then(|| detail.clone()), detail, remedy)
-    });
+    })
+}
+
+pub(super) fn findings(host: &Host) -> Vec<Finding> {
+    let disk = disk(host);
     host.replica.read(|state| [Some(limits(state)), history(state), disk]).into_iter().flatten().collect()
 }
 

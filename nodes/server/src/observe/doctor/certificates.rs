@@ -7,7 +7,7 @@ use crate::transport::tls::Tls;
 use crate::transport::tls::peers::PeerTls;
 
 /// Days that a certificate should still be good for.
-const DAYS_MIN: i64 = 14;
+pub(super) const DAYS_MIN: i64 = 14;
 
 /// Checks that this node's certificate matches its advertised name, and when it and its peers' certificates
 /// expire.
@@ -40,7 +40,7 @@ pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
 }
 
 /// The days until expiry, and a description.
-fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
+pub(super) fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
     let days = end_ms.saturating_sub(now_ms).div_euclid(DAY_MS);
     let text = timestamp_if_set(end_ms).map(|time| time.to_string()).unwrap_or_default();
     (

@@ -91,7 +91,7 @@ fn every_preview_gives_one_reach_and_impact_ends_in_a_command_that_runs() {
         operator.run("guardrail set cards --metric failed");
         assert_says(
             &operator,
-            "change submit --reason Wider --dry-run -- guardrail set cards --metric failed --limit 50%",
+            "change submit --reason Wider --dry-run -- guardrail set cards --metric failed:limit=50%",
             "Guardrails of cards -",
         );
         assert_says(&operator, assess, "A rollout cannot start now");

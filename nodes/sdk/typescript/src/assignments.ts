@@ -1,0 +1,39 @@
+// The variants that experiments gave through this process, so that a sign-in during an outage moves nobody.
+import type { Fields } from "./context.js";
+import type { LocalAnswer, Rules } from "./rules.js";
+
+/** Two generations of this size are kept. */
+const GENERATION = 25_000;
+const MAX_ID_LENGTH = 256;
+
+/** `fingerprint` is the flag's, if the rules were known. */
+type Entry = { variant: string; fingerprint?: string };
+
+/** The user's, and then the visitor's. */
+function keys(flag: string, { targetingKey, anonymousId }: Fields): string[] {
+  return [targetingKey, anonymousId].filter((id) => id && String(id).length <= MAX_ID_LENGTH).map((id) => `${flag}/${id}`);
+}
+
+export class Assignments {
+  private young = new Map<string, Entry>();
+  private old = new Map<string, Entry>();
+
+  note(flag: string, fields: Fields, variant: string | undefined, rules?: Rules): void {
+    if (this.young.size >= GENERATION) [this.old, this.young] = [this.young, new Map()];
+    const [key] = keys(flag, fields);
+    if (key && variant) this.young.set(key, { variant, fingerprint: rules?.fingerprint(flag) });
+  }
+
+  /** As on a node, a user keeps their variant, or else takes the one that they had as a visitor. */
+  variant(flag: string, fields: Fields, rules: Rules): string | undefined {
+    const entries = keys(flag, fields).map((key) => this.young.get(key) ?? this.old.get(key));
+    return entries.find((entry) => entry && [undefined, rules.fingerprint(flag)].includes(entry.fingerprint))?.variant;
+  }
+
+  /** An answer of the rules, with the variant that this user has had. */
+  keep(answer: LocalAnswer, fields: Fields, rules: Rules): LocalAnswer {
+    const variant = this.variant(answer.key, fields, rules);
+    const value = variant === undefined ? undefined : rules.document.flags[answer.key].variants[variant];
+    return value === undefined || value === null ? answer : { ...answer, variant, value: structuredClone(value) };
+  }
+}
