@@ -7,6 +7,7 @@
 mod counting;
 
 use featureops_proto::v1::{EvaluateRequest, Outcome, ReportActivityRequest};
+use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{DAY, MINUTE, Story};
 use prost_types::Struct;
 
@@ -41,8 +42,11 @@ fn serve(story: &Story, day: usize) {
 }
 
 fn main() {
-    Story::play(1, |story| {
+    // A story's disk is part of the heap, so its log is kept short.
+    let config = NodeConfig { snapshot_every_entries: 200, log_keep_entries: 10, ..NodeConfig::default() };
+    Story::play_on(config, 1, |story| {
         let team = story.operator();
+        team.run("history set --on");
         for flag in 0..FLAGS {
             team.run(&format!("flag create flag-{flag}"));
         }
@@ -58,11 +62,10 @@ fn main() {
             serve(story, day);
             story.skip(DAY - MINUTE);
             if day % 10 == 9 {
-                // The story keeps the node's disk in memory, and a copy shows how much that takes.
-                let total = counting::held();
-                let (_, disk) = counting::peak(|| story.disk().copy());
-                let [heap, disk] = [total - disk, disk].map(|bytes| bytes as f64 / f64::from(1 << 20));
-                println!("day {}: {heap:.1} MiB, beside {disk:.1} MiB for the disk", day + 1);
+                let stores = story.host().replica.read(|state| state.store_usage().total());
+                let [heap, stores] =
+                    [counting::held() as u64, stores].map(|bytes| bytes as f64 / f64::from(1 << 20));
+                println!("day {}: {heap:.2} MiB, of which the budgeted stores take {stores:.2}", day + 1);
             }
         }
     });

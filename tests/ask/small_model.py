@@ -1,6 +1,6 @@
-"""Scores ten model-labelled sentences, which the parser cannot read, with a real model: small_model.py MODEL.gguf
+"""Scores ten model-labelled sentences with a real model behind the parser: small_model.py MODEL.gguf
 
-Ollama serves it, because its build of llama.cpp uses AVX2. conda-forge's own takes five to ten minutes for a sentence.
+Ollama serves it, because its build of llama.cpp uses AVX2. On one core, a sentence still takes about five minutes.
 """
 
 import subprocess
@@ -45,12 +45,11 @@ def main(model: Path, home: str) -> None:
         for text, kind, parts in SENTENCES:
             started = time.monotonic()
             response = node.call("AskService/Ask", parent=PARENT, text=text)
-            is_right = (response["source"], response["kind"]) == ("model", kind)
-            is_right = is_right and all(part in str(response) for part in parts)
+            is_right = response["kind"] == kind and all(part in str(response) for part in parts)
             right += is_right
             wrong_plans += "plan" in response and not is_right
             print(f"{'right' if is_right else 'missed'} in {time.monotonic() - started:.0f} s: {text}")
-            print(" ", response["text"], response.get("plan", {}).get("audiences"), response["notes"], flush=True)
+            print(f"  {response['source']}: {response['text']} {response['notes']}", flush=True)
             assert not (kind == "ANSWER" and "plan" in response), response
         subprocess.run([*ollama, "stop", "test"], check=True)
         assert node.flags() == before

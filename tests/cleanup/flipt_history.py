@@ -4,16 +4,18 @@ import csv
 import subprocess
 import sys
 
-import yaml
+import yaml  # type: ignore[import-untyped, unused-ignore]
+
+Definitions = dict[str, tuple[str, object]]
 
 
-def git(*arguments):
+def git(*arguments: str) -> str:
     return subprocess.check_output(["git", "-C", sys.argv[1], *arguments], text=True)
 
 
-def definitions(commit):
+def definitions(commit: str) -> Definitions:
     """What each flag serves, by namespace and key."""
-    flags = {}
+    flags: Definitions = {}
     for path in git("ls-tree", "-r", "--name-only", commit, sys.argv[2]).splitlines():
         if path.endswith(("features.yml", "features.yaml")):
             document = yaml.safe_load(git("show", f"{commit}:{path}")) or {}
@@ -24,10 +26,10 @@ def definitions(commit):
     return flags
 
 
-def main():
+def main() -> None:
     rows = csv.writer(sys.stdout)
     rows.writerow(["day", "flag", "state"])
-    before = {}
+    before: Definitions = {}
     for line in git("log", "--first-parent", "--reverse", "--format=%H %ct", "--", sys.argv[2]).splitlines():
         commit, seconds = line.split()
         after = definitions(commit)

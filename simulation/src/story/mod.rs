@@ -48,7 +48,6 @@ pub struct Story {
     environment: Environment,
     /// Holds the node's keys.
     machine: Machine,
-    disk: MemoryDisk,
     channel: Channel,
     command_line: RefCell<CommandLine>,
     /// Holds the event history and the story's files.
@@ -95,7 +94,6 @@ impl Story {
         let _entered = runtime.enter();
         let machine = Machine::new(seed, 1);
         let network = Network::new();
-        let disk = MemoryDisk::default();
         Self {
             node: RefCell::new(None),
             config,
@@ -103,12 +101,11 @@ impl Story {
             environment: Environment {
                 clock: Arc::new(PausedClock::starting_at(EPOCH_MS)),
                 entropy: machine.environment().entropy,
-                storage: Arc::new(disk.clone()),
+                storage: Arc::new(MemoryDisk::default()),
                 transport: Arc::new(network),
                 compute: Arc::new(OneAtATime),
             },
             machine,
-            disk,
             command_line: RefCell::default(),
             folder: tempfile::tempdir().expect("a temporary folder should be available"),
             background: RefCell::default(),
@@ -147,12 +144,6 @@ impl Story {
     /// Someone without a token, who may do everything until the first token exists.
     pub const fn operator(&self) -> Person<'_> {
         Person::without_token(self)
-    }
-
-    /// The node's log and snapshots.
-    #[must_use]
-    pub const fn disk(&self) -> &MemoryDisk {
-        &self.disk
     }
 
     /// Writes a file, and returns its path for use in a command.

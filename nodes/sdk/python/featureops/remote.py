@@ -38,6 +38,8 @@ REPLAY_MAX = 5_000
 ATTEMPT_SECONDS = 10
 # How long an in-process provider reuses a node's answer while the rules stay the same.
 REUSE_SECONDS = 60
+# For this long after a failure, a node may not have the exposures that were served here.
+RECOVERY_SECONDS = 60
 # No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage.
 UNROUTABLE_KEYS = ("", ".", "..")
 MAX_KEY_LENGTH = 1_024
@@ -75,6 +77,7 @@ class Remote:
         # The time of the last word from a current server.
         self._heard = -math.inf
         self._next_attempt = 0.0
+        self._recovered_at = 0.0
         self._lock = threading.Lock()
         self._stop_probe: threading.Event | None = None
 
@@ -129,6 +132,7 @@ class Remote:
         self._next_attempt = time.monotonic() + self._timeout + ATTEMPT_SECONDS
 
     def _begin_outage(self, error: Unavailable) -> None:
+        self._begin_recovery()
         with self._lock:
             self._outage = error
             if self._stop_probe is None and not is_uwsgi_loader():
@@ -199,14 +203,37 @@ class Remote:
         has_newer_rules = latest is not None and latest is not held and latest.since > stamp.position
         if latest and has_newer_rules and (newer := latest.answer(read.flag, read.fields)):
             return self._usage.from_rules(read, newer, latest.rules)
+        if kept := self._keep_assignment(read, answer, latest):
+            return kept
         # That error is about this call, and says nothing about the flag's value.
         if answer.get("errorCode") != "TYPE_MISMATCH":
             self._last_known.put(read, answer, Known(content, stamp, held.digest if held else ""))
         details = read.details(answer)
         if receipt := details.flag_metadata.get(RECEIPT):
-            self.assignments.note(read, answer["variant"], held.rules if held else None)
             self._exposures.append((started, read.flag, answer["variant"], read.fields, str(receipt)))
         return details
+
+    def _keep_assignment(self, read: Read, answer: dict[str, Any], held: "Snapshot | None") -> Details | None:
+        """Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of."""
+        has_receipt = RECEIPT in answer.get("metadata", {})
+        may_differ = "anonymousId" in read.fields and time.monotonic() < self._recovered_at
+        if held and (may_differ if has_receipt else answer.get("reason") == "STALE"):
+            hashed = held.answer(read.flag, read.fields, approximate=True) or {}
+            # A relay without a node hashes as the rules do, and gives no receipt.
+            is_assigned = has_receipt or hashed.get("variant") == answer.get("variant")
+            if is_assigned and held.rules.is_assignment(read.flag, hashed):
+                if not has_receipt:
+                    self._begin_recovery()
+                if self.assignments.variant(read, held.rules) not in (None, answer["variant"]):
+                    kept = self.assignments.keep(read, hashed, held.rules)
+                    return _stale(self._usage.from_rules(read, kept, held.rules))
+                self.assignments.note(read, answer["variant"], held.rules)
+        if has_receipt:
+            self.assignments.note(read, answer["variant"], held.rules if held else None)
+        return None
+
+    def _begin_recovery(self) -> None:
+        self._recovered_at = time.monotonic() + RECOVERY_SECONDS
 
     def _ask(
         self, path: str, fields: dict[str, Any], read: Callable[[Response], T], timeout: float, headers: dict[str, str]
@@ -251,6 +278,7 @@ class Remote:
         return min(time.monotonic() - self._heard, held.age if held else math.inf)
 
     def _replay(self) -> None:
+        self._begin_recovery()
         exposures = []
         with suppress(IndexError):
             while True:

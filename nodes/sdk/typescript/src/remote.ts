@@ -24,6 +24,8 @@ const REPLAY_MAX = 5_000;
 const ATTEMPT_MS = 10_000;
 /** A provider in process reuses a node's answer for this long, unless the rules change. */
 const REUSE_MS = 60_000;
+/** For this long after a failure, a node may not have the exposures that were served here. */
+const RECOVERY_MS = 60_000;
 /** No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage. */
 const UNROUTABLE_KEYS = ["", ".", ".."];
 const MAX_KEY_LENGTH = 1_024;
@@ -45,6 +47,7 @@ export class Remote {
   /** The time of the last word from a current node. */
   private heardAt = 0;
   private nextAttempt = 0;
+  private recoveredAt = 0;
   private starting?: AbortController;
   private probing?: AbortController;
 
@@ -148,6 +151,8 @@ export class Remote {
     const [{ value: answer, position }, isInOrder] = [reply, this.timeline.advance(reply)];
     const newer = isInOrder && reply.isCurrent ? undefined : this.remembered(question, position);
     if (newer) return this.serve(question, newer, true);
+    const kept = this.keepAssignment(question, answer);
+    if (kept) return this.serve(question, kept, true);
     // A mismatch is about this call, not about the flag.
     if (isInOrder && answer.errorCode !== "TYPE_MISMATCH") {
       const isReusable = this.sync.isFollowing && reply.isCurrent && position >= this.sync.changedAt && !answer.errorCode;
@@ -155,10 +160,29 @@ export class Remote {
     }
     const resolved = details(answer, fallback);
     const receipt = resolved.flagMetadata?.[RECEIPT];
-    if (receipt) assignments.note(flag, fields, answer.variant, held?.rules);
     if (receipt) this.exposures.push({ at, flag, variant: answer.variant, fields, receipt });
     if (this.exposures.length > REPLAY_MAX) this.exposures.shift();
     return resolved;
+  }
+
+  /** Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of. */
+  private keepAssignment({ flag, fields }: Question<unknown>, answer: Answer): LocalAnswer | undefined {
+    const { assignments, held } = this.sync;
+    if (!answer.metadata?.[RECEIPT]) {
+      // A relay without a node hashes as the rules do, and gives no receipt.
+      const hashed = answer.reason === "STALE" ? held?.rules.answer(flag, { ...fields, ...held.context }, Date.now() - held.at, true) : undefined;
+      if (!hashed || !held?.rules.isAssignment(hashed) || hashed.variant !== answer.variant) return undefined;
+      this.beginRecovery();
+    }
+    const earlier = held && "anonymousId" in fields && performance.now() < this.recoveredAt && assignments.variant(flag, fields, held.rules);
+    const kept = earlier && earlier !== answer.variant ? this.sync.answer(flag, fields, true) : undefined;
+    if (kept && kept.variant === earlier) return kept;
+    assignments.note(flag, fields, answer.variant, held?.rules);
+    return undefined;
+  }
+
+  private beginRecovery(): void {
+    this.recoveredAt = performance.now() + RECOVERY_MS;
   }
 
   private postponeAttempt(): void {
@@ -195,6 +219,7 @@ export class Remote {
   }
 
   private replay(): void {
+    this.beginRecovery();
     const exposures = this.exposures.splice(0);
     for (const { at, flag, variant, fields, receipt } of exposures) {
       if (at >= exposures[exposures.length - 1].at - REPLAY_MS) this.reporter.evaluated(flag, variant, fields, { receipt, at });
@@ -231,6 +256,7 @@ export class Remote {
 
   /** Looks for a current node in the background, until there is one. */
   private probe(): void {
+    this.beginRecovery();
     if (this.probing) return;
     const { signal } = (this.probing = new AbortController());
     void (async () => {

@@ -37,6 +37,8 @@ const PAUSE_MS: u64 = 2_000;
 const REFETCH_MS: u64 = 5_000;
 /// A queued exposure reaches a node within this time, unless there is an outage.
 const TRANSIT_MS: u64 = 2_000;
+/// For this long after a failure, a node may not have the exposures that were served here.
+const RECOVERY_MS: u64 = 60_000;
 const SHARDS: usize = 16;
 /// Each shard has two generations of this size, so the cache holds 65,536 to 131,072 answers.
 const GENERATION: usize = 4_096;
@@ -83,6 +85,7 @@ pub(super) struct Answers {
     assignments: Cache,
     /// No node can be reached, so no request waits for one.
     is_suspended: AtomicBool,
+    recovered_ms: AtomicU64,
     paused_until_ms: AtomicU64,
     refetches: Mutex<Refetches>,
 }
@@ -111,6 +114,26 @@ impl Answers {
     pub(super) fn end_pause(&self) {
         self.paused_until_ms.store(0, Ordering::Relaxed);
         self.is_suspended.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn begin_recovery(&self, now_ms: u64) {
+        self.recovered_ms.store(now_ms + RECOVERY_MS, Ordering::Relaxed);
+    }
+
+    /// Whether a node's answer changes the variant of a visitor whom it may not have heard of.
+    fn moves_visitor(
+        &self,
+        flag: &CompiledFlag,
+        context: &Context<'_>,
+        answer: &EvaluateResponse,
+        now_ms: u64,
+    ) -> bool {
+        let earlier = || assignment_keys(flag, context).find_map(|key| self.assignments.get(key));
+        now_ms < self.recovered_ms.load(Ordering::Relaxed)
+            && answer.propensity_basis_points.is_some()
+            && context.anonymous_id().is_some()
+            && earlier()
+                .is_some_and(|entry| entry.of_node.iter().any(|known| known.variant != answer.variant))
     }
 
     pub(super) fn suspend(&self) {
@@ -288,12 +311,6 @@ impl Relay {
             return None;
         }
         let context = Context::new(attributes);
-        if !featureops_core::replication::freshness::status(host).1 {
-            // A node that is cut off has not learned the latest visitors' variants.
-            candidates.retain(|flag| {
-                assignment_keys(flag, &context).all(|key| self.answers.assignments.get(key).is_none())
-            });
-        }
         let missing = candidates.iter().filter_map(|flag| {
             let key = evaluate(&rules, (snapshot, flag), (attributes, &context), view.now_ms()).1?;
             let is_known =
@@ -328,11 +345,20 @@ impl Relay {
         let now_ms = host.clock.monotonic_ms();
         let paused_until_ms = if answered.is_some() { 0 } else { now_ms + PAUSE_MS };
         self.answers.paused_until_ms.store(paused_until_ms, Ordering::Relaxed);
+        if answered.is_none() || !featureops_core::replication::freshness::status(host).1 {
+            self.answers.begin_recovery(now_ms);
+        }
+        let (published, context) = (host.publisher.load(), Context::new(attributes));
         let mut answers = answered.unwrap_or_default().evaluations.into_iter().peekable();
         // A node answers in the order of the keys, and leaves out the flags that it lacks.
         for (flag, version, key) in missing {
             let is_current = |answer: &EvaluateResponse| {
-                answer.flag_version >= version && answer.reason() != Reason::Stale
+                answer.flag_version >= version
+                    && answer.reason() != Reason::Stale
+                    && !published
+                        .snapshot
+                        .get(&self.environment, &flag)
+                        .is_some_and(|flag| self.answers.moves_visitor(flag, &context, answer, now_ms))
             };
             let answer = answers.next_if(|answer| answer.flag == flag);
             if answer.as_ref().is_some_and(|answer| answer.error() != EvaluationError::Unspecified) {

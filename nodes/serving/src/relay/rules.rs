@@ -171,6 +171,7 @@ impl Follower {
             relay.health.lock().refusal = None;
             if relay.answers.is_suspended() || (is_current && !freshness::status(&host).1) {
                 relay.answers.end_pause();
+                relay.answers.begin_recovery(host.clock.monotonic_ms());
             }
             if update.rules.is_some() {
                 self.unsaved = Some(seal(&update).into());
@@ -218,6 +219,7 @@ pub(super) async fn follow(relay: Arc<Relay>, host: Arc<Host>, digest: Arc<Atomi
         if relay.upstream.key_id() != key_id {
             continue;
         }
+        relay.answers.begin_recovery(follower.host.clock.monotonic_ms());
         if follower.heard.elapsed() >= SILENCE {
             relay.answers.suspend();
         }
