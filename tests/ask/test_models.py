@@ -176,7 +176,7 @@ class Models(unittest.TestCase):
             ("count_events", {}, "every list is empty"),
             ("assess_impact", {"flag": "secret-deal", "rules": ["age > 3 -> on"]}, "rollout start secret-deal"),
         ]:
-            self.assertTrue(look_up(node, tool, **arguments).startswith("Ja."), self.prompt())
+            self.assertTrue(look_up(node, tool, "Ja.", **arguments).startswith("Ja."), self.prompt())
             self.assertIn(expected, self.prompt()["lookups"][0])
         self.assertIn("7,5 %", look_up(node, "get_flag", "7,5 % der Nutzer.", flag="dark-mode"))
         self.assertNotIn("8,5 %", look_up(node, "get_flag", "8,5 % der Nutzer.", flag="dark-mode"))

@@ -293,7 +293,7 @@ mod tests {
             let lists = |roles: &[featureops_proto::v1::EnvironmentRole]| {
                 roles.iter().any(|held| held.role() == role && environment.starts_with(&held.environment))
             };
-            (token.environments.is_empty() || token.environments == [environment])
+            (token.environments.is_empty() || token.environments.iter().any(|name| name == environment))
                 && (role == Role::View
                     || (has(role) || lists(&token.environment_roles))
                         && (!(has(Role::Member) || token.limited_to_teams) || lists(&token.all_teams_roles)))

@@ -125,12 +125,24 @@ fn command_line(environment: &str, flag: &Flag, given: &Rollout) -> String {
     words.join(" ")
 }
 
-/// The stages that were asked for, or else the default ones up to the draft's share.
-fn wanted_stages(assessment: &ImpactAssessment) -> Vec<Stage> {
+/// The least share, in basis points, that a growing variant has already.
+fn present_share(before: &Flag, after: &Flag) -> u32 {
+    let audiences = audiences(before, after);
+    let growing = audiences.iter().flat_map(|audience| {
+        audience.after.iter().filter_map(|(variant, share)| {
+            let had = audience.before.get(variant).copied().unwrap_or(0.0);
+            (*share > had).then_some((1e4 * had).round() as u32)
+        })
+    });
+    growing.min().unwrap_or(0)
+}
+
+/// The stages that were asked for, or else the default ones between the present share and the draft's.
+fn wanted_stages(assessment: &ImpactAssessment, present: u32) -> Vec<Stage> {
     let mut shares: Vec<u32> =
         assessment.stages.iter().map(|stage| (1e4 * stage.share).round().max(1.0) as u32).collect();
     if let [last] = shares[..] {
-        shares.splice(..0, DEFAULT_STAGES.into_iter().filter(|share| *share < last));
+        shares.splice(..0, DEFAULT_STAGES.into_iter().filter(|share| present < *share && *share < last));
     }
     shares.into_iter().map(|basis_points| Stage { basis_points, seconds: 0 }).collect()
 }
@@ -160,7 +172,7 @@ pub fn advise(
     if assessment.recommended_stages.is_empty() || assessment.recommended_start_share >= 1.0 {
         return;
     }
-    let wanted = wanted_stages(assessment);
+    let wanted = wanted_stages(assessment, present_share(before, after));
     recommend(assessment, &stages(&wanted, 0, true, state.telemetry_period_ms()), &[]);
     let Some(release) = release(before, after).filter(|_| !assessment.new_flag) else {
         let note = "No single rollout carries out this draft, because a rollout gives one variant of an existing flag to one audience. \
@@ -169,15 +181,14 @@ pub fn advise(
     };
     let key = key_of(&before.name);
     let guardrail = |metric: &String| GuardRule { metric: metric.clone(), ..GuardRule::default() };
-    let given = Rollout {
+    let mut given = Rollout {
         name: format!("environments/{environment}/rollouts/{key}"),
         stages: wanted,
         guardrails: request.guardrails.iter().map(guardrail).collect(),
-        by_time: request.guardrails.is_empty()
-            && state.guard_plan(environment, key).is_none()
-            && crate::guard::defaults::effective(state, environment).is_empty(),
         ..release
     };
+    // Without telemetry or guardrails, only a rollout by time can start.
+    given.by_time = given.guardrails.is_empty() && start_command(state, &given).is_err();
     let mut rollout = match start_command(state, &given) {
         Ok(Command::StartRollout(start)) => start.rollout.unwrap_or_default(),
         Ok(_) => return,

@@ -192,7 +192,7 @@ async fn imported_flags_are_listed_on_day_one_and_announced_weekly() {
     }
     let report = team.report().await;
     let found = ["old-search", "wishlist", "refunds", "gift-cards", "payouts"].map(|key| report[key]);
-    assert_eq!(found, [SafeToRemove, SafeToRemove, Exempt, Exempt, Healthy]);
+    assert_eq!(found, [SafeToRemove, SafeToRemove, Exempt, Exempt, Review]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

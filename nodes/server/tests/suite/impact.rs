@@ -88,6 +88,8 @@ async fn an_unsampled_attribute_is_unknown_until_users_are_listed_or_a_rule_read
     let found = assess(&fixture, request()).await.unwrap();
     assert_eq!((share(&found), found.sampled_users), (0.05, USERS as u64));
     let host = fixture.node.host();
+    // The recommended command quotes the caller's own draft.
+    let found = v1::ImpactAssessment { rollout: None, ..found };
     let shown =
         (found, sample().await, host.usage.samples.audience(&host.replica, "test", "", USERS).contexts);
     assert!(!format!("{shown:?}").contains("t3"));

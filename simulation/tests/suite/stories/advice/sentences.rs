@@ -94,7 +94,7 @@ fn every_preview_gives_one_reach_and_impact_ends_in_a_command_that_runs() {
             "change submit --reason Wider --dry-run -- guardrail set cards --metric failed:limit=50%",
             "Guardrails of cards -",
         );
-        assert_says(&operator, assess, "A rollout cannot start now");
+        assert_says(&operator, assess, "No harm would be detected");
         let outlook = &operator.json(&format!("{assess} --guardrail failed"))["rollout"];
         assert!(outlook["checks"][0]["harm"].as_f64().unwrap() < 0.05, "{outlook}");
         let started =
