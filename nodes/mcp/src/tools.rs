@@ -64,16 +64,12 @@ pub struct Tool {
     build: fn(&Arguments) -> Value,
 }
 
-const FLAG: Parameter = required("flag", "string", "The flag's key.");
-const EXPERIMENT: Parameter = required("experiment", "string", "The experiment's id.");
+const FLAG: Parameter = required("flag", "string", "");
+const EXPERIMENT: Parameter = required("experiment", "string", "");
 const ENVIRONMENT: Parameter = optional("environment", "string", "");
-const OPERATIONS: Parameter = optional(
-    "operations",
-    "operations",
-    "Each has `operation` and the fields that describe_operations lists.",
-);
-const PATH: Parameter = optional("path", "string", "The repository's folder.");
-const PAGE: Parameter = optional("page_token", "string", "nextPageToken of the previous result.");
+const OPERATIONS: Parameter = optional("operations", "operations", "See describe_operations.");
+const PATH: Parameter = optional("path", "string", "");
+const PAGE: Parameter = optional("page_token", "string", "");
 
 pub const TOOLS: &[Tool] = &[
     Tool {
@@ -155,7 +151,7 @@ pub const TOOLS: &[Tool] = &[
         name: "list_changes",
         description: "List change requests, newest first.",
         effect: Effect::None,
-        parameters: &[optional("flag", "string", "Only changes to this flag."), PAGE],
+        parameters: &[optional("flag", "string", ""), PAGE],
         method: "ChangeService/ListChanges",
         build: |args| json!({"parent": args.parent, "flag": args.text("flag"), "page_token": args.text("page_token"), "page_size": 10}),
     },
@@ -163,7 +159,7 @@ pub const TOOLS: &[Tool] = &[
         name: "get_incident",
         description: "Get an incident's findings, suspected flags, logs and related changes.",
         effect: Effect::None,
-        parameters: &[required("incident", "string", "The incident's number.")],
+        parameters: &[required("incident", "string", "")],
         method: "IncidentService/GetIncident",
         build: |args| json!({"name": args.resource("incident")}),
     },
@@ -178,7 +174,7 @@ pub const TOOLS: &[Tool] = &[
             optional("description", "string", ""),
             optional("owner", "string", ""),
             optional("tags", "array", ""),
-            optional("everywhere", "boolean", "In every environment."),
+            optional("everywhere", "boolean", ""),
         ],
         method: "AskService/ApplyPlan",
         build: new_flag,
@@ -323,7 +319,7 @@ pub const TOOLS: &[Tool] = &[
         name: "list_incidents",
         description: "List detected regressions with their likely causes and the action taken.",
         effect: Effect::None,
-        parameters: &[optional("flag", "string", "Only incidents attributed to this flag."), PAGE],
+        parameters: &[optional("flag", "string", ""), PAGE],
         method: "IncidentService/ListIncidents",
         build: Arguments::with_parent,
     },
@@ -332,7 +328,7 @@ pub const TOOLS: &[Tool] = &[
         description: "Find past experiments that resemble a change, and forecast its result from them. `verdict` and \
                       `measured` are what an experiment found, unless it is marked `early`. `shrunken` is a model's estimate, never a verdict.",
         effect: Effect::None,
-        parameters: &[required("query", "string", "A description of the change.")],
+        parameters: &[required("query", "string", "")],
         method: "MemoryService/FindSimilarExperiments",
         build: Arguments::with_parent,
     },
@@ -352,8 +348,8 @@ pub const TOOLS: &[Tool] = &[
             required("element", "string", "For example \"checkout button\"."),
             optional("current", "string", "The current text or price."),
             optional("count", "integer", "At most 20."),
-            optional("max_length", "integer", "In characters."),
-            optional("banned_words", "array", "Words that must not appear."),
+            optional("max_length", "integer", ""),
+            optional("banned_words", "array", ""),
             optional("claims", "array", "True statements that the text may use."),
         ],
         method: "VariationService/GenerateVariations",
@@ -367,8 +363,8 @@ pub const TOOLS: &[Tool] = &[
             EXPERIMENT,
             FLAG,
             required("variants", "array", "The flag's variants to compare, control first."),
-            required("metric", "string", "The primary metric's key."),
-            required("hypothesis", "string", "What you expect, and why."),
+            required("metric", "string", ""),
+            required("hypothesis", "string", ""),
             optional("even_split", "boolean", "Not 80/20."),
         ],
         method: "ExperimentService/CreateExperiment",
