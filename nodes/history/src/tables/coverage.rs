@@ -114,8 +114,7 @@ impl Loads {
         let left_behind = periods.iter().filter(move |period| (1..latest_ms).contains(&period.exported_ms));
         // The learned age may still grow, and one repair should be enough.
         let safe_age_ms = estimate.settled_age_ms.max(estimate.usual_overlap_ms);
-        let too_young =
-            left_behind.filter(|period| period.exported_ms - estimate.mostly_settled_age_ms < period.end_ms);
+        let too_young = left_behind.filter(|period| estimate.is_too_young(period));
         too_young.map(move |period| period.start_ms.max(period.exported_ms - safe_age_ms)..period.end_ms)
     }
 

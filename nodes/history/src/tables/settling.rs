@@ -93,6 +93,18 @@ pub(super) struct Estimate {
     pub mostly_settled_age_ms: i64,
     pub changes_at_edge: bool,
     pub usual_overlap_ms: i64,
+    /// From this time on, the experiment's own rows can have shown how they settle.
+    watched_ms: i64,
+}
+
+impl Estimate {
+    /// Whether a period's rows left the export so early that they have to be loaded again. Later days do not excuse loads that were
+    /// missed before anything was learned, because those days may hold no rows of the experiment.
+    pub fn is_too_young(&self, period: &ReplacedPeriod) -> bool {
+        let age_ms = period.exported_ms - period.end_ms;
+        let was_missed = (age_ms as f64) < SHORT_OVERLAP * self.usual_overlap_ms.min(WATCH_MAX_MS) as f64;
+        age_ms < self.mostly_settled_age_ms || (was_missed && period.exported_ms < self.watched_ms)
+    }
 }
 
 /// The highest and the second highest of the days' ages.
@@ -141,6 +153,7 @@ pub(super) fn estimate(settling: &Settling, start_ms: i64, properties: &[&str]) 
         mostly_settled_age_ms: learned_ms(highest_two(settling, |day| day.mostly_settled_age_ms)),
         changes_at_edge: reach_edge(settling, usual_ms.max(latest.overlap_ms)),
         usual_overlap_ms: usual_ms,
+        watched_ms: start_ms.saturating_add(usual_ms.clamp(WATCH_MIN_MS, WATCH_MAX_MS)),
     };
     let watch_ms = usual_ms.min(WATCH_MAX_MS);
     let short_ms = (SHORT_OVERLAP * watch_ms as f64) as i64;
@@ -148,7 +161,7 @@ pub(super) fn estimate(settling: &Settling, start_ms: i64, properties: &[&str]) 
         let was_compared = |name: &&str| {
             settling.compared_properties.get(*name).is_some_and(|first| first.end_ms <= day.time_ms)
         };
-        day.time_ms - start_ms >= watch_ms.max(WATCH_MIN_MS)
+        day.time_ms >= estimate.watched_ms
             && day.overlap_ms >= short_ms
             && properties.iter().all(was_compared)
     };
@@ -187,6 +200,21 @@ mod tests {
             estimate(&settling, 0, &[]).changes_at_edge
         };
         (0..200).filter(is_asked).count()
+    }
+
+    #[test]
+    fn quiet_later_days_do_not_excuse_loads_that_were_missed_at_the_start() {
+        let quiet = SettlingDay { time_ms: 6 * DAY_MS, overlap_ms: 2 * DAY_MS, ..SettlingDay::default() };
+        let estimate = estimate(&Settling { days: vec![quiet], ..Settling::default() }, 0, &[]);
+        let is_too_young = |day: i64, age_ms: i64| {
+            estimate.is_too_young(&ReplacedPeriod {
+                exported_ms: day * DAY_MS,
+                end_ms: day * DAY_MS - age_ms,
+                ..Default::default()
+            })
+        };
+        assert!(is_too_young(2, HOUR_MS));
+        assert!(!is_too_young(2, 2 * DAY_MS) && !is_too_young(8, HOUR_MS));
     }
 
     #[test]
