@@ -73,6 +73,7 @@ class Limits(Catalogue):
         node.ok("webhook create ops --url http://127.0.0.1:9/ --event digest --flag none")
         token, hook = {"name": "tokens/anna", "roles": ["ADMIN"]}, {"name": f"{HERE}/webhooks/ops"}
         memory, scan = {"name": f"{HERE}/memory-imports/old"}, {"name": f"{HERE}/scans/shop"}
+        wait_for("an incident", lambda: node.call("IncidentService/ListIncidents", {"parent": HERE})["incidents"])
         incident = self.names("IncidentService/ListIncidents", "incidents")[0]
         requests = {
             "BackupService/RecordBackup": {"backup": {"position": 1}},

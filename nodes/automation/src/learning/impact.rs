@@ -186,7 +186,11 @@ pub(super) fn sampled_users(
         let changes_others = Comparison::new(core, environment, before, after).is_ok_and(|comparison| {
             users.audience.contexts.iter().any(|context| comparison.change(context).is_some())
         });
-        if !changes_others {
+        // A condition on a missing attribute hides one audience, but a split by one would miscount all of its users.
+        let mut splits = differences(flags);
+        splits.iter_mut().flat_map(|flag| &mut flag.rules).for_each(|rule| rule.conditions.clear());
+        let are_splits_known = uncovered(unsampled(core, environment, &splits.each_ref()), &kept).is_empty();
+        if !changes_others || !are_splits_known {
             (users.audience.contexts, users.units) = Default::default();
         }
     } else if users.units.len() < MIN_SAMPLED_USERS && available.len() > needed.len() {

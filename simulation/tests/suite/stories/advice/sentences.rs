@@ -87,6 +87,9 @@ fn every_preview_gives_one_reach_and_impact_ends_in_a_command_that_runs() {
             "impact assess wallet --rule 'country = \"IT\" -> off' --default on --guardrail failed";
         assert_says(&operator, excluding, "rollout start wallet --for 'country != \"IT\"'");
         assert_says(&operator, &format!("{assess} --rule 'country = \"JP\" -> on'"), "No single rollout");
+        operator.run("flag create invoices");
+        operator.run("flag on invoices --share 60% --by email");
+        assert_says(&operator, "impact assess invoices --rule 'always -> on'", "Cannot tell who is affected");
         operator.run("flag create cards");
         operator.run("guardrail set cards --metric failed");
         assert_says(
