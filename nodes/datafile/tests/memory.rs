@@ -66,6 +66,7 @@ fn workbooks(excess: &mut Excess, dice: &mut Dice) {
             "{case}"
         );
     }
+    assert_eq!(rows(&workbook(&long, &(row(2).repeat(200) + &row(2_000)))), Ok(201), "a large row is read");
 }
 
 /// One test, because the allocator counts all threads.

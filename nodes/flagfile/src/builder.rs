@@ -106,6 +106,8 @@ pub(crate) struct Builder {
     /// The size of the flags' rules so far, as JSON in both forms, and its limit.
     rule_bytes: usize,
     max_rule_bytes: usize,
+    /// The same for flags that are too large as JsonLogic. They are skipped beyond the limit, so that the others are imported.
+    oversized_bytes: usize,
     /// Notes about the flag being converted.
     pending: BTreeSet<Remark>,
 }
@@ -154,7 +156,16 @@ impl Builder {
             Ok((entry, Flag { rule, off, .. })) => {
                 let logic =
                     view(&rule, Form::Logic).and_then(|rule| with_targeting(entry.clone(), rule, &off));
-                self.rule_bytes += rule.to_string().len();
+                let bytes = rule.to_string().len();
+                match &logic {
+                    Err(reason) if bytes > MAX_BYTES => {
+                        self.oversized_bytes += bytes;
+                        if self.oversized_bytes > self.max_rule_bytes {
+                            return self.skip(key, reason);
+                        }
+                    }
+                    _ => self.rule_bytes += bytes,
+                }
                 self.keys.insert(key.to_owned());
                 self.flags.push(Converted {
                     key: key.to_owned(),
@@ -164,10 +175,12 @@ impl Builder {
                     notes,
                 });
             }
-            Err(reason) => self
-                .skipped
-                .push(Note { path: format!("flags.{key}"), message: format!("skipped: {reason}") }),
+            Err(reason) => self.skip(key, &reason),
         }
+    }
+
+    fn skip(&mut self, key: &str, reason: &str) {
+        self.skipped.push(Note { path: format!("flags.{key}"), message: format!("skipped: {reason}") });
     }
 
     /// Gives a flag that was just added the type, owner and dates of `source`.

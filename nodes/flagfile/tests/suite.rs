@@ -342,3 +342,18 @@ fn a_flag_that_launchdarkly_gives_to_browsers_is_a_client_flag() {
     let for_clients: Vec<_> = flags.iter().filter(|flag| flag.for_clients).collect();
     assert!(matches!(for_clients.as_slice(), [only] if only.name.ends_with("browser")), "{flags:?}");
 }
+
+#[test]
+fn many_flags_that_copy_an_oversized_list_do_not_block_the_others() {
+    let members = Vec::from_iter((0..300).map(|number| format!(r#""{number:0>1000}""#))).join(",");
+    let rule = r#"{"force": true, "condition": {"id": {"$inGroup": "large"}}}"#;
+    let copying: String = (0..80)
+        .map(|number| format!(r#""f{number}": {{"defaultValue": false, "rules": [{rule}]}},"#))
+        .collect();
+    let text = format!(
+        r#"{{"savedGroups": {{"large": [{members}]}}, "features": {{{copying} "plain": {{"defaultValue": true}}}}}}"#
+    );
+    let file = read(&text, None).unwrap();
+    assert_eq!(file.skipped.len(), 80);
+    assert!(file.document["flags"]["plain"].is_object());
+}

@@ -248,7 +248,9 @@ fn flag_imports(excess: &mut Excess, dice: &mut Dice) {
         ),
         (
             "GrowthBook's groups",
-            format!(r#"{{"savedGroups":{{"s":[{values}]}},"features":{{{growthbook}}}}}"#),
+            format!(
+                r#"{{"savedGroups":{{"s":[{values}]}},"features":{{{growthbook},"plain":{{"defaultValue":true}}}}}}"#
+            ),
         ),
     ] {
         let import = || {

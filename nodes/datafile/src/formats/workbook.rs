@@ -1,9 +1,10 @@
 //! One worksheet of an xlsx workbook, cell by cell.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::BufReader;
 
-use calamine::{Data, Reader as _, SheetType, SheetVisible, Xlsx, XlsxError};
+use calamine::{Data, DataRef, Reader as _, SheetType, SheetVisible, Xlsx, XlsxError};
 
 use super::sink::{MAX_COLUMNS, NOT_A_LIST};
 use super::{Sink, header};
@@ -12,10 +13,10 @@ use crate::options::Header;
 
 /// Cells share their texts, so a small file can describe a very large row or sample.
 const MAX_SAMPLE_BYTES: usize = 4 << 20;
-const MAX_ROW_BYTES: usize = 16 << 20;
+const MAX_SAMPLE_CELL_CHARS: usize = 1_024;
 
 type Workbook = Xlsx<BufReader<File>>;
-type Cells = Vec<(Kind, String)>;
+type Cells<'a> = Vec<(Kind, Cow<'a, str>)>;
 
 fn damaged(error: XlsxError) -> String {
     format!("is a zip archive but not a readable xlsx workbook ({error}); unpack it or save it as CSV")
@@ -33,8 +34,10 @@ pub fn read(file: File, sink: &mut Sink) -> Result<(), String> {
         let mut sample: Vec<Vec<String>> = Vec::new();
         let mut bytes = 0;
         each_row(&mut workbook, &sheet, |_, cells| {
-            bytes += cells.iter().map(|cell| size_of_val(cell) + cell.1.len()).sum::<usize>();
-            sample.push(cells.into_iter().map(|(_, text)| text).collect());
+            let row: Vec<String> =
+                cells.iter().map(|(_, text)| text.chars().take(MAX_SAMPLE_CELL_CHARS).collect()).collect();
+            bytes += row.iter().map(|text| size_of_val(text) + text.len()).sum::<usize>();
+            sample.push(row);
             Ok(sample.len() < header::SAMPLE_ROWS && bytes < MAX_SAMPLE_BYTES)
         })?;
         let (titles, named) = header::find(&sample, &sink.options.expected);
@@ -75,27 +78,25 @@ pub fn read(file: File, sink: &mut Sink) -> Result<(), String> {
 fn each_row(
     workbook: &mut Workbook,
     sheet: &str,
-    mut visit: impl FnMut(u64, Cells) -> Result<bool, String>,
+    mut visit: impl FnMut(u64, Cells<'_>) -> Result<bool, String>,
 ) -> Result<(), String> {
     let mut reader = workbook.worksheet_cells_reader(sheet).map_err(damaged)?;
     let (mut line, mut cells) = (0, Cells::new());
-    let mut row_bytes = 0;
     while let Some(cell) = reader.next_cell().map_err(damaged)? {
         let (row, column) = cell.get_position();
         if u64::from(row) + 1 != line && !cells.is_empty() && !visit(line, std::mem::take(&mut cells))? {
             return Ok(());
         }
         line = u64::from(row) + 1;
-        let (kind, text) = convert(cell.get_value().clone().into());
-        row_bytes = text.len() + if cells.is_empty() { 0 } else { row_bytes };
-        if row_bytes > MAX_ROW_BYTES {
-            return Err(format!(
-                "has over {} MiB of text in row {line}; remove the columns that are not needed",
-                MAX_ROW_BYTES >> 20
-            ));
-        }
+        let (kind, text) = match cell.get_value() {
+            DataRef::SharedString(text) => (Kind::Text, Cow::Borrowed(text.trim())),
+            value => {
+                let (kind, text) = convert(value.clone().into());
+                (kind, Cow::Owned(text))
+            }
+        };
         if !text.is_empty() {
-            cells.resize((column as usize).min(MAX_COLUMNS), (Kind::Null, String::new()));
+            cells.resize((column as usize).min(MAX_COLUMNS), (Kind::Null, Cow::default()));
             cells.push((kind, text));
         }
     }
