@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
@@ -48,6 +48,8 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Locks over the cache.
 const SHARDS: usize = 16;
 const REPEATS_PER_SHARD: usize = 2_048;
+/// The cache drops what was not used for one or two of these spans, such as the users of ended experiments.
+const WEEK_MINUTES: u32 = 7 * 24 * 60;
 
 /// A unit in an arm of an experiment's generation: what is recorded once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -134,10 +136,14 @@ impl Shard {
 
     fn enter(&self, sets: &mut Sets, exposed: u128, half: usize) {
         if sets.young.len() >= half {
-            sets.old = std::mem::take(&mut sets.young);
-            self.repeated.clear();
+            self.age(sets);
         }
         sets.young.insert(exposed);
+    }
+
+    fn age(&self, sets: &mut Sets) {
+        sets.old = std::mem::take(&mut sets.young);
+        self.repeated.clear();
     }
 }
 
@@ -197,6 +203,8 @@ pub trait FactLog: Send + Sync + 'static {
 pub struct Exposures {
     shards: Vec<Shard>,
     half: usize,
+    /// Of the newest exposure.
+    week: AtomicU32,
     queue: mpsc::Sender<Waiting>,
     waiting: AtomicUsize,
     idle: watch::Sender<bool>,
@@ -252,6 +260,7 @@ impl Exposures {
         let exposures = Arc::new(Self {
             shards: (0..SHARDS).map(|_| Shard::new()).collect(),
             half: (cache_max / SHARDS / 2).max(1),
+            week: AtomicU32::new(0),
             queue: sender,
             waiting: AtomicUsize::new(0),
             idle: watch::Sender::new(true),
@@ -299,8 +308,17 @@ impl Exposures {
         self.observation.exposures_implied.fetch_add(u64::from(exposed.generation != 0), Ordering::Relaxed);
         self.waiting.fetch_add(1, Ordering::AcqRel);
         let waiting = Waiting { environment: environment.into(), exposed, key, implied: implied() };
+        if let Implied::Exposure(fact) = &waiting.implied {
+            self.age_to(fact.minute / WEEK_MINUTES);
+        }
         if self.queue.try_send(waiting).is_err() {
             self.settle((exposed, key), End::Dropped);
+        }
+    }
+
+    fn age_to(&self, week: u32) {
+        if week > self.week.load(Ordering::Relaxed) && week > self.week.fetch_max(week, Ordering::Relaxed) {
+            self.shards.iter().for_each(|shard| shard.age(&mut shard.sets.lock()));
         }
     }
 

@@ -203,3 +203,19 @@ async fn the_cache_is_bounded_and_has_no_false_positives() {
     let recorded: usize = recorder.batches.lock().values().map(|batch| batch.exposures.len()).sum();
     assert_eq!(recorded, 5_000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_cache_keeps_a_weekly_user_and_drops_those_who_stay_away() {
+    let recorder = Arc::new(Recorder::default());
+    let (exposures, sender) = open(&recorder, 100_000, 1_000);
+    tokio::spawn(sender.run());
+    for week in 1..=6 {
+        for unit in (100 * week..100 * (week + 1)).chain([0]) {
+            exposures.imply("p", exposed(unit.into()), week * WEEK_MINUTES, Told::default);
+        }
+        assert!(exposures.flush(Duration::from_secs(1)).await);
+    }
+    let sets = exposures.shards.iter().map(|shard| shard.sets.lock());
+    assert_eq!(sets.map(|sets| sets.young.union(&sets.old).count()).sum::<usize>(), 201);
+    assert_eq!(recorder.batches.lock().values().map(|batch| batch.exposures.len()).sum::<usize>(), 601);
+}
