@@ -344,6 +344,13 @@ impl Parser {
     fn restraint(&self, text: &str) -> Option<bool> {
         let text = chat::tidy(text);
         let tokens = self.tokens(&text).unwrap_or_default();
+        // An instruction may follow a question, as in "is it still off? start it".
+        if let Some((_, rest)) = text.rsplit_once('?')
+            && rest.split_whitespace().nth(1) == Some("it")
+            && !tokens.has("task_prohibition")
+        {
+            return self.restraint(rest);
+        }
         let (is_question, is_negated) = match self.prepare(&text) {
             Ok((_, is_question)) => (is_question, false),
             Err(error) => {
@@ -523,6 +530,8 @@ mod tests {
         for text in [
             "what would break without apple-pay?",
             "please don't switch apple-pay off",
+            "what would break without apple-pay? just curious",
+            "who uses apple-pay? is it safe",
             "never ship apple-pay",
             "wait, do not touch apple-pay",
         ] {

@@ -133,6 +133,8 @@ impl Parser {
             }
         }
         let is_about_flag = matches!(rule, "answers_status" | "answers_explain");
+        let lists_all_changes = rule == "answers_changes"
+            || (rule == "answers_search" && tokens.has("ask_changes") && tokens.has("ask_trouble"));
         let unknown = unused
             .iter()
             .flatten()
@@ -146,7 +148,7 @@ impl Parser {
             _ if tokens.has("ask_started_by") && matches!(rule, "answers_experiments" | "answers_recall") => {
                 Some("I cannot filter experiments by person. Ask what that person changed, or who started one experiment.".to_owned())
             }
-            _ if tokens.has("ask_negated_audience") && !first.intent.audience.is_empty() => {
+            _ if tokens.has("ask_negated_audience") && !tokens.has("ask_negated_verb") && !first.intent.audience.is_empty() => {
                 Some("Whom do you mean? Name what these users are, as in \"for free users\", and not what they are not.".to_owned())
             }
             _ if is_about_flag && unused.iter().any(|phrase| phrase.has("ask_changing")) && !tokens.has("question") => {
@@ -156,7 +158,7 @@ impl Parser {
                 Some(format!("I do not estimate risks. `featureops impact assess {}` does.", first.intent.flag))
             }
             // An answer that leaves out a time, an amount or a name is the answer to another question. The list of all changes includes it.
-            _ if rule != "answers_changes" && unused.iter().any(|phrase| phrase.has("ask_essential")) => {
+            _ if !lists_all_changes && unused.iter().any(|phrase| phrase.has("ask_essential")) => {
                 let words: Vec<String> = unused.iter().map(|phrase| phrase.text().replace("xname", "the experiment")).collect();
                 Some(format!("I can show {}, but that leaves out \"{}\". Ask without it, or give an instruction such as \"turn on FLAG\".", first.reading(), words.join("\", \"")))
             }
