@@ -103,6 +103,9 @@ impl Options {
         for run in runs.iter().filter(|run| self.explain + u8::from(run.is_notable()) >= 2) {
             let note = if run.is_notable() { ", went wrong" } else { "" };
             println!("{}{note}", run.case.describe());
+            let minutes = [run.outcome.predicted_seconds.map(i64::from), run.outcome.completed]
+                .map(|seconds| Some(seconds? / 60));
+            println!("    minutes predicted and taken: {minutes:?}");
             run.outcome.log.iter().for_each(|line| println!("    {line}"));
         }
     }

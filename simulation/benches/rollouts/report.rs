@@ -91,13 +91,14 @@ fn table(title: &str, runs: &[Run], columns: &[(&str, Property)]) {
 }
 
 pub fn harmless(title: &str, runs: &[Run]) {
-    let columns: [(&str, Property); 9] = [
+    let columns: [(&str, Property); 10] = [
         ("Lost traffic", Run::lost_traffic),
         ("Canary rule rolls back", |run| canary_stop(&run.outcome.minutes).is_some()),
         ("Stepped back", Run::stepped_back_without_outage),
         ("Incident", Run::has_incident_without_outage),
         ("In the inbox", |run| run.outcome.told.is_some()),
         ("Completed", Run::completed),
+        ("Had a predicted time", |run| run.outcome.predicted_seconds.is_some()),
         ("Within 1.5 times the predicted time", Run::took_as_predicted),
         ("Followed the next day", |run| run.outcome.told_next_day.is_some()),
         ("Proposal the next day", |run| run.outcome.told_next_day == Some(true)),

@@ -8,12 +8,13 @@ use super::check::{GROSS_FACTOR, GROSS_RATE_INCREASE, MIN_TAIL, Test, Z, worse_b
 use super::{GATHERING_BASIS_POINTS, ROUTE_WAIT_PERIODS, UNJUDGED_BASIS_POINTS, matters};
 use crate::compare::{failure_rate, sign};
 use crate::quantile_of;
+use crate::traffic::{Bin, Histogram, share_beyond};
 
 const MAX_SECONDS: f64 = 30.0 * 86_400.0;
-/// Routes and tails are only recorded once a rollout runs. These stand in for the rarest route's share of all requests, and
-/// for the part of a tail that lies beyond twice its quantile.
+/// Routes are only recorded once a rollout runs. This stands in for the rarest one's share of all requests.
 const RAREST_ROUTE_SHARE: f64 = 0.01;
-const FAR_PART_OF_TAIL: f64 = 0.15;
+/// The part of a tail that lies beyond twice its quantile, if no histogram shows it.
+const FAR_PART_OF_TAIL: f64 = 0.05;
 
 /// A guardrail's events among the rollout's audience.
 pub struct Usual {
@@ -22,6 +23,8 @@ pub struct Usual {
     pub mean: f64,
     pub variance: f64,
     pub is_rate: bool,
+    /// Empty if the values' distribution is unknown.
+    pub bins: Vec<Bin>,
 }
 
 /// The seconds of traffic that each side has had.
@@ -32,6 +35,15 @@ struct Served {
 }
 
 impl Usual {
+    /// The share of events that are grossly worse than the best of this tail.
+    fn far_share(&self, tail: f64) -> f64 {
+        if self.bins.is_empty() {
+            return FAR_PART_OF_TAIL * tail;
+        }
+        let quantile = Histogram::of(&self.bins).quantile(failure_rate(&self.rule, 1.0 - tail));
+        share_beyond(&self.bins, worse_by(&self.rule, quantile, GROSS_FACTOR), self.rule.higher_is_better())
+    }
+
     /// The harm that a part of the events rules out, and whether that passes the gate.
     fn excluded(&self, served: Served, part: f64) -> (Option<f64>, bool) {
         let rule = &self.rule;
@@ -39,7 +51,7 @@ impl Usual {
         let compared = part * self.events_per_second * served.control;
         if let Some(quantile) = quantile_of(rule) {
             let limit = quantile.min(1.0 - quantile).max(MIN_TAIL);
-            let usual = FAR_PART_OF_TAIL * limit;
+            let usual = self.far_share(limit);
             let (_, passes) = Test::Share { value: usual, usual, limit, compared: 0.0 }.bound(events, 1.0, Z);
             (passes.then_some(GROSS_FACTOR - 1.0), passes)
         } else if self.is_rate && failure_rate(rule, self.mean) < 0.5 {

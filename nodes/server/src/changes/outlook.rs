@@ -1,8 +1,8 @@
 //! The rollout that would carry out an assessed draft, and what to expect of it.
 
 use featureops_evaluation::lint::{audiences, opposite};
-use featureops_guard::ALL_TRAFFIC;
 use featureops_guard::gate::outlook::{Outlook, Usual, predict};
+use featureops_guard::{ALL_TRAFFIC, Bin};
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::internal::flag::on_variant;
 use featureops_proto::log::entry::Command;
@@ -14,7 +14,7 @@ use featureops_proto::v1::{AssessImpactRequest, Flag, GuardRule, ImpactAssessmen
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
 use featureops_state::rollouts::DEFAULT_STAGES;
-use featureops_state::telemetry::TOTALS;
+use featureops_state::telemetry::{Histogram, TOTALS};
 use featureops_text::format::{key_of, shell_word};
 use featureops_text::rule::describe_clause;
 
@@ -23,6 +23,19 @@ use super::rollout::{stages, start_command};
 /// Until a guardrail reads an event, only its number is recorded. These stand in for its rate of failures or conversions.
 const ASSUMED_FAILURE_RATE: f64 = 0.01;
 const ASSUMED_CONVERSION_RATE: f64 = 0.1;
+
+/// The distribution of a series over all traffic, in the hours for which it is kept.
+fn usual_bins(state: &State, environment: &str, metric: &str) -> Vec<Bin> {
+    let mut all = Histogram::default();
+    for histogram in state.metric_histograms([environment, ALL_TRAFFIC, metric, ALL_TRAFFIC], 0).values() {
+        all.merge(histogram);
+    }
+    let bin = |(bucket, count)| {
+        let (lower, upper) = Histogram::bounds(bucket);
+        Bin::new(lower, upper, count)
+    };
+    all.0.into_iter().map(bin).collect()
+}
 
 /// The last day of a series, among the requests that read the flag if any do.
 fn usual_telemetry(state: &State, environment: &str, flag: &str, rule: &GuardRule) -> Usual {
@@ -41,6 +54,7 @@ fn usual_telemetry(state: &State, environment: &str, flag: &str, rule: &GuardRul
         mean,
         variance: (mean_square - mean * mean).max(0.0),
         is_rate: rule.metric.ends_with(".error"),
+        bins: usual_bins(state, environment, &rule.metric),
     }
 }
 
@@ -62,6 +76,7 @@ fn usual_events(state: &State, environment: &str, rule: &GuardRule) -> Usual {
         mean,
         variance,
         is_rate,
+        bins: Vec::new(),
     }
 }
 
