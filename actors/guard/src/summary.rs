@@ -83,10 +83,9 @@ fn recovery(incident: &Incident) -> Option<String> {
     }
 }
 
-/// Writes an incident's summary and next actions from its other fields.
-pub fn describe(incident: &mut Incident) {
+fn cause(incident: &Incident) -> String {
     let (flag, finding) = (&incident.flag, wording::finding);
-    let cause = || match wording::leading(&incident.findings) {
+    match wording::leading(&incident.findings) {
         Some(first) if flag.is_empty() && !incident.actions.is_empty() => {
             format!(
                 "No flag is singled out, because none has a control or a change of its own to compare with: {}",
@@ -118,14 +117,32 @@ pub fn describe(incident: &mut Incident) {
             "Flag {flag} was reported as harmful: {}",
             incident.actions.first().map_or("", |first| &first.reason)
         ),
-    };
+    }
+}
+
+/// The sentences that say what happened.
+fn opening(incident: &Incident) -> Vec<String> {
     let mut parts = Vec::from_iter(other_culprit(incident).map(|other| {
         format!(
             "Flag {} is the likely cause, because its variant '{}' does worse than its control",
             other.flag, other.variant
         )
     }));
-    parts.push(of_turn(incident).unwrap_or_else(cause));
+    parts.push(of_turn(incident).unwrap_or_else(|| cause(incident)));
+    parts
+}
+
+/// What happened, without the details of the summary.
+#[doc(hidden)]
+#[must_use]
+pub fn headline(incident: &Incident) -> String {
+    let is_about_a_result = incident.findings.is_empty() && incident.actions.is_empty();
+    if is_about_a_result { incident.summary.clone() } else { opening(incident).join(". ") + "." }
+}
+
+/// Writes an incident's summary and next actions from its other fields.
+pub fn describe(incident: &mut Incident) {
+    let mut parts = opening(incident);
     parts.extend(
         incident
             .exceptions

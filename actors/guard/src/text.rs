@@ -6,7 +6,7 @@ use featureops_proto::v1::{GuardAction, GuardCoverage, GuardEvidence, GuardReadi
 pub use crate::names::{digits, limit, rule};
 #[doc(hidden)]
 pub use crate::summary::{Place, SHIPPED, Step, next_steps};
-pub use crate::summary::{describe, segment};
+pub use crate::summary::{describe, headline, segment};
 
 #[must_use]
 pub const fn evidence(evidence: GuardEvidence) -> &'static str {

@@ -25,7 +25,7 @@ pub trait Cookie: Serialize + DeserializeOwned {
 pub struct Session {
     pub token: String,
     pub csrf: String,
-    /// The token was issued at single sign-on, and is revoked at sign-out.
+    /// The token was issued at single sign-on, and stops working at sign-out.
     pub issued: bool,
 }
 

@@ -67,7 +67,15 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
         // A proposal is in the inbox already, and a campaign ends its own rounds.
         _ if is_proposed || optimizer.in_campaign => return None,
         Some(mixed) => {
-            ("has a mixed result", format!("{} Decide whether the gain is worth the harm.", mixed.text))
+            let gain = metric_key(result.metrics.first()?);
+            let harms = mixed.harmed_metrics.join(" and ");
+            (
+                "has a mixed result",
+                format!(
+                    "Decide whether the gain in {gain} under '{}' is worth the harm to {harms}.",
+                    mixed.variant
+                ),
+            )
         }
         None if has_winner && !found.lost_metrics().is_empty() => {
             ("must be shipped by hand", result.action.clone())

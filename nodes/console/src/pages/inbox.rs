@@ -40,7 +40,7 @@ pub fn entry(cx: &Context, item: &Item) -> Markup {
         div {
             a.key href=(url_in(environment, &path, &[])) { (item.summary) }
             @if environment != cx.environment { " " (ui::environment(environment)) }
-            small.brief { (ui::prose(&item.detail)) }
+            small { (ui::prose(&item.detail)) }
         }
         div { (ui::titled(badge(item), cx.time(item.time))) }
     } } }
@@ -127,7 +127,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             (evidence, decisions::actions(cx, &decision))
         }
         Kind::Incident => (
-            html! { p { (item.detail) } },
+            html! { p { (cx.read(v1::GetIncidentRequest { name }).await?.summary) } },
             html! { a.button href=(cx.url(&cx.path)) { "Investigate" } (incidents::resolve_button(cx)) },
         ),
         Kind::RolledBack => {

@@ -52,12 +52,12 @@ async fn waiting(cx: &Context) -> Result<Markup> {
     let mut items: Vec<Markup> =
         inbox.items.iter().take(ITEMS_MAX).map(|own| inbox::entry(cx, own)).collect();
     let stale = cx.read_or_empty(v1::GetWeeklyStaleReportRequest { parent: cx.parent() }).await?;
-    if let Some(count @ 1..) = stale.totals.get("SAFE_TO_REMOVE").copied() {
-        let title = format!("{} can be removed", text::plural(count.into(), "flag"));
+    // The saved report's count may be days old, so only the page of stale flags gives one.
+    if stale.totals.get("SAFE_TO_REMOVE").is_some_and(|count| *count > 0) {
         items.push(item(
             &cx.url("stale"),
-            &title,
-            "From this week's stale-flag report.",
+            "Flags can be removed",
+            "This week's report found flags that have done their job.",
             ui::badge(Tone::Info, "Cleanup"),
         ));
     }
@@ -87,7 +87,7 @@ async fn running(cx: &Context) -> Result<Markup> {
                 ..Default::default()
             })
             .await?;
-        let next = rollout.as_ref().map(flags::rollout::next_step).unwrap_or_default();
+        let next = html! { @if let Some(status) = rollout.and_then(|rollout| rollout.status) { (ui::prose(&status.next_step)) "." } };
         items.push(item(&cx.url_of("flags", &flag.name), key_of(&flag.name), next, flags::status(cx, flag)));
     }
     let (tests, _) =
@@ -95,7 +95,9 @@ async fn running(cx: &Context) -> Result<Markup> {
     for experiment in tests.iter().take(ITEMS_MAX) {
         let result = shipping::result(cx, &experiment.name).await?;
         let (url, key) = (cx.url_of("experiments", &experiment.name), key_of(&experiment.name));
-        items.push(item(&url, key, experiments::headline::changes(&result), ui::reading(result.reading())));
+        let changes = experiments::headline::changes(&result);
+        let detail = html! { @if !changes.is_empty() { "With " q { (result.variant) } ", " (changes) "." } };
+        items.push(item(&url, key, detail, ui::reading(result.reading())));
     }
     Ok(html! {
         @if items.is_empty() { (ui::empty("Nothing is running", html! { "Open " a href=(cx.url("flags")) { "a flag" } " and press Release to start a rollout or an experiment." })) }
@@ -115,7 +117,7 @@ async fn decision_item(cx: &Context, decision: &v1::Decision) -> Result<Markup> 
 }
 
 fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Markup {
-    html! { li { div { a.key href=(url) { (title) } small.brief { (detail) } } div { (status) } } }
+    html! { li { div { a.key href=(url) { (title) } small { (detail) } } div { (status) } } }
 }
 
 fn first_steps(cx: &Context, has_flags: bool) -> Markup {

@@ -95,6 +95,13 @@ fn is_of_others(state: &State, (me, teams): (&Principal, &[String]), item: &Item
     !is_for_me && !flags.is_empty() && flags.iter().all(is_theirs)
 }
 
+fn has_tripped_its_flag(state: &State, environment: &str, incident: &v1::Incident) -> bool {
+    let trip = state.flag(environment, &incident.flag).and_then(|flag| flag.trip);
+    trip.is_some_and(|trip| {
+        incident.actions.iter().any(|action| key_of(&action.decision) == key_of(&trip.decision))
+    })
+}
+
 pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
     let (prefix, mut items) = (grant.map_or("", Grant::flag_prefix), Vec::new());
     let mut add = |kind: Kind, name, summary, detail, time| {
@@ -102,14 +109,22 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
     };
     for environment in &visible(state, grant) {
         let incidents = state.stored_in::<v1::Incident>(environment, "").filter(|_| prefix.is_empty());
+        // A rollback is listed as its incident, until that is resolved.
+        let mut in_incidents = BTreeSet::new();
         for stored in incidents.filter(|own| own.value.state() == incident::State::Open) {
             let name = format!("environments/{environment}/incidents/{}", stored.id);
+            let incident = stored.value;
+            let mut summary = format!("Incident {}", stored.id);
+            if has_tripped_its_flag(state, environment, &incident) {
+                summary += &format!(": {} serves its safe variant", incident.flag);
+                in_incidents.insert(incident.flag.clone());
+            }
             add(
                 Kind::Incident,
                 name,
-                format!("Incident {}", stored.id),
-                stored.value.summary,
-                stored.value.create_time,
+                summary,
+                featureops_guard::text::headline(&incident),
+                incident.create_time,
             );
         }
         // An experiment that another system assigned has no flag.
@@ -167,7 +182,9 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                     Some(end_time),
                 );
             }
-            let Some(trip) = &record.trip else { continue };
+            let Some(trip) = record.trip.as_ref().filter(|_| !in_incidents.contains(&record.flag)) else {
+                continue;
+            };
             let name = Name::format(environment, Collection::Flags, &record.flag);
             add(
                 Kind::RolledBack,
