@@ -96,16 +96,18 @@ def main() -> None:
         targets = [
             (nginx.pid, f"http://127.0.0.1:{port}/{path}/checkout"),
             (node.process.pid, f"http://{node.address}/{path}/checkout"),
+            (node.process.pid, f"http://{node.address}/{path}/flag-2"),
             (node.process.pid, f"http://{node.address}/{path}"),
         ]
         rounds = [
             [measure(sandbox, *target, arguments.seconds) for target in targets]
             for _ in range(arguments.rounds)
         ]
-    constant, one, every = map(statistics.median, zip(*rounds, strict=True))
+    constant, one, share, every = map(statistics.median, zip(*rounds, strict=True))
     print(
         f"one flag: {one:.1f} us, nginx {constant:.1f} us: {one / constant:.1f}x (target: 2x)"
     )
+    print(f"one flag without an experiment: {share:.1f} us: {share / constant:.1f}x")
     print(f"{FLAGS} flags: {every:.1f} us: {every / one:.1f}x one flag (target: 6x)")
 
 

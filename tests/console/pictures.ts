@@ -21,7 +21,7 @@ await take("home", "");
 await take("inbox", "inbox");
 await take("flags", "flags");
 await take("experiment", "experiments/free-shipping-test");
-await take("bandit", "experiments/buy-button", () => tab.page.getByText("Share of traffic").evaluate((title) => title.scrollIntoView({ block: "center" })));
+await take("bandit", "experiments/buy-button-test", () => tab.page.getByText("Share of traffic").evaluate((title) => title.scrollIntoView({ block: "center" })));
 await take("rollout", "flags/quick-reorder");
 await take("release", "flags/maintenance-mode", () => tab.press("Release"));
 await take("create-experiment", "new/experiments?flag=new-checkout", () => tab.field("purchase").check());

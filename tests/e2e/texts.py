@@ -32,6 +32,7 @@ FAULTS = {
     "seven digits or more": r"(?<![\w.:/+-])(?=(?:0\.0*)?[1-9](?:\.?\d){6})\d+\.\d+(?![\w.])",
 }
 PAGES_OF_ONE_SHAPE = 3
+SCREEN_ROWS, SCREEN_COLUMNS = 40, 120
 
 
 def faults(text: str, words: set[str]) -> Iterator[str]:
@@ -93,6 +94,20 @@ def page_texts(address: str) -> Iterator[tuple[str, str]]:
             yield path, " ".join(html.unescape(shown).split())
 
 
+def check_scenes(tour: str) -> None:
+    scenes = re.split(r"\n(?=.*\n=+\n)", tour.partition("\nThe tour took")[0])[1:]
+    assert len(scenes) == 11
+    for scene in scenes:
+        rows = sum(1 + len(line) // SCREEN_COLUMNS for line in scene.splitlines())
+        assert rows <= SCREEN_ROWS, f"a scene takes {rows} rows: {scene}"
+
+
+def check_home(text: str) -> None:
+    """A rollback and its incident are one item, and a result's lift has one figure."""
+    assert text.count("wallet-pay serves its safe variant") == text.count("Incident 1: wallet-pay") == 1, text
+    assert len(re.findall(r"\border (?:is up|changes by)", text)) == 1, text
+
+
 def main(binary: str) -> None:
     planted = "25 basis points, Unspecified, 0.1234567, a conver…, run 'featureops campaign show'"
     assert len(list(faults(planted, {"conversion"}))) == 5
@@ -110,6 +125,8 @@ def main(binary: str) -> None:
             demo.terminate()
     print(f"read {len(commands)} outputs of commands and {len(pages)} pages")
     assert len(commands) > 100 and len(pages) > 50
+    check_scenes(tour)
+    check_home(pages["/console/"])
     texts = {"demo": tour} | commands | pages
     words = {word.lower() for text in texts.values() for word in re.findall(r"\b[A-Za-z]+\b(?!…|\.\.\.)", text)}
     sys.exit("\n".join(f"{source}: {fault}" for source, text in texts.items() for fault in faults(text, words)) or None)

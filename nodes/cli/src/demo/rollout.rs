@@ -1,143 +1,145 @@
-//! Part 3 of the tour: a guarded rollout breaks on iOS, and the node rolls it back and finds the cause.
+//! A deploy breaks a rollout on iOS, and the node rolls it back and finds the cause.
 
 use std::time::Duration;
 
-use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
 use featureops_proto::v1::incident::Recovery;
-use featureops_proto::v1::metric::{Direction, Kind};
-use serde_json::{Value, json};
+use featureops_server::telemetry;
+use featureops_text::format::key_of;
 
-use super::traffic::{Traffic, outcome};
-use super::{PARENT, TIMEOUT, Tour, shop};
+use super::service::{EXPORT_SECONDS, FAULT_LOG, Profile, Request, Service};
+use super::{PARENT, TIMEOUT, Tour, release};
 use crate::failure::Failure;
 
 const FLAG: &str = "wallet-pay";
-const METRIC: &str = "payment-error";
-const FAULT_LOG: &str = "payment sheet timed out";
-pub const MINUTE_MS: i64 = 60_000;
-/// Minutes before the present.
-const START: i64 = 100;
-const DEPLOY: i64 = 90;
-const VISITS_PER_MINUTE: u64 = 400;
-/// A guardrail is checked every three seconds of real time, so the minutes of the fault must not rush by.
-const FAULT_PAUSE: Duration = Duration::from_secs(1);
+const PAYMENTS: Profile = Profile { name: "payments", flag: FLAG, population: 0, requests_per_second: 10 };
+const MINUTE_MS: i64 = 60_000;
+/// The scene's minutes, the last of which is the present.
+const MINUTES: i64 = 45;
+const BASELINE_MINUTES: i64 = 3;
+/// The default stages that the scene reaches, in basis points, and the minutes that it spends at each.
+const STAGES: [(u32, i64); 3] = [(100, 15), (500, 15), (release::REACHED, 4)];
+const MAX_FAULT_SECONDS: u64 = 90;
 
-pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen.heading("3. A faulty rollout is rolled back");
-    tour.screen.say(
-        "wallet-pay is on for 25% of users, with a guardrail on payment errors.\n\
-         After ten minutes a deploy breaks it on iOS.\n",
-    );
-    tour.skip_to((START + 1) * MINUTE_MS).await?;
-    start(tour).await?;
-    let mut traffic = Traffic::new(tour, FLAG, 0);
-    for ago in (DEPLOY + 1..=START).rev() {
-        run_minute(tour, &mut traffic, ago).await?;
-    }
-    let is_calm = incident(tour).await?.is_none();
-    tour.check(is_calm, "the healthy rollout is left alone");
-    let event =
-        v1::IncidentEvent { kind: "deploy".to_owned(), description: "payments 2.4.1".to_owned(), time: None };
-    let request = v1::RecordIncidentEventRequest {
-        parent: PARENT.to_owned(),
-        event: Some(event),
-        ..Default::default()
-    };
-    tour.call(request).await?;
+struct Services {
+    payments: Service,
+    orders: Service,
+    minutes_ago: i64,
+}
 
-    let mut found = v1::Incident::default();
-    for ago in (super::release::START + 1..=DEPLOY).rev() {
-        run_minute(tour, &mut traffic, ago).await?;
-        tokio::time::sleep(FAULT_PAUSE).await;
-        found = incident(tour).await?.unwrap_or_default();
-        if found.recovery() == Recovery::Recovered && !found.logs.is_empty() {
-            break;
+impl Services {
+    /// Fast-forwards, and returns the payments of those minutes.
+    async fn serve(&mut self, tour: &Tour, minutes: i64) -> Result<Vec<Request>, Failure> {
+        let mut payments = Vec::new();
+        for _ in 0..minutes {
+            let (served, _) = tokio::try_join!(self.payments.serve(60), self.orders.serve(60))?;
+            payments.extend(served);
+            telemetry::flush(&tour.host).await;
+            self.minutes_ago -= 1;
+            tour.skip_to(self.minutes_ago * MINUTE_MS).await?;
         }
+        Ok(payments)
     }
-    if let Some((_, number)) = found.name.rsplit_once('/') {
-        tour.show(&["incident", "show", number]).await?;
+}
+
+fn flag_request(key: &str) -> v1::GetFlagRequest {
+    v1::GetFlagRequest { name: format!("{PARENT}/flags/{key}") }
+}
+
+fn describe(time: &str, requests: &[Request]) -> String {
+    let percent = |counts: fn(&&Request) -> bool| {
+        100.0 * requests.iter().filter(counts).count() as f64 / requests.len() as f64
+    };
+    let (on, failed) = (percent(|request| request.is_on), percent(|request| request.failed));
+    format!(
+        "  {time:<18} on for {on:2.0}% of payments   {failed:4.1}% fail {}",
+        "█".repeat(failed.round() as usize)
+    )
+}
+
+/// Serves the fault in real time, until the flag is rolled back.
+async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<(), Failure> {
+    tour.screen.say("\nA deploy breaks it on iOS. From here on, the seconds are real.\n");
+    tour.run("incident event deploy 'payments 2.4.1'").await?;
+    payments.is_broken = true;
+    for second in (EXPORT_SECONDS..=MAX_FAULT_SECONDS).step_by(EXPORT_SECONDS as usize) {
+        let flag = tour
+            .read_until(flag_request(FLAG), Duration::from_secs(EXPORT_SECONDS), |flag| flag.trip.is_some())
+            .await?;
+        if flag.trip.is_some() {
+            tour.screen.say(&format!("\nIt was rolled back within {second} seconds.\n"));
+            return Ok(());
+        }
+        let requests = payments.serve(EXPORT_SECONDS).await?;
+        tour.screen.say(&describe(&format!("second {second}"), &requests));
     }
-    let platform = found.segments.first().and_then(|segment| segment.attributes.get("platform"));
-    let is_off = traffic.all_get("off").await?;
-    tour.check(is_off, "the faulty rollout is rolled back");
-    tour.check(platform.is_some_and(|platform| platform == "ios"), "the incident names iOS");
-    tour.check(
-        found.logs.iter().any(|log| log.template.contains(FAULT_LOG)),
-        "the incident names the log line",
-    );
-    tour.check(found.recovery() == Recovery::Recovered, "the error rate recovers");
+    tour.check(false, "the faulty rollout is rolled back within 90 seconds");
     Ok(())
 }
 
-async fn start(tour: &Tour) -> Result<(), Failure> {
-    let flag =
-        shop::flag(FLAG, "payments", "Pay with a digital wallet", &["always -> split on=25%,off=75%"])?;
-    shop::set_flag(tour, flag).await?;
-    shop::set_metric(tour, METRIC, Kind::Proportion, Direction::LowerIsBetter).await?;
-    let guard = v1::Guard {
-        name: format!("{PARENT}/guards/{FLAG}"),
-        rules: vec![v1::GuardRule {
-            metric: METRIC.to_owned(),
-            limit_basis_points: 2_000,
-            ..Default::default()
-        }],
-        ..Default::default()
+/// A healthy rollout runs during the same minutes. Its service is returned.
+pub async fn run(tour: &mut Tour) -> Result<Service, Failure> {
+    tour.screen.heading("A faulty rollout is rolled back");
+    tour.screen.say("The shop sends traces, so the default guardrails watch its errors and latency.");
+    tour.skip_to(MINUTES * MINUTE_MS).await?;
+    tour.run(&format!("flag create {FLAG} --owner payments --description 'Pay with a digital wallet'"))
+        .await?;
+    tour.run(&format!(
+        "flag create {} --owner web --description 'Repeat an order with one click'",
+        release::FLAG
+    ))
+    .await?;
+    let mut services = Services {
+        payments: Service::new(tour, PAYMENTS)?,
+        orders: Service::new(tour, release::ORDERS)?,
+        minutes_ago: MINUTES,
     };
-    let request = v1::SetGuardRequest { guard: Some(guard), ..Default::default() };
-    tour.call(request).await.map(drop)
-}
-
-/// The newest incident that blames the flag.
-async fn incident(tour: &Tour) -> Result<Option<v1::Incident>, Failure> {
-    let request =
-        v1::ListIncidentsRequest { parent: PARENT.to_owned(), flag: FLAG.to_owned(), ..Default::default() };
-    let list = tour.call(request).await?;
-    Ok(list.incidents.into_iter().next())
-}
-
-/// Sends one minute of payments, and a log line for each that fails.
-async fn run_minute(tour: &mut Tour, traffic: &mut Traffic, ago: i64) -> Result<(), Failure> {
-    tour.skip_to(ago * MINUTE_MS).await?;
-    let (mut outcomes, mut logs, mut treated) = (Vec::new(), Vec::new(), 0_usize);
-    for (visit, variant) in traffic.visit(VISITS_PER_MINUTE, 0).await? {
-        let is_broken = ago <= DEPLOY && variant == "on" && shop::platform(visit.user) == "ios";
-        let error_rate = if is_broken { 0.7 } else { 0.02 };
-        let failed = visit.respond(&Behavior { error_rate, ..Behavior::default() }).failed;
-        treated += usize::from(variant == "on");
-        outcomes.push(outcome(METRIC, visit.user, f64::from(failed)));
-        if failed {
-            let cause = if is_broken { FAULT_LOG } else { "card declined" };
-            let (line, key) =
-                (format!("{cause} for order {}", visit.user % 100_000), format!("feature_flag.{FLAG}"));
-            let time = (tour.host.clock.unix_ms() * 1_000_000).to_string();
-            logs.push(json!({
-                "timeUnixNano": time,
-                "severityNumber": 17,
-                "body": {"stringValue": line},
-                "attributes": [{"key": key, "value": {"stringValue": variant}}],
-            }));
+    services.serve(tour, BASELINE_MINUTES).await?;
+    tour.announce(&format!("rollout start {FLAG}")).await?;
+    tour.run(&format!("rollout start {}", release::FLAG)).await?;
+    tour.screen.say("");
+    for (share, minutes) in STAGES {
+        for key in [FLAG, release::FLAG] {
+            let flag = tour
+                .read_until(flag_request(key), TIMEOUT, |flag| flag.rollout_basis_points() == share)
+                .await?;
+            tour.check(flag.rollout_basis_points() == share, "a rollout without harm grows by itself");
         }
+        let requests = services.serve(tour, minutes).await?;
+        tour.screen.say(&describe(&format!("{minutes} minutes at {}%", share / 100), &requests));
     }
-    let percent = |count: usize| 100.0 * count as f64 / VISITS_PER_MINUTE as f64;
-    tour.screen.say(&format!(
-        "  minute {:>2}   on for {:2.0}% of visits   payment errors {:4.1}% {}",
-        START - ago + 1,
-        percent(treated),
-        percent(logs.len()),
-        "█".repeat(logs.len().div_ceil(2))
-    ));
-    traffic.report(outcomes).await?;
-    send_logs(&tour.session.settings.server, &logs).await
+    deploy_fault(tour, &mut services.payments).await?;
+    let minutes = services.minutes_ago;
+    let requests = services.serve(tour, minutes).await?;
+    tour.screen.say(&describe(&format!("{minutes} minutes after"), &requests));
+    tour.check(requests.iter().all(|request| !request.is_on), "nobody gets the variant after its rollback");
+    present_incident(tour, &services.payments).await?;
+    Ok(services.orders)
 }
 
-/// Exports log records by OTLP/HTTP.
-async fn send_logs(server: &str, records: &[Value]) -> Result<(), Failure> {
-    let url = format!("{server}/v1/logs");
-    let body = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]});
-    let sent = async {
-        let client = crate::http::client().no_proxy().timeout(TIMEOUT).build()?;
-        client.post(&url).json(&body).send().await?.error_for_status()
+async fn present_incident(tour: &mut Tour, payments: &Service) -> Result<(), Failure> {
+    tour.screen.heading("The incident names the cause");
+    let request = v1::ListIncidentsRequest { parent: PARENT.to_owned(), ..Default::default() };
+    let has_recovered = |list: &v1::ListIncidentsResponse| {
+        list.incidents.iter().any(|incident| incident.recovery() == Recovery::Recovered)
     };
-    sent.await.map(drop).map_err(|error| Failure::internal(format!("{url}: {error}")))
+    let list = tour.read_until(request, TIMEOUT, has_recovered).await?;
+    tour.check(
+        list.incidents.len() == 1 && has_recovered(&list),
+        "one incident opens, and its error rate recovers",
+    );
+    let Some(incident) = list.incidents.first() else { return Ok(()) };
+    tour.show_excerpt(&format!("incident show {}", key_of(&incident.name)), 2, 1).await?;
+    let platform = incident.segments.first().and_then(|segment| segment.attributes.get("platform"));
+    tour.check(platform.is_some_and(|platform| platform == "ios"), "the incident names iOS");
+    tour.check(
+        incident.logs.iter().any(|log| log.template.contains(FAULT_LOG)),
+        "the incident names the log line",
+    );
+    let is_counted = |finding: &v1::GuardReading| payments.had(finding.events, finding.value);
+    tour.check(
+        !incident.findings.is_empty() && incident.findings.iter().all(is_counted),
+        "the incident has the shop's failure rate",
+    );
+    Ok(())
 }

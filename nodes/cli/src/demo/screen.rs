@@ -13,11 +13,12 @@ pub struct Screen {
     live: bool,
     /// Lines that the next redraw replaces.
     drawn: usize,
+    scenes: u32,
 }
 
 impl Screen {
     pub fn new(headless: bool) -> Self {
-        Self { live: !headless && std::io::stdout().is_terminal(), drawn: 0 }
+        Self { live: !headless && std::io::stdout().is_terminal(), drawn: 0, scenes: 0 }
     }
 
     pub fn say(&mut self, text: &str) {
@@ -26,6 +27,8 @@ impl Screen {
     }
 
     pub fn heading(&mut self, text: &str) {
+        self.scenes += 1;
+        let text = format!("{}. {text}", self.scenes);
         self.say(&format!("\n{text}\n{}", "=".repeat(text.len())));
     }
 

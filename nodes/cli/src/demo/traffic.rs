@@ -10,7 +10,8 @@ use prost_types::Struct;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::{PARENT, Tour, reply, shop};
+use super::tour::reply;
+use super::{PARENT, Tour, shop};
 use crate::failure::Failure;
 
 pub struct Traffic {

@@ -21,13 +21,13 @@ pub struct GoalArgs {
     /// Minimum detectable relative improvement [default: the median past win, or 0.05].
     #[arg(long, value_parser = crate::render::parse_fraction)]
     lift: Option<f64>,
-    /// The metric's current rate or mean [default: from the latest experiment].
+    /// The metric's current rate or mean [default: from the event history, or else the latest experiment].
     #[arg(long, value_parser = crate::render::parse_fraction)]
     baseline: Option<f64>,
     /// Standard deviation per user, for a metric that is not a proportion.
     #[arg(long, requires = "baseline")]
     sd: Option<f64>,
-    /// New users per day [default: from the latest experiment].
+    /// New users per day [default: from the event history, or else the latest experiment].
     #[arg(long, value_name = "N")]
     daily_users: Option<f64>,
     /// Proportion metrics in funnel order [default: inferred from their rates].

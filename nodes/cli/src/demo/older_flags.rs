@@ -1,13 +1,13 @@
-//! Parts 5 and 6 of the tour: which of the shop's older flags are stale, and whom a change would affect.
+//! Which of the shop's older flags are stale, and whom a change would affect.
 
 use std::ops::Range;
 
+use featureops_proto::v1;
 use featureops_proto::v1::stale_assessment::Category;
-use featureops_proto::v1::{self, Purpose};
 use featureops_server::store::AggregateWriter;
 use featureops_state::learning::{DAY_MS, USAGE};
 
-use super::{ENVIRONMENT, PARENT, Tour, shop};
+use super::{ENVIRONMENT, PARENT, Tour, learners};
 use crate::failure::Failure;
 
 pub const HISTORY_DAYS: i64 = 180;
@@ -16,8 +16,9 @@ struct OlderFlag {
     key: &'static str,
     owner: &'static str,
     description: &'static str,
-    purpose: Purpose,
-    rules: &'static [&'static str],
+    purpose: &'static str,
+    /// The options of `flag on`, unless it stays off.
+    turned_on: Option<&'static str>,
     /// Days ago: from its last evaluation back to its creation.
     used: Range<i64>,
     /// The share of evaluations that returned `on`.
@@ -31,8 +32,8 @@ static FLAGS: [OlderFlag; 6] = [
         key: "maintenance-mode",
         owner: "platform",
         description: "Show the maintenance page",
-        purpose: Purpose::Permanent,
-        rules: &[],
+        purpose: "permanent",
+        turned_on: None,
         used: 0..HISTORY_DAYS,
         on: 0.0,
         references: &["api/middleware.py:31"],
@@ -41,8 +42,8 @@ static FLAGS: [OlderFlag; 6] = [
         key: "legacy-search",
         owner: "search",
         description: "Fall back to the old search index",
-        purpose: Purpose::Release,
-        rules: &[],
+        purpose: "release",
+        turned_on: None,
         used: 110..HISTORY_DAYS,
         on: 0.0,
         references: &[],
@@ -51,8 +52,8 @@ static FLAGS: [OlderFlag; 6] = [
         key: "new-cart",
         owner: "web",
         description: "Cart in a side panel",
-        purpose: Purpose::Release,
-        rules: &["always -> on"],
+        purpose: "release",
+        turned_on: Some(""),
         used: 0..150,
         on: 1.0,
         references: &["web/cart.tsx:18", "web/header.tsx:64"],
@@ -61,8 +62,8 @@ static FLAGS: [OlderFlag; 6] = [
         key: "sale-banner",
         owner: "growth",
         description: "Banner for the anniversary sale",
-        purpose: Purpose::Release,
-        rules: &["always -> on"],
+        purpose: "release",
+        turned_on: Some(""),
         used: 60..90,
         on: 1.0,
         references: &["web/home.tsx:42"],
@@ -71,8 +72,8 @@ static FLAGS: [OlderFlag; 6] = [
         key: "search-ranking",
         owner: "search",
         description: "Rank results with the new model",
-        purpose: Purpose::Release,
-        rules: &["always -> split on=50%,off=50%"],
+        purpose: "release",
+        turned_on: Some("--share 50%"),
         used: 0..30,
         on: 0.5,
         references: &["api/search.py:87"],
@@ -81,8 +82,8 @@ static FLAGS: [OlderFlag; 6] = [
         key: "new-checkout",
         owner: "payments",
         description: "One-page checkout",
-        purpose: Purpose::Release,
-        rules: &[r#"country = "DE" -> on"#],
+        purpose: "release",
+        turned_on: Some(r#"--for 'country = "DE"'"#),
         used: 0..20,
         on: 0.3,
         references: &["web/checkout.tsx:25"],
@@ -90,19 +91,24 @@ static FLAGS: [OlderFlag; 6] = [
 ];
 
 /// Creates each flag on its day, with its usage up to `until` days ago.
-pub async fn create_history(tour: &Tour, until: i64) -> Result<(), Failure> {
-    for older in &FLAGS {
-        tour.skip_to(older.used.end * DAY_MS).await?;
-        let flag = shop::flag(older.key, older.owner, older.description, older.rules)?;
-        let flag = v1::Flag { purpose: older.purpose as i32, ..flag };
-        // A release starts switched off and is then rolled out.
-        if !flag.rules.is_empty() {
-            shop::set_flag(tour, v1::Flag { rules: Vec::new(), ..flag.clone() }).await?;
+pub async fn create_history(tour: &mut Tour, until: i64) -> Result<(), Failure> {
+    let created_on = |days_ago: i64| FLAGS.iter().filter(move |older| older.used.end == days_ago);
+    let is_busy = |days_ago: &i64| created_on(*days_ago).next().is_some() || learners::is_busy_on(*days_ago);
+    let mut counted = HISTORY_DAYS;
+    for days_ago in (until + 1..=HISTORY_DAYS).rev().filter(is_busy).chain([until]) {
+        tour.skip_to(days_ago * DAY_MS).await?;
+        add_usage(tour, days_ago..counted).await?;
+        counted = days_ago;
+        for OlderFlag { key, owner, description, purpose, turned_on, .. } in created_on(days_ago) {
+            tour.run(&format!("flag create {key} --owner {owner} --description '{description}'")).await?;
+            tour.run(&format!("flag set {key} --update --purpose {purpose}")).await?;
+            if let Some(options) = turned_on {
+                tour.run(&format!("flag on {key} {options}")).await?;
+            }
         }
-        shop::set_flag(tour, flag).await?;
+        learners::play_day(tour, days_ago).await?;
     }
-    tour.skip_to(until * DAY_MS).await?;
-    add_usage(tour, until..HISTORY_DAYS).await
+    Ok(())
 }
 
 /// Writes daily counts as a node does. Evaluating them one by one would take minutes.
@@ -112,10 +118,15 @@ async fn add_usage(tour: &Tour, days_ago: Range<i64>) -> Result<(), Failure> {
     for ago in days_ago {
         let time_ms = tour.clock.present_ms() - ago * DAY_MS;
         let visits = 3_000.0 + 400.0 * (ago as f64 * std::f64::consts::TAU / 7.0).sin();
-        for older in FLAGS.iter().filter(|older| older.used.contains(&ago)) {
-            for (variant, share) in [("on", older.on), ("off", 1.0 - older.on)] {
+        let older = FLAGS
+            .iter()
+            .filter(|older| older.used.contains(&ago))
+            .map(|older| (older.key.to_owned(), older.on));
+        let released = learners::releases().filter(|release| release.used().contains(&ago));
+        for (key, on) in older.chain(released.map(|release| (release.key.clone(), release.share()))) {
+            for (variant, share) in [("on", on), ("off", 1.0 - on)] {
                 if share > 0.0 {
-                    let labels = [ENVIRONMENT, older.key, variant].map(str::to_owned).to_vec();
+                    let labels = [ENVIRONMENT, &key, variant].map(str::to_owned).to_vec();
                     writer.add(labels, time_ms, &[(visits * share).round(), time_ms as f64]);
                 }
             }
@@ -124,13 +135,16 @@ async fn add_usage(tour: &Tour, days_ago: Range<i64>) -> Result<(), Failure> {
     Box::pin(writer.flush(&tour.host.replica)).await.map_err(|status| Failure::from_status(&status))
 }
 
-/// Adds the usage of the last `days` days and a code scan, and shows the report.
-pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
+/// Adds the usage of the last `days` days and a code scan.
+pub async fn add_recent_use(tour: &Tour, days: i64) -> Result<(), Failure> {
     add_usage(tour, 0..days).await?;
     let mut scan = v1::CodeScan::default();
     let older =
         FLAGS.iter().flat_map(|older| older.references.iter().map(move |location| (older.key, *location)));
-    for (key, location) in older.chain([
+    let kept = Vec::from_iter(learners::releases().filter(|release| release.is_kept));
+    let caches = kept.iter().map(|release| (release.key.as_str(), "api/cache.py:14"));
+    for (key, location) in older.chain(caches).chain([
+        ("checkout-button", "web/checkout.tsx:90"),
         ("buy-button", "web/product.tsx:53"),
         ("wallet-pay", "api/payments.py:112"),
         ("free-shipping", "web/cart.tsx:71"),
@@ -145,24 +159,29 @@ pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
         scan: Some(scan),
         ..Default::default()
     };
-    tour.call(request).await?;
+    tour.call(request).await.map(drop)
+}
 
-    tour.screen.heading("5. Six months of usage reveal stale flags");
-    tour.show(&["stale", "report"]).await?;
+pub async fn find_stale(tour: &mut Tour) -> Result<(), Failure> {
+    tour.screen.heading("Six months of usage reveal stale flags");
+    tour.show("stale report").await?;
     let request = v1::GetStaleReportRequest { parent: PARENT.to_owned(), ..Default::default() };
     let report = tour.call(request).await?;
     let is = |key: &str, category: Category| {
         report.flags.iter().any(|flag| flag.flag == key && flag.category() == category)
     };
     tour.check(is("legacy-search", Category::SafeToRemove), "the unused flag is safe to remove");
+    let listed = report.flags.iter().filter(|flag| flag.category() <= Category::Review);
+    let stale = listed.map(|flag| flag.flag.as_str()).eq(["legacy-search", "new-cart", "sale-banner"]);
+    tour.check(stale, "the report lists the shop's three stale flags and no other");
     tour.check(is("new-checkout", Category::Healthy), "the flag in use is healthy");
     Ok(())
 }
 
 pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen.heading("6. The impact of the next rollout is estimated first");
+    tour.screen.heading("The impact of the next rollout is estimated first");
     tour.screen.say("new-checkout is on in Germany. What if everyone got it?");
-    tour.show(&["impact", "assess", "new-checkout", "--stages", "5,25,100"]).await?;
+    tour.show_excerpt("impact assess new-checkout", 2, 4).await?;
     let request =
         v1::AssessImpactRequest { name: format!("{PARENT}/flags/new-checkout"), ..Default::default() };
     let impact = tour.call(request).await?;

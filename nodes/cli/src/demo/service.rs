@@ -1,0 +1,168 @@
+//! One of the shop's services. It reads a flag in each request, and exports traces and logs as OpenTelemetry's SDKs do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_decision::traffic::Behavior;
+use featureops_server::host::Host;
+use serde_json::{Value, json};
+
+use super::traffic::Traffic;
+use super::{TIMEOUT, Tour, shop};
+use crate::failure::Failure;
+
+pub const FAULT_LOG: &str = "payment sheet timed out";
+const USUAL_ERROR_RATE: f64 = 0.005;
+/// OpenTelemetry's SDKs export this often.
+pub const EXPORT_SECONDS: u64 = 5;
+const SERVER_SPAN: u8 = 2;
+const ERROR_SEVERITY: u8 = 17;
+
+pub struct Profile {
+    pub name: &'static str,
+    pub flag: &'static str,
+    pub population: u64,
+    pub requests_per_second: u64,
+}
+
+#[derive(Clone, Copy)]
+pub struct Request {
+    pub time_ms: i64,
+    pub user: u64,
+    pub is_on: bool,
+    pub failed: bool,
+}
+
+pub struct Service {
+    profile: Profile,
+    traffic: Traffic,
+    host: Arc<Host>,
+    url: String,
+    client: reqwest::Client,
+    /// The flag's variant fails on iOS.
+    pub is_broken: bool,
+    /// The shop's own record.
+    pub requests: Vec<Request>,
+}
+
+fn attributes<const N: usize>(pairs: [(&str, &str); N]) -> Value {
+    pairs.map(|(key, value)| json!({"key": key, "value": {"stringValue": value}})).into_iter().collect()
+}
+
+fn nanoseconds(time_ms: i64) -> String {
+    (time_ms * 1_000_000).to_string()
+}
+
+impl Service {
+    pub fn new(tour: &Tour, profile: Profile) -> Result<Self, Failure> {
+        let client = crate::http::client().no_proxy().timeout(TIMEOUT).build();
+        Ok(Self {
+            traffic: Traffic::new(tour, profile.flag, profile.population).unpaced(),
+            profile,
+            host: Arc::clone(&tour.host),
+            url: tour.url.clone(),
+            client: client.map_err(|error| Failure::internal(error.to_string()))?,
+            is_broken: false,
+            requests: Vec::new(),
+        })
+    }
+
+    fn span(&self, request: Request, variant: &str, id: u64) -> Value {
+        let evaluation = attributes([
+            ("feature_flag.key", self.profile.flag),
+            ("feature_flag.result.variant", variant),
+            ("feature_flag.context.id", &request.user.to_string()),
+        ]);
+        let tags = attributes([
+            ("http.request.method", "POST"),
+            ("http.route", &format!("/{}", self.profile.name)),
+            ("http.response.status_code", if request.failed { "500" } else { "200" }),
+            ("platform", shop::platform(request.user)),
+        ]);
+        json!({
+            "traceId": format!("{id:016x}{:016x}", request.user),
+            "spanId": format!("{id:016x}"),
+            "name": "POST",
+            "kind": SERVER_SPAN,
+            "startTimeUnixNano": nanoseconds(request.time_ms - 60 - (id % 80) as i64),
+            "endTimeUnixNano": nanoseconds(request.time_ms),
+            "attributes": tags,
+            "events": [{"name": "feature_flag.evaluation", "attributes": evaluation}],
+        })
+    }
+
+    /// Serves the requests of some seconds at once, and returns them.
+    pub async fn serve(&mut self, seconds: u64) -> Result<Vec<Request>, Failure> {
+        let (mut served, mut spans, mut logs) = (Vec::new(), Vec::new(), Vec::new());
+        let visits = self.traffic.visit(seconds * self.profile.requests_per_second, 0).await?;
+        let time_ms = self.host.clock.unix_ms();
+        for (visit, variant) in visits {
+            let is_on = variant == "on";
+            let meets_fault = self.is_broken && is_on && shop::platform(visit.user) == "ios";
+            let failed = meets_fault
+                || visit.respond(&Behavior { error_rate: USUAL_ERROR_RATE, ..Behavior::default() }).failed;
+            let request = Request { time_ms, user: visit.user, is_on, failed };
+            served.push(request);
+            spans.push(self.span(request, &variant, self.host.entropy.next_u64()));
+            if failed {
+                let cause = if meets_fault { FAULT_LOG } else { "database is busy" };
+                logs.push(json!({
+                    "timeUnixNano": nanoseconds(time_ms),
+                    "severityNumber": ERROR_SEVERITY,
+                    "body": {"stringValue": format!("{cause} for order {}", visit.user % 100_000)},
+                    "attributes": attributes([(&format!("feature_flag.{}", self.profile.flag), &variant)]),
+                }));
+            }
+        }
+        let resource = json!({"attributes": attributes([("service.name", self.profile.name)])});
+        self.export(
+            "logs",
+            json!({"resourceLogs": [{"resource": resource, "scopeLogs": [{"logRecords": logs}]}]}),
+        )
+        .await?;
+        self.export(
+            "traces",
+            json!({"resourceSpans": [{"resource": resource, "scopeSpans": [{"spans": spans}]}]}),
+        )
+        .await?;
+        self.requests.extend(&served);
+        Ok(served)
+    }
+
+    async fn export(&self, signal: &str, body: Value) -> Result<(), Failure> {
+        let url = format!("{}/v1/{signal}", self.url);
+        let sent =
+            self.client.post(&url).json(&body).send().await.and_then(reqwest::Response::error_for_status);
+        sent.map(drop).map_err(|error| Failure::internal(format!("{url}: {error}")))
+    }
+
+    /// Whether the variant had exactly this many requests, with this failure rate, in some span of time.
+    pub fn had(&self, requests: f64, failure_rate: f64) -> bool {
+        let mut batches = BTreeMap::<i64, (u64, u64)>::new();
+        for request in self.requests.iter().filter(|request| request.is_on) {
+            let (count, failures) = batches.entry(request.time_ms).or_default();
+            *count += 1;
+            *failures += u64::from(request.failed);
+        }
+        let wanted = (requests.round() as u64, (requests * failure_rate).round() as u64);
+        batches.keys().any(|first| {
+            let mut sums = (0, 0);
+            batches.range(first..).any(|(_, (count, failures))| {
+                sums = (sums.0 + count, sums.1 + failures);
+                sums == wanted
+            })
+        })
+    }
+
+    /// Keeps the rollout's guardrails supplied, until a call fails.
+    pub async fn keep_serving(&mut self) -> Failure {
+        loop {
+            self.requests.clear();
+            tokio::time::sleep(Duration::from_secs(EXPORT_SECONDS)).await;
+            if let Err(failure) = self.serve(EXPORT_SECONDS).await {
+                return failure;
+            }
+        }
+    }
+}
