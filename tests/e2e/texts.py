@@ -32,6 +32,8 @@ FAULTS = {
     "seven digits or more": r"(?<![\w.:/+-])(?=(?:0\.0*)?[1-9](?:\.?\d){6})\d+\.\d+(?![\w.])",
 }
 PAGES_OF_ONE_SHAPE = 3
+# The demo's earlier releases have a hundred flags that are alike.
+PAST_RELEASE = r"\w+-(?:layout|filters|cache|hints|sorting|images|(?<!legacy-)search|badges|sharing|paging)"
 SCREEN_ROWS, SCREEN_COLUMNS = 40, 120
 
 
@@ -86,7 +88,7 @@ def page_texts(address: str) -> Iterator[tuple[str, str]]:
                 continue
             page = response.read().decode()
             for link in map(html.unescape, re.findall(r'<a [^>]*href="(/[^"#]*)', page)):
-                shape = re.sub(r"\d+|=[^&]*", "", link)
+                shape = re.sub(rf"\d+|=[^&]*|{PAST_RELEASE}", "", link)
                 if link not in paths and shapes.count(shape) < PAGES_OF_ONE_SHAPE:
                     paths.append(link)
                     shapes.append(shape)

@@ -119,8 +119,12 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
 pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
     let chart = |trend: &v1::GuardTrend| {
         let rule = trend.rule.clone().unwrap_or_default();
+        // Totals hold the quantile itself. A comparison holds its harm, whose limit is 1.
+        let is_compared = trend.points.iter().all(|point| point.limit == Some(1.0));
         let (detail, unit) = match rule.statistic.as_str() {
-            statistic if statistic.starts_with('p') => (": share of the tolerated harm", chart::Unit::Rate),
+            statistic if is_compared && statistic.starts_with('p') => {
+                (": share of the tolerated harm", chart::Unit::Rate)
+            }
             _ => ("", unit_of(&rule)),
         };
         let points = |all: &[v1::guard_trend::Point], value: fn(&v1::guard_trend::Point) -> Option<f64>| {
