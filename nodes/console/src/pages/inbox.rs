@@ -95,6 +95,14 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
     } })
 }
 
+/// A rollback has no item of its own while its incident is open.
+async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Markup> {
+    let flag = cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?;
+    let Some(flag) = flag.filter(|flag| flag.trip.is_some()) else { return Ok(html! {}) };
+    let of_flag = cx.embed(&cx.environment, &format!("flags/{key}")).await?;
+    Ok(flags::resume_button(&of_flag, &flag))
+}
+
 /// What to decide on, and the buttons that do so. `cx` is that of the item's page.
 async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>> {
     let name = item.name.clone();
@@ -126,10 +134,15 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             };
             (evidence, decisions::actions(cx, &decision))
         }
-        Kind::Incident => (
-            html! { p { (cx.read(v1::GetIncidentRequest { name }).await?.summary) } },
-            html! { a.button href=(cx.url(&cx.path)) { "Investigate" } (incidents::resolve_button(cx)) },
-        ),
+        Kind::Incident => {
+            let incident = cx.read(v1::GetIncidentRequest { name }).await?;
+            let buttons = html! {
+                a.button href=(cx.url(&cx.path)) { "Investigate" }
+                @if !incident.flag.is_empty() { (resume_if_tripped(cx, &incident.flag).await?) }
+                (incidents::resolve_button(cx))
+            };
+            (html! { p { (incident.summary) } }, buttons)
+        }
         Kind::RolledBack => {
             let flag = cx.read(v1::GetFlagRequest { name }).await?;
             let Some(trip) = &flag.trip else { return Ok(None) };
