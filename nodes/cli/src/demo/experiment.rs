@@ -108,7 +108,8 @@ pub async fn run(tour: &mut Tour) -> Result<Offer, Failure> {
         tally: Tally::default(),
         orders: BTreeMap::new(),
     };
-    let (mut has_led, mut has_ended) = (false, false);
+    let mut has_led = false;
+    let mut has_ended = false;
     for step in 0..STEPS {
         let hours = (step + 1) * STEP_HOURS;
         offer.visit(tour, step).await?;

@@ -50,7 +50,8 @@ fn describe(time: &str, requests: &[Request]) -> String {
     let percent = |counts: fn(&&Request) -> bool| {
         100.0 * requests.iter().filter(counts).count() as f64 / requests.len() as f64
     };
-    let (on, failed) = (percent(|request| request.is_on), percent(|request| request.failed));
+    let on = percent(|request| request.is_on);
+    let failed = percent(|request| request.failed);
     format!(
         "  {time:<18} on for {on:2.0}% of payments   {failed:4.1}% fail {}",
         "█".repeat(failed.round() as usize)

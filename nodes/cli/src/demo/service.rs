@@ -94,7 +94,9 @@ impl Service {
 
     /// Serves the requests of some seconds at once, and returns them.
     pub async fn serve(&mut self, seconds: u64) -> Result<Vec<Request>, Failure> {
-        let (mut served, mut spans, mut logs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut served = Vec::new();
+        let mut spans = Vec::new();
+        let mut logs = Vec::new();
         let visits = self.traffic.visit(seconds * self.profile.requests_per_second, 0).await?;
         let time_ms = self.host.clock.unix_ms();
         for (visit, variant) in visits {

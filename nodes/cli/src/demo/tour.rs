@@ -98,7 +98,8 @@ impl Tour {
 
     /// Fast-forwards to `ago_ms` before the present, and waits for cluster time to follow.
     pub async fn skip_to(&self, ago_ms: i64) -> Result<(), Failure> {
-        let (now_ms, deadline) = (self.clock.skip_to(ago_ms), Instant::now() + TIMEOUT);
+        let now_ms = self.clock.skip_to(ago_ms);
+        let deadline = Instant::now() + TIMEOUT;
         while self.host.publisher.load().snapshot.log_time_ms() < now_ms {
             if Instant::now() > deadline {
                 return Err(Failure::internal("cluster time did not follow the demo's clock"));
