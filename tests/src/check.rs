@@ -146,17 +146,21 @@ pub async fn audit_end(client: &Client) -> Result<u64, Status> {
 /// Waits until the node's metrics show that it has applied the log up to `position`.
 ///
 /// # Panics
-/// `timeout` passes.
+/// The node applies nothing for `timeout`. The whole wait has no limit, because it depends on the machine's speed.
 pub async fn applied(port: u16, position: u64, timeout: std::time::Duration) {
-    let begin = std::time::Instant::now();
+    let mut last_progress = std::time::Instant::now();
     let mut reached = 0;
     while reached < position {
-        assert!(begin.elapsed() < timeout, "only {reached} of {position} entries after {timeout:?}");
+        assert!(last_progress.elapsed() < timeout, "stuck at {reached} of {position} entries for {timeout:?}");
         if let Ok(metrics) = http::get(port, "/metrics").await {
             let line = metrics.body.lines().find(|line| line.starts_with("featureops_applied_position "));
             let text = line.and_then(|line| line.rsplit(' ').next()).unwrap_or_default();
-            reached = text.parse().unwrap_or(reached);
+            let latest = text.parse().unwrap_or(reached);
+            if latest > reached {
+                (reached, last_progress) = (latest, std::time::Instant::now());
+            }
         }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        // Frequent requests for all metrics would slow the node down.
+        tokio::time::sleep(std::time::Duration::from_millis(250)).await;
     }
 }
