@@ -259,6 +259,34 @@ impl EventColumns {
         Ok(attributes)
     }
 
+    /// The row's event as releases before 0.1.3 loaded it, where they kept a missing value's text. `None` if it is the same.
+    pub(super) fn with_missing_values_as_text(
+        &self,
+        row: Row<'_>,
+        event: &v1::Outcome,
+    ) -> Option<v1::Outcome> {
+        let mut earlier = None;
+        for (property, column) in self.properties.iter().filter(|(_, column)| row.is_untyped(*column)) {
+            let was_text = if self.visitor == Some(*column) {
+                row.text(*column).is_none()
+                    && row
+                        .table()
+                        .columns()
+                        .get(*column)
+                        .is_some_and(|name| !name.ends_with(ANONYMOUS_ID_ATTRIBUTE))
+            } else {
+                let is_missing =
+                    event.attributes.get(&property.name).is_some_and(|value| value.kind.is_none());
+                is_missing && !row.raw(*column).is_empty()
+            };
+            if was_text {
+                let earlier = earlier.get_or_insert_with(|| event.clone());
+                earlier.attributes.insert(property.name.clone(), row.raw(*column).into());
+            }
+        }
+        earlier
+    }
+
     /// The event's name is empty if the row has none.
     pub fn event(&self, row: Row<'_>) -> Result<v1::Outcome, String> {
         let event_time = self.time.map(|column| {

@@ -4,7 +4,7 @@
 //! others go the way of all events. A part has fewer ids than the state machine remembers, which catches repeats within it
 //! and those of a load that runs at the same time. A replacing load asks for no ids; the node checks them at its commit.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -139,6 +139,8 @@ struct Report {
     names: BTreeMap<String, Named>,
     /// Of the rows to load. They are distinct.
     ids: Vec<u64>,
+    /// By id, the fingerprint that an earlier release gave to the same row, where it differs.
+    earlier_contents: HashMap<u64, u32>,
     in_file: Repeats,
     value: f64,
     sent: Sent,
@@ -248,7 +250,7 @@ impl Report {
         warnings.extend((self.changed > 0).then(|| {
             format!(
                 "{} changed after being loaded, the first in line {}. Results keep the earlier version and may be wrong; \
-                 load the table with --replace",
+                 load the table with --replace from now on",
                 plural(self.changed, "row"),
                 self.changed_line
             )
@@ -358,6 +360,11 @@ fn read(
                 if !(args.period.replace && event.id.is_empty()) {
                     ids.add(&event, row.line());
                 }
+                if !args.period.replace
+                    && let Some(earlier) = columns.with_missing_values_as_text(row, &event)
+                {
+                    report.earlier_contents.insert(event_id(&event), content(&earlier));
+                }
                 report.value += event.value.unwrap_or(0.0);
                 spool.push(row.line(), &event).map(Ok).map_err(spool_failure)
             }
@@ -459,6 +466,24 @@ async fn check_overlap(
         .note("if they are other events, add --allow-overlap"))
 }
 
+/// Leaves out the rows that differ only in how an earlier release read them.
+async fn really_changed(
+    session: &Session,
+    mut changed_ids: Vec<u64>,
+    start_ms: i64,
+    earlier_contents: &HashMap<u64, u32>,
+) -> Result<Vec<u64>, Failure> {
+    let (ids, contents): (Vec<u64>, Vec<u32>) =
+        changed_ids.iter().filter_map(|id| Some((*id, *earlier_contents.get(id)?))).unzip();
+    if !ids.is_empty() {
+        let start_time = Some(timestamp(start_ms));
+        let request = v1::FindEventsRequest { parent: session.parent(), ids, start_time, contents };
+        let still_changed: HashSet<u64> = find(session, request).await?.changed_ids.into_iter().collect();
+        changed_ids.retain(|id| still_changed.contains(id) || !earlier_contents.contains_key(id));
+    }
+    Ok(changed_ids)
+}
+
 /// Sends the events that the history lacks. Returns the first refusals.
 async fn add_new(
     session: &Session,
@@ -492,11 +517,13 @@ async fn add_new(
         }
         let found =
             find(session, v1::FindEventsRequest { start_time: Some(timestamp(start_ms)), ..request }).await?;
-        let changed = found.changed_ids.first().and_then(|id| part.iter().find(|own| own.0 == *id));
+        let changed_ids =
+            really_changed(session, found.changed_ids, start_ms, &report.earlier_contents).await?;
+        let changed = changed_ids.first().and_then(|id| part.iter().find(|own| own.0 == *id));
         if let Some((_, line, _)) = changed.filter(|_| report.changed == 0) {
             report.changed_line = *line;
         }
-        report.changed += found.changed_ids.len() as u64;
+        report.changed += changed_ids.len() as u64;
         report.uncompared += found.uncompared;
         let known: HashSet<u64> = found.ids.into_iter().collect();
         part.retain(|(id, ..)| !known.contains(id));

@@ -124,3 +124,33 @@ fn rows_that_change_at_the_edge_of_the_period_ask_for_a_longer_one() {
         assert_eq!(totals(story), [501.0, 501.0]);
     });
 }
+
+#[test]
+fn a_missing_value_that_an_earlier_release_stored_as_text_is_no_correction() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set orders --event order");
+        let time = timestamp(story.now_ms() - HOUR_MS).to_string();
+        let cells = [("", "SPRING"), ("visitor", r"\N"), ("NULL", "NULL"), ("", "")];
+        // JSON keeps these texts, as earlier releases did in CSV files too.
+        let stored = cells.iter().zip(0..).map(|((visitor, coupon), id)| {
+            serde_json::json!({ "id": id, "user_id": id, "time": time, "anonymous_id": visitor, "coupon": coupon, "total": 5 })
+                .to_string()
+        });
+        let file = story.file("earlier.jsonl", Vec::from_iter(stored).join("\n"));
+        operator.run(&format!("event load {file} --event order"));
+
+        let warnings_with = |total: u32| {
+            let rows = cells
+                .iter()
+                .zip(0..)
+                .map(|((visitor, coupon), id)| format!("{id},{id},{time},{visitor},{coupon},{total}"));
+            let file = csv(story, "id,user_id,time,anonymous_id,coupon,total", rows);
+            let output = operator.attempt(&format!("event load {file} --event order"));
+            assert_eq!(output.exit_code, 0, "{}", output.stderr);
+            output.stderr + &output.stdout
+        };
+        assert!(!warnings_with(5).contains("changed after being loaded"));
+        assert_says(&warnings_with(6), "4 rows changed after being loaded");
+    });
+}
