@@ -153,7 +153,12 @@ pub(crate) fn judge(
         running.zip(longest).and_then(|(own, minutes)| own.complete_ms(&enrolled, minutes));
     let doubtful = assessment.winner().map(|own| board.doubtful(&sums, own.arm)).unwrap_or_default();
     result.notes.extend(text::doubt(&doubtful));
-    let doubtful = doubtful.into_iter().map(|(name, _)| name).collect();
+    let doubtful = doubtful.into_iter().map(|doubt| doubt.metric).collect();
+    for (row, sums) in result.metrics.iter_mut().zip(&sums) {
+        if let Some(early) = board.reading_before_loads(sums, row) {
+            *row = early;
+        }
+    }
     let stopped = sums
         .iter()
         .filter(|own| findings::has_stopped_load(inputs, own))
@@ -334,7 +339,7 @@ impl Judgement {
     /// The metrics that a variant harms or may harm.
     pub(crate) fn suspected_metrics(&self, arm: usize) -> Vec<String> {
         let harms = self.assessment.harms.iter().filter(|own| own.arm == arm).map(|own| own.metric.clone());
-        let doubts = self.board.doubtful(&self.sums, arm).into_iter().map(|(metric, _)| metric);
+        let doubts = self.board.doubtful(&self.sums, arm).into_iter().map(|doubt| doubt.metric);
         harms.chain(doubts).collect::<BTreeSet<_>>().into_iter().collect()
     }
 

@@ -172,8 +172,14 @@ impl Basis for Judged<'_> {
             ));
         }
         if !self.found.doubtful.is_empty() {
-            let text =
-                format!("It may harm {}, though that is not significant.", self.found.doubtful.join(", "));
+            // Only inputs from feature level 8 on have a coverage, so earlier decisions keep their wording.
+            let has_loads = result.metrics.iter().any(|row| row.coverage.is_some());
+            let evidence = if has_loads {
+                "which complete data do not confirm yet"
+            } else {
+                "though that is not significant"
+            };
+            let text = format!("It may harm {}, {evidence}.", self.found.doubtful.join(", "));
             narrative.push(sentence(text, &[]));
         }
         let threshold = self.found.assessment.ln_threshold;

@@ -96,7 +96,7 @@ fn coverage_text(coverage: &LoadCoverage) -> String {
     let age = age_text(coverage.settling_ms);
     let settling = match coverage.basis() {
         Basis::Unspecified => {
-            "Rows are taken as final, because no regular loads have replaced them.".to_owned()
+            "Rows are taken as final, because no two regular loads have been compared yet.".to_owned()
         }
         Basis::Learned if coverage.settling_ms == 0 => "Rows have not changed between loads.".to_owned(),
         Basis::Declared if coverage.settling_ms == 0 => "Rows were declared final.".to_owned(),

@@ -1,16 +1,25 @@
 //! The numbers of a result: one row for each metric, among the users who count.
 
-use featureops_proto::v1::MetricSums;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::{Form, Role};
+use featureops_proto::v1::{MetricResult, MetricSums};
 
 use super::table::{self, Row};
-use super::users::{Counted, FollowUp, Shortening, least_minutes, represents};
+use super::users::{Counted, FollowUp, Shortening, is_enough, least_minutes, represents};
 use crate::estimator::interval::{ALPHA, Look, Test};
 use crate::loads::settled_minutes;
 use crate::sums::{followed, users, users_of};
 
 /// Standard errors from which a metric that looks worse delays an automatic promotion.
 const DOUBT_Z: f64 = 1.645;
+
+/// A metric that looks worse under a variant.
+pub(super) struct Doubt {
+    pub metric: String,
+    pub lift: Option<f64>,
+    /// The harm is significant if users count who have not completed their window.
+    pub is_significant_so_far: bool,
+}
 
 /// The numbers of a result, before any verdict.
 #[derive(Debug, Clone)]
@@ -73,24 +82,41 @@ impl Scorecard {
         }
     }
 
-    /// The other metrics that look worse under a variant, among the users who count or among everyone, with their lifts.
+    /// The other metrics that look worse under a variant, among the users who count or among everyone.
     /// A bandit may have starved control of the users who would prove the harm, and young users may delay but not decide.
-    pub fn doubtful(&self, sums: &[MetricSums], arm: usize) -> Vec<(String, Option<f64>)> {
-        let doubt = |row: &Row| {
-            let found = &row.of(arm)?.estimate;
-            let is_doubtful = found.has_enough_users() && found.z() * row.direction() <= -DOUBT_Z;
-            (is_doubtful && !row.is_within_limit(arm))
-                .then(|| (row.metric.metric.clone(), found.lift(&found.effect)))
+    pub fn doubtful(&self, sums: &[MetricSums], arm: usize) -> Vec<Doubt> {
+        let looks_worse = |row: &&Row| {
+            let estimate = row.of(arm).map(|compared| &compared.estimate);
+            estimate.is_some_and(|found| found.has_enough_users() && found.z() * row.direction() <= -DOUBT_Z)
+                && !row.is_within_limit(arm)
         };
-        let everyone = |own: &MetricSums| {
-            Row::new(&self.variants, own, least_minutes(own).max(settled_minutes(own)), self.test)
+        let doubt = |(counted, sums): (&Row, &MetricSums)| {
+            let minutes = least_minutes(sums).max(settled_minutes(sums));
+            let everyone = Row::new(&self.variants, sums, minutes, self.test);
+            let found = &[counted, &everyone].into_iter().find(looks_worse)?.of(arm)?.estimate;
+            let has_young_users =
+                users(&followed(sums, minutes)) > counted.result.cells.iter().map(|cell| cell.users).sum();
+            Some(Doubt {
+                metric: counted.metric.metric.clone(),
+                lift: found.lift(&found.effect),
+                is_significant_so_far: has_young_users && everyone.is_harmed(arm),
+            })
         };
-        self.rows
-            .iter()
-            .zip(sums)
-            .skip(1)
-            .filter_map(|(row, own)| doubt(row).or_else(|| doubt(&everyone(own))))
-            .collect()
+        self.rows.iter().zip(sums).skip(1).filter_map(doubt).collect()
+    }
+
+    /// The early reading of a secondary metric whose loads lag behind the verdict. It is shown, and decides nothing.
+    pub fn reading_before_loads(&self, sums: &MetricSums, counted: &MetricResult) -> Option<MetricResult> {
+        let is_secondary = sums.metric.as_ref().is_some_and(|metric| metric.role() == Role::Secondary);
+        let lags =
+            sums.coverage.is_some() && !self.counted.is_early() && !is_enough(sums, self.counted.minutes);
+        let says_nothing = counted.cells.iter().skip(1).all(|cell| cell.reading() == Reading::Inconclusive);
+        (is_secondary && lags && says_nothing && sums.unavailable.is_empty()).then(|| {
+            let mut result = Row::new(&self.variants, sums, least_minutes(sums), self.test).result;
+            result.early = true;
+            result.cells.iter_mut().skip(1).for_each(|cell| cell.set_reading(Reading::Early));
+            result
+        })
     }
 
     pub fn is_early_for(&self, arm: usize) -> bool {

@@ -7,7 +7,7 @@ use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, MetricResult, ResultNote};
 
 use super::ruling::Ruling;
-use super::scorecard::Scorecard;
+use super::scorecard::{Doubt, Scorecard};
 use super::table::Row;
 use super::users::{Basis, least_minutes};
 use crate::assessment::USERS_MIN;
@@ -213,13 +213,17 @@ fn duration(board: &Scorecard) -> Option<String> {
 }
 
 /// About metrics that look worse under the winner.
-pub(super) fn doubt(metrics: &[(String, Option<f64>)]) -> Option<ResultNote> {
-    let named = |(name, lift): &(String, Option<f64>)| match lift {
-        Some(lift) => format!("{name} ({})", percent(*lift)),
-        None => name.clone(),
+pub(super) fn doubt(metrics: &[Doubt]) -> Option<ResultNote> {
+    let sentence = |doubt: &Doubt| {
+        let lift = doubt.lift.map(|lift| format!(" ({})", percent(lift))).unwrap_or_default();
+        let evidence = if doubt.is_significant_so_far {
+            ". That is significant among all users so far, but not yet among those whose data are complete"
+        } else {
+            ", though that is not significant"
+        };
+        format!("The winner may harm {}{lift}{evidence}.", doubt.metric)
     };
-    let names = metrics.iter().map(named).collect::<Vec<_>>().join(", ");
-    let text = format!("The winner may harm {names}, though that is not significant.");
+    let text = metrics.iter().map(sentence).collect::<Vec<_>>().join(" ");
     (!metrics.is_empty()).then(|| ResultNote { id: "possible_harm".to_owned(), text, blocks: false })
 }
 

@@ -305,7 +305,7 @@ impl<'a> Evidence<'a> {
             Some("No references, but imported in the last 14 days; wait until its clients have moved here")
         } else if self.left_the_code() {
             let planned = flag.usage.is_empty() && self.since(flag.created_day) < PLANNING_DAYS;
-            planned.then_some("New and never evaluated, so its code may not be merged yet")
+            planned.then_some("Never evaluated, so its code may not be merged yet")
         } else if flag.flag_type == FlagType::Operational {
             Some("Operational flags stay until a scan shows that they have left the code")
         } else if self.seasonal {

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use featureops_proto::timestamp;
 use featureops_proto::v1::{self, experiment::State};
 use featureops_simulation::story::{HOUR, SECOND, Story};
 
-use super::{evaluate, status};
+use super::{HOUR_MS, csv, evaluate, status};
 use crate::stories::assert_says;
 
 /// Serves these users, and tracks the event that each has under their variant. Returns their variants.
@@ -84,5 +85,43 @@ fn a_lasting_gain_ships_at_its_verdict_and_is_not_called_confirmed() {
         let record = operator.run(&format!("decision show {ship}"));
         assert!(record.contains("also among the newest users") && !record.contains("confirmed"), "{record}");
         operator.run(&format!("decision replay {ship}"));
+    });
+}
+
+#[test]
+fn a_loaded_metric_that_lags_behind_the_verdict_keeps_its_early_reading_and_holds_the_ship() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        operator.run("metric set cart --kind proportion --window 1d");
+        operator.run("metric set revenue --event order --value total --window 1d");
+        let start = timestamp(story.now_ms() - HOUR_MS);
+        operator.run("experiment run checkout --name test --metric cart --secondary revenue --autopilot --min-duration 1d");
+        let variants = serve(story, 0..600, |user, variant| {
+            (user % 10 < if variant == "on" { 7 } else { 2 }).then_some("cart")
+        });
+        let time = timestamp(story.now_ms() + HOUR_MS);
+        let order = |(user, variant): (usize, &String)| {
+            format!("{user},{user},{time},{}", user % 9 + if variant == "on" { 10 } else { 30 })
+        };
+        let file = csv(story, "id,user_id,time,total", variants.iter().enumerate().map(order));
+        let result_after = |hours: u32| {
+            story.skip(hours * HOUR);
+            operator.run(&format!(
+                "event load {file} --event order --replace --from {start} --until now --settles 12h"
+            ));
+            story.wait(10 * SECOND);
+            status(story).result.unwrap()
+        };
+        result_after(2);
+
+        let revenue = &result_after(26).metrics[1];
+        assert!(revenue.early && revenue.cells[1].lift_upper() < -0.5, "{revenue:?}");
+        assert_eq!(revenue.cells[0].users + revenue.cells[1].users, 600);
+        assert_says(&operator.run("experiment status test"), "significant among all users so far");
+
+        let settled = result_after(12);
+        assert!(settled.reading() == v1::experiment_result::Reading::Mixed && !settled.metrics[1].early);
+        assert_eq!(status(story).experiment.unwrap().state(), State::Running);
     });
 }
