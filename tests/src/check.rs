@@ -151,7 +151,10 @@ pub async fn applied(port: u16, position: u64, timeout: std::time::Duration) {
     let mut last_progress = std::time::Instant::now();
     let mut reached = 0;
     while reached < position {
-        assert!(last_progress.elapsed() < timeout, "stuck at {reached} of {position} entries for {timeout:?}");
+        assert!(
+            last_progress.elapsed() < timeout,
+            "stuck at {reached} of {position} entries for {timeout:?}"
+        );
         if let Ok(metrics) = http::get(port, "/metrics").await {
             let line = metrics.body.lines().find(|line| line.starts_with("featureops_applied_position "));
             let text = line.and_then(|line| line.rsplit(' ').next()).unwrap_or_default();

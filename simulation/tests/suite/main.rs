@@ -15,3 +15,6 @@ mod programme;
 mod runs;
 mod stories;
 mod supervision;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -9,6 +9,13 @@ pub struct Failure {
     pub transcript: String,
 }
 
+/// The seeds of the stories to play.
+pub fn seeds(usual_count: u64) -> std::ops::Range<u64> {
+    let setting = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = setting("FEATUREOPS_SEED").unwrap_or(0);
+    first..first + setting("FEATUREOPS_STORIES").unwrap_or(usual_count)
+}
+
 /// Leaves out every step that the failure does not need.
 fn shrink<S: Clone>(
     mut steps: Vec<S>,
@@ -35,11 +42,8 @@ pub fn check<S: Clone>(
     draw: fn(u64) -> Vec<S>,
     play: fn(u64, &[S]) -> Result<(), Failure>,
 ) {
-    let setting = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let first = setting("FEATUREOPS_SEED").unwrap_or(0);
-    let count = setting("FEATUREOPS_STORIES").unwrap_or(usual_count);
     let mut failed = Vec::new();
-    for seed in first..first + count {
+    for seed in seeds(usual_count) {
         let steps = draw(seed);
         let Err(failure) = play(seed, &steps) else { continue };
         let transcript = if failed.is_empty() {

@@ -73,7 +73,7 @@ fn draw_update(rng: &mut StdRng) -> String {
 #[test]
 fn no_update_widens_a_scope_unannounced() {
     let mut widenings = 0;
-    for seed in 0..count(3, 60) as u64 {
+    for seed in super::generated::seeds(count(3, 60)) {
         Story::play(seed, |story| {
             let mut rng = StdRng::seed_from_u64(seed);
             let admin = two_teams(story);

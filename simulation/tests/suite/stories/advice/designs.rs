@@ -80,10 +80,11 @@ fn weak_segments(seed: u64, factor_in_japan: f64) -> Vec<String> {
 
 #[test]
 fn a_weak_segment_is_found_only_where_there_is_one() {
-    let shops = count(10, 200);
-    let invented = (0..shops).filter(|seed| !weak_segments(*seed, 1.0).is_empty()).count() as u64;
+    let seeds = crate::stories::generated::seeds(count(10, 200));
+    let shops = seeds.end - seeds.start;
+    let invented = seeds.clone().filter(|seed| !weak_segments(*seed, 1.0).is_empty()).count() as u64;
     let is_found = |seed: &u64| weak_segments(*seed, 0.5).concat().contains("country = JP");
-    let found = (1_000..1_000 + shops).filter(is_found).count() as u64;
+    let found = seeds.map(|seed| seed + 1_000).filter(is_found).count() as u64;
     println!("of {shops} shops each: a segment invented in {invented}, and a planted one found in {found}");
     assert!(invented <= shops / 20 && 5 * found >= 4 * shops);
 }

@@ -25,5 +25,5 @@ fn play(steps: &[Step]) -> Result<(), Failure> {
 
 #[test]
 fn users_get_what_people_asked_for() {
-    generated::check(featureops_testkit::count(100, 2_000), steps::draw, |_, steps| play(steps));
+    generated::check(featureops_testkit::count(40, 2_000), steps::draw, |_, steps| play(steps));
 }

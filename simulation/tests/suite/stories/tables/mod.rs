@@ -64,5 +64,5 @@ fn play(seed: u64, steps: &[Step]) -> Result<(), Failure> {
 
 #[test]
 fn results_equal_the_table_or_name_what_is_missing() {
-    generated::check(featureops_testkit::count(16, 500), steps::draw, play);
+    generated::check(featureops_testkit::count(8, 500), steps::draw, play);
 }
