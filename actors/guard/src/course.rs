@@ -151,6 +151,19 @@ fn is_lasting_hold(inputs: &GuardInputs, stage: &GuardStage, harm: Option<&Guard
         && inputs.progress.iter().any(|progress| long_ago.contains(&progress.held_ms))
 }
 
+/// The same for its totals, which also show harm that reaches control.
+fn lasting_total<'a>(inputs: &'a GuardInputs, stage: &GuardStage) -> Option<&'a GuardReading> {
+    let long_ago_ms = inputs.log_time_ms - LASTING_BREACH_PERIODS * inputs.period_ms;
+    if !Policy::of(inputs).reports_lasting_holds || stage.due_ms > long_ago_ms {
+        return None;
+    }
+    let is_raised = |check: &&TotalsCheck| matches!(check.outcome(), Outcome::Doubtful | Outcome::Breached);
+    inputs.totals_checks.iter().filter(is_raised).flat_map(|check| &check.reading).find(|reading| {
+        reading.rule.as_ref().is_some_and(|rule| rule.hold_only && rule.route.is_empty())
+            && reading.onset_time.is_some_and(|onset| featureops_proto::unix_ms(&onset) <= long_ago_ms)
+    })
+}
+
 /// The turns that move no traffic. `harm` is the first that holds the rollout.
 pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<GuardDecision> {
     let (stage, course) = of(inputs)?;
@@ -167,10 +180,12 @@ pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<
         return Some(decision(GuardTurn::Restart));
     }
     let is_reported = course.is_overdue || inputs.open_incident != 0 || inputs.proposal_pending;
-    let is_due =
-        (1..=inputs.log_time_ms).contains(&stage.deadline_ms) || is_lasting_hold(inputs, stage, harm);
+    let total = lasting_total(inputs, stage);
+    let is_due = (1..=inputs.log_time_ms).contains(&stage.deadline_ms)
+        || is_lasting_hold(inputs, stage, harm)
+        || total.is_some();
     (is_due && !is_reported).then(|| GuardDecision {
-        findings: harm.into_iter().cloned().collect(),
+        findings: harm.or(total).into_iter().cloned().collect(),
         ..decision(GuardTurn::Overdue)
     })
 }

@@ -170,7 +170,15 @@ impl Case {
             shop.run("rollout start g --stages 30:1h,100");
         }
 
-        shop.story.wait_until(10 * MINUTE, || has_ended(shop, &progress));
+        let deadline_ms = shop.story.now_ms() + 600_000;
+        shop.story
+            .wait_until(11 * MINUTE, || has_ended(shop, &progress) || shop.story.now_ms() > deadline_ms);
+        assert!(
+            has_ended(shop, &progress),
+            "{}\n{}",
+            shop.rollout().status.unwrap().next_step,
+            shop.run("decision list")
+        );
         let is_completed = shop.rollout().state() == State::Completed;
         assert_eq!(is_completed, self.victims == Victims::Nobody, "{}", shop.run("decision list"));
         shop.assert_decisions_replay();
@@ -215,4 +223,15 @@ fn harmful_rollouts_do_not_complete_and_harmless_ones_do() {
             Shop::play(rng.bits(), |shop| case.play(shop));
         }
     }
+}
+
+#[test]
+fn refusals_that_reach_control_too_and_keep_holding_a_rollout_reach_a_person() {
+    let case = Case {
+        victims: Victims::Everyone,
+        harm: Harm::Refusals,
+        onset: Onset::InBursts,
+        meanwhile: Meanwhile::AnotherRollout,
+    };
+    Shop::play(5_678_257_781_916_074_732, |shop| case.play(shop));
 }
