@@ -34,6 +34,18 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
     await eventually(ofTeam, "b");
   });
 
+  test("is ready when its node catches up between the headers and the first status", async (t) => {
+    const [flag, relay] = [await node.launched("caught-up"), await node.relay()];
+    const { client } = await connected(t, { url: relay.url, inProcess: true });
+    relay.set("down");
+    await eventually(() => client.providerStatus === "READY", false);
+    await node.cli(`trip ${flag} --reason test`);
+    relay.catchesUp = true;
+    relay.set("up");
+    await eventually(async () => [await client.getStringValue(flag, "fallback", { targetingKey: "ada" }), client.providerStatus], ["a", "READY"]);
+    assert.equal(relay.catchesUp, false);
+  });
+
   for (const inProcess of [false, true]) {
     const where = inProcess ? "in-process" : "remote";
 

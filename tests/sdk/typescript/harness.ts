@@ -54,6 +54,8 @@ export class Relay {
   breaks = 0;
   /** Requests for the rules fail, while all others pass. */
   withholdsRules = false;
+  /** The headers of the next answer with rules say that the node is stale, as if it caught up before it wrote the body. */
+  catchesUp = false;
   /** What clients have sent, and what the node has. */
   sent = "";
   received = "";
@@ -84,10 +86,16 @@ export class Relay {
     });
     for (const [from, to] of [[client, node], [node, client]]) {
       this.sockets.push(from.unref());
-      from.on("data", (data) => this.mode === "up" && to.write(data));
+      from.on("data", (data) => this.mode === "up" && to.write(from === node ? this.answer(data) : data));
       from.on("error", () => to.destroy()).on("close", () => to.end());
     }
     this.set(this.mode);
+  }
+
+  private answer(data: Buffer): Buffer {
+    if (!this.catchesUp || !data.includes("application/connect+json")) return data;
+    this.catchesUp = false;
+    return Buffer.from(data.toString("latin1").replace("\r\n", "\r\nfeatureops-stale: true\r\n"), "latin1");
   }
 }
 

@@ -161,6 +161,8 @@ export class Sync {
         latest = { rules: source.rules, context: source.context, digest: status.rules, position: status.position, at: heardAt - status.ageMs };
         this.hold(latest);
         if (!follows || !status.current) return status.current;
+        // The node may have caught up only after it wrote the headers of the last load.
+        this.follower?.status.answered(this, true);
       }
       return false;
     };
