@@ -519,8 +519,10 @@ async fn add_new(
             find(session, v1::FindEventsRequest { start_time: Some(timestamp(start_ms)), ..request }).await?;
         let changed_ids =
             really_changed(session, found.changed_ids, start_ms, &report.earlier_contents).await?;
-        let changed = changed_ids.first().and_then(|id| part.iter().find(|own| own.0 == *id));
-        if let Some((_, line, _)) = changed.filter(|_| report.changed == 0) {
+        let first_changed = part.iter().find(|(id, _, _)| changed_ids.first() == Some(id));
+        if report.changed == 0
+            && let Some((_, line, _)) = first_changed
+        {
             report.changed_line = *line;
         }
         report.changed += changed_ids.len() as u64;
