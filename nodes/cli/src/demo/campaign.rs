@@ -1,4 +1,4 @@
-//! A campaign has finished its first round, and past results suggest the next experiment.
+//! A campaign has finished its first round.
 
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1;
@@ -6,8 +6,10 @@ use featureops_proto::v1::campaign_round::Outcome;
 
 use super::experiment::{STEP_HOURS, decisions_request};
 use super::shop::WINDOW_DAYS;
-use super::traffic::{Traffic, outcome};
+use super::tally::{Tally, is_near};
+use super::traffic::Traffic;
 use super::{PARENT, TIMEOUT, Tour};
+use crate::experiment::status::is_running;
 use crate::failure::Failure;
 
 const FLAG: &str = "checkout-button";
@@ -20,19 +22,13 @@ const USUAL_RATE: f64 = 0.10;
 const VISITS_PER_STEP: u64 = 450;
 /// By the sixth day, the idea has won and its confirmation has begun.
 const CONFIRMING_STEP: u32 = 6 * 24 / STEP_HOURS;
-/// The shop's experiments from before it used featureops: id, description, lift of purchases and its standard error.
-const PAST: [(&str, &str, f64, f64); 8] = [
-    ("guest-checkout", "Guest checkout option", 0.11, 0.03),
-    ("short-address", "Fewer fields in the checkout's address form", 0.07, 0.02),
-    ("security-seal", "Security seal on the checkout page", 0.05, 0.02),
-    ("reviews", "Customer reviews on the product page", 0.06, 0.025),
-    ("cart-timer", "Countdown timer in the cart", -0.04, 0.02),
-    ("low-stock", "Low stock warning on the product page", 0.0, 0.02),
-    ("larger-photos", "Larger product photos", 0.01, 0.02),
-    ("exit-popup", "Newsletter popup when leaving the cart", -0.02, 0.015),
-];
 
-pub struct Campaign(Traffic);
+pub struct Campaign {
+    traffic: Traffic,
+    tally: Tally,
+    /// The tally as of the last step that the first round counted whole.
+    first_round: Tally,
+}
 
 impl Campaign {
     /// Creates the campaign, and approves the texts of its first round.
@@ -52,7 +48,11 @@ impl Campaign {
         wait_until(tour, |campaign| campaign.needs_approval).await?;
         tour.run(&format!("campaign approve {FLAG}")).await?;
         wait_until(tour, |campaign| !campaign.rounds.is_empty()).await?;
-        Ok(Self(Traffic::new(tour, FLAG, 9).unpaced()))
+        Ok(Self {
+            traffic: Traffic::new(tour, FLAG, 9).unpaced(),
+            tally: Tally::default(),
+            first_round: Tally::default(),
+        })
     }
 
     pub async fn visit(&mut self, tour: &Tour, step: u32) -> Result<(), Failure> {
@@ -63,52 +63,69 @@ impl Campaign {
             };
             tour.read_until(decisions_request(FLAG, 100), TIMEOUT, has_won).await?;
         }
-        let mut outcomes = Vec::new();
-        for (visit, variant) in self.0.visit(VISITS_PER_STEP, step * STEP_HOURS).await? {
+        for (visit, variant) in self.traffic.visit(VISITS_PER_STEP, step * STEP_HOURS).await? {
+            self.tally.expose(visit.user, &variant, step);
             let (conversion_rate, error_rate) =
                 if variant == IDEA { (IDEA_RATE, 0.01) } else { (USUAL_RATE, 0.025) };
             let response = visit.respond(&Behavior { conversion_rate, error_rate, ..Behavior::default() });
-            outcomes.extend(response.revenue.map(|_| outcome("checkout", visit.user, 1.0)));
-            outcomes.extend(response.failed.then(|| outcome("error", visit.user, 1.0)));
+            if response.revenue.is_some() {
+                self.tally.track("checkout", visit.user, None, step);
+            }
+            if response.failed {
+                self.tally.track("error", visit.user, None, step);
+            }
         }
-        self.0.report(outcomes).await
+        self.traffic.report(self.tally.take_unreported()).await?;
+        let request = v1::GetExperimentStatusRequest { name: format!("{PARENT}/experiments/{FLAG}-round-1") };
+        let is_counted = |status: &v1::ExperimentStatus| status.exposed_units == self.tally.users();
+        let status =
+            tour.read_until(request, TIMEOUT, |status| is_counted(status) || !is_running(status)).await?;
+        if is_counted(&status) {
+            self.first_round.clone_from(&self.tally);
+        } else if is_running(&status) {
+            return Err(Failure::internal(
+                "the node's count of the campaign's users differs from the shop's",
+            ));
+        }
+        Ok(())
     }
+
+    pub async fn present(self, tour: &mut Tour) -> Result<(), Failure> {
+        tour.screen.heading("A campaign keeps testing");
+        let has_ended = |campaign: &v1::Campaign| {
+            campaign.rounds.first().is_some_and(|own| own.outcome() != Outcome::Running)
+        };
+        let round = wait_until(tour, has_ended).await?.rounds.into_iter().next().unwrap_or_default();
+        let results = round.results.unwrap_or_default();
+        let has_true_lift = results.lifts.get(IDEA).is_some_and(|lift| covers(lift, IDEA_RATE / USUAL_RATE));
+        tour.check(
+            round.winner == IDEA && has_true_lift,
+            "the shop's idea wins the first round, and its interval has the true lift",
+        );
+
+        // The round can end during a step, and its estimates allow for the changing split, so no figure is exact.
+        let tally = &self.first_round;
+        let last_step = tally.last_complete_step();
+        let rate = |variant: &str| tally.mean(variant, "checkout", last_step);
+        tour.check(
+            results.users.abs_diff(tally.users()) <= VISITS_PER_STEP,
+            "the round has the shop's users",
+        );
+        let has_lifts =
+            results.lifts.iter().all(|(variant, lift)| covers(lift, rate(variant) / rate("control")));
+        tour.check(has_lifts, "each interval of the round has the shop's lift");
+        let regret = 1.0 - tally.overall_mean("checkout", last_step) / rate(IDEA);
+        tour.check(is_near(results.regret, regret, 0.15), "the round has the shop's regret");
+        tour.show(&format!("campaign status {FLAG}")).await
+    }
+}
+
+/// Whether the interval of a lift includes this ratio of two rates.
+fn covers(lift: &v1::CampaignLift, ratio: f64) -> bool {
+    (lift.lower..=lift.upper).contains(&(ratio - 1.0))
 }
 
 /// Returns the campaign once the condition holds, or as it is after the timeout.
 async fn wait_until(tour: &Tour, holds: fn(&v1::Campaign) -> bool) -> Result<v1::Campaign, Failure> {
     tour.read_until(v1::GetCampaignRequest { name: NAME.to_owned() }, TIMEOUT, holds).await
-}
-
-pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen.heading("A campaign keeps testing");
-    let has_ended = |campaign: &v1::Campaign| {
-        campaign.rounds.first().is_some_and(|own| own.outcome() != Outcome::Running)
-    };
-    let campaign = wait_until(tour, has_ended).await?;
-    let round = campaign.rounds.first().filter(|round| round.winner == IDEA);
-    let lift = round.and_then(|round| round.results.as_ref()?.lifts.get(IDEA));
-    let has_true_lift =
-        lift.is_some_and(|lift| (lift.lower..=lift.upper).contains(&(IDEA_RATE / USUAL_RATE - 1.0)));
-    tour.check(has_true_lift, "the shop's idea wins the first round, and its interval has the true lift");
-    tour.show(&format!("campaign status {FLAG}")).await?;
-    suggest_experiments(tour).await
-}
-
-async fn suggest_experiments(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen.heading("Past results suggest what to try next");
-    let entries = PAST.map(|(id, description, lift, standard_error)| {
-        let (metric, variant) = ("purchase".to_owned(), "new".to_owned());
-        let effects = vec![v1::MemoryEffect { metric, variant, lift, standard_error, ..Default::default() }];
-        v1::MemoryEntry {
-            id: id.to_owned(),
-            description: description.to_owned(),
-            effects,
-            ..Default::default()
-        }
-    });
-    let name = format!("{PARENT}/memory-imports/simulated-past");
-    let request = v1::ImportMemoryRequest { name, entries: entries.into(), ..Default::default() };
-    tour.call(request).await?;
-    tour.show("design goal 'raise purchases' --limit 2").await
 }

@@ -96,8 +96,14 @@ async fn start(tour: &mut Tour) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The test of free shipping, which is returned, and the campaign run during the same days.
-pub async fn run(tour: &mut Tour) -> Result<Offer, Failure> {
+/// The shop's records of the experiments, which run during the same days.
+pub struct Records {
+    pub buttons: Tally,
+    pub offer: Offer,
+    pub campaign: Campaign,
+}
+
+pub async fn run(tour: &mut Tour) -> Result<Records, Failure> {
     start(tour).await?;
     let mut offer = Offer::start(tour).await?;
     let mut campaign = Campaign::start(tour).await?;
@@ -133,5 +139,5 @@ pub async fn run(tour: &mut Tour) -> Result<Offer, Failure> {
     let shipped = page.traffic.all_get(BUTTONS.get(BEST).map_or("", |button| button.variant)).await?;
     tour.check(has_led, "the best button and control get most new users");
     tour.check(shipped, "the best button ships to everyone");
-    Ok(offer)
+    Ok(Records { buttons: page.tally, offer, campaign })
 }

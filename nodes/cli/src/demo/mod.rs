@@ -6,6 +6,7 @@
 mod campaign;
 mod clock;
 mod experiment;
+mod ideas;
 mod learners;
 mod offer;
 mod older_flags;
@@ -111,15 +112,17 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
          The node computes every decision and estimate."
     ));
     Box::pin(older_flags::create_history(&mut tour, experiment::START_DAYS_AGO)).await?;
-    let offer = Box::pin(experiment::run(&mut tour)).await?;
-    Box::pin(offer.present(&mut tour)).await?;
+    let records = Box::pin(experiment::run(&mut tour)).await?;
+    Box::pin(records.offer.present(&mut tour)).await?;
     let orders = Box::pin(rollout::run(&mut tour)).await?;
     Box::pin(release::present(&mut tour, &orders)).await?;
     Box::pin(older_flags::add_recent_use(&tour, experiment::START_DAYS_AGO)).await?;
     Box::pin(learners::present(&mut tour)).await?;
     Box::pin(older_flags::find_stale(&mut tour)).await?;
-    Box::pin(older_flags::assess_impact(&mut tour)).await?;
-    Box::pin(campaign::present(&mut tour)).await?;
+    let daily_revenue = records.buttons.revenue() / experiment::START_DAYS_AGO as f64;
+    Box::pin(older_flags::assess_impact(&mut tour, daily_revenue)).await?;
+    Box::pin(records.campaign.present(&mut tour)).await?;
+    Box::pin(ideas::present(&mut tour, &records.buttons)).await?;
 
     let request = v1::VerifyAuditRequest {};
     let audit = tour.call(request).await?;

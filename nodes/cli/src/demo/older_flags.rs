@@ -7,6 +7,7 @@ use featureops_proto::v1::stale_assessment::Category;
 use featureops_server::store::AggregateWriter;
 use featureops_state::learning::{DAY_MS, USAGE};
 
+use super::tally::is_near;
 use super::{ENVIRONMENT, PARENT, Tour, learners};
 use crate::failure::Failure;
 
@@ -178,7 +179,7 @@ pub async fn find_stale(tour: &mut Tour) -> Result<(), Failure> {
     Ok(())
 }
 
-pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
+pub async fn assess_impact(tour: &mut Tour, daily_revenue: f64) -> Result<(), Failure> {
     tour.screen.heading("The impact of the next rollout is estimated first");
     tour.screen.say("new-checkout is on in Germany. What if everyone got it?");
     tour.show_excerpt("impact assess new-checkout", 2, 4).await?;
@@ -188,5 +189,9 @@ pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
     let share = impact.stages.last().and_then(|stage| stage.affected_share.as_ref());
     let is_right = share.is_some_and(|share| (0.65..0.75).contains(&share.estimate));
     tour.check(is_right, "the change affects the 70% of users outside Germany");
+    // The estimate rests on the buyers in a sample of the users.
+    let revenue = impact.stages.last().and_then(|stage| stage.exposed_revenue.as_ref());
+    let is_counted = revenue.is_some_and(|revenue| is_near(revenue.estimate, 0.7 * daily_revenue, 0.2));
+    tour.check(is_counted, "those users bring 70% of the shop's revenue");
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::traffic::outcome;
 
 const WINDOW_STEPS: u32 = WINDOW_DAYS * 24 / STEP_HOURS;
 
+#[derive(Clone)]
 struct User {
     variant: String,
     first_step: u32,
@@ -18,10 +19,11 @@ struct User {
     totals: BTreeMap<&'static str, f64>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Tally {
     users: BTreeMap<u64, User>,
     unreported: Vec<v1::Outcome>,
+    revenue: f64,
 }
 
 impl Tally {
@@ -45,11 +47,42 @@ impl Tally {
             let total = user.totals.entry(metric).or_default();
             *total = amount.map_or(1.0, |amount| *total + amount);
         }
+        self.revenue += amount.unwrap_or(0.0);
         self.unreported.push(outcome(metric, id, amount.unwrap_or(1.0)));
     }
 
     pub fn take_unreported(&mut self) -> Vec<v1::Outcome> {
         std::mem::take(&mut self.unreported)
+    }
+
+    pub fn users(&self) -> u64 {
+        self.users.len() as u64
+    }
+
+    /// The mean among a variant's users who came by a step.
+    pub fn mean(&self, variant: &str, metric: &str, last_step: u32) -> f64 {
+        let (users, total) = self.count(variant, metric, last_step);
+        total / users as f64
+    }
+
+    /// The mean among all users who came by a step.
+    pub fn overall_mean(&self, metric: &str, last_step: u32) -> f64 {
+        let users = self.users.values().filter(|user| user.first_step <= last_step);
+        users.clone().filter_map(|user| user.totals.get(metric)).sum::<f64>() / users.count() as f64
+    }
+
+    /// The sum of all amounts, also of those after their user's window.
+    pub const fn revenue(&self) -> f64 {
+        self.revenue
+    }
+
+    /// The last step whose users have had their whole window.
+    pub fn last_complete_step(&self) -> u32 {
+        self.newest_step().saturating_sub(WINDOW_STEPS)
+    }
+
+    fn newest_step(&self) -> u32 {
+        self.users.values().map(|user| user.first_step).max().unwrap_or(0)
     }
 
     /// The number of a variant's users who came by a step, and their total.
@@ -70,7 +103,7 @@ impl Tally {
 
     /// Whether each metric of a result has the users, totals and lifts of those who came by some step.
     pub fn equals_result(&self, result: &v1::ExperimentResult) -> bool {
-        let newest = self.users.values().map(|user| user.first_step).max().unwrap_or(0);
+        let newest = self.newest_step();
         let equals = |metric: &v1::MetricResult, last_step: u32| {
             let count = |cell: &v1::MetricCell| self.count(&cell.variant, metric_key(metric), last_step);
             let mean = |cell: &v1::MetricCell| cell.total / cell.users as f64;
@@ -86,4 +119,9 @@ impl Tally {
         !result.metrics.is_empty()
             && result.metrics.iter().all(|metric| (0..=newest).rev().any(|step| equals(metric, step)))
     }
+}
+
+/// Whether the node's estimate is within a relative tolerance of the shop's figure.
+pub fn is_near(estimate: f64, counted: f64, tolerance: f64) -> bool {
+    (estimate / counted - 1.0).abs() <= tolerance
 }
