@@ -45,7 +45,9 @@ impl<'a> Gathering<'a> {
         }
         inputs.gate = self.gate.iter().flat_map(|gate| gate.checks(rules, self.situation)).collect();
         gate::apply(inputs, self.next);
-        self.gate?.stored
+        let gate = self.gate?;
+        gate.wait_for_cold_starts(inputs);
+        gate.stored
     }
 }
 

@@ -40,6 +40,8 @@ pub struct Gate {
     first: i64,
     /// For each guardrail, from control's recent periods.
     failures_together: Vec<(GuardRule, f64)>,
+    /// The guardrails with events that were left out as a possible cold start.
+    cold: Vec<GuardRule>,
 }
 
 impl Gate {
@@ -59,7 +61,7 @@ impl Gate {
             ..all.clone()
         });
         all.periods = periods(situation.last);
-        Self { stored, all, first, failures_together: Vec::new() }
+        Self { stored, all, first, failures_together: Vec::new(), cold: Vec::new() }
     }
 
     pub fn add(&mut self, observed: &Observed, situation: &Situation) {
@@ -69,6 +71,9 @@ impl Gate {
             let periods =
                 cells.values().map(|cell| [cell.events, cell.events * failure_rate(rule, cell.mean())]);
             self.failures_together.push((rule.clone(), crate::exact::failures_together(periods)));
+            if sums::has_cold_events(observed, situation, self.first) {
+                self.cold.push(rule.clone());
+            }
         }
         sums::add(&mut self.all, observed, situation, self.first..=situation.last);
         if let Some(stored) = &mut self.stored {
@@ -118,6 +123,23 @@ impl Gate {
         let wait = |own: &GateCheck| own.periods_needed.unwrap_or(f64::MAX);
         checks.sort_by(|a, b| key(a).cmp(&key(b)).then(wait(b).total_cmp(&wait(a))));
         checks
+    }
+
+    /// Makes a stage that is due wait for a guardrail whose events all came during a possible cold start, so that it has no check.
+    pub(crate) fn wait_for_cold_starts(&self, inputs: &mut GuardInputs) {
+        let is_gated = inputs.stage.as_ref().is_some_and(|stage| {
+            stage.due_ms <= inputs.log_time_ms && stage.next_basis_points > UNJUDGED_BASIS_POINTS
+        });
+        let lacks_check =
+            |rule: &&GuardRule| inputs.gate.iter().all(|check| check.rule.as_ref() != Some(*rule));
+        if is_gated && let Some(rule) = self.cold.iter().find(lacks_check) {
+            inputs.coverage.push(GuardCoverage {
+                rule: Some(GuardRule { on_missing: 0, ..rule.clone() }),
+                problem: Problem::Unproven.into(),
+                detail: "its events so far may be those of a cold start".to_owned(),
+                ..GuardCoverage::default()
+            });
+        }
     }
 }
 

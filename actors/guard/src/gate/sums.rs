@@ -2,9 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use featureops_proto::v1::GateSums;
 use featureops_proto::v1::gate_sums::{Series as Pair, Side};
 use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::{GateSums, GuardRule};
 
 use crate::observed::Observed;
 use crate::situation::Situation;
@@ -56,6 +56,25 @@ fn add_side(
     side.bins = histogram.triples();
 }
 
+fn is_declared_rate(rule: &GuardRule) -> bool {
+    rule.statistic == "rate" || rule.metric.ends_with(".error")
+}
+
+fn skips_cold_starts(rule: &GuardRule, situation: &Situation) -> bool {
+    situation.policy().limits_wait_for_evidence && !is_declared_rate(rule)
+}
+
+/// Whether [`add`] leaves out some of a guardrail's events since a period, as a possible cold start.
+pub fn has_cold_events(observed: &Observed, situation: &Situation, first: i64) -> bool {
+    let Observed { rule, split, .. } = observed;
+    let is_cold =
+        |variant: &str| split.cells(variant).range(first..).any(|(period, _)| situation.may_be_cold(*period));
+    skips_cold_starts(rule, situation)
+        && rule.query.is_empty()
+        && !split.measured.is_count()
+        && situation.judged().any(is_cold)
+}
+
 /// Adds one guardrail's or route's events of some periods, for each variant that a split compares with control.
 pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, periods: RangeInclusive<i64>) {
     let rule = &observed.rule;
@@ -69,8 +88,7 @@ pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, peri
     {
         return;
     }
-    let is_declared_rate = rule.statistic == "rate" || rule.metric.ends_with(".error");
-    let skips_cold_starts = situation.policy().limits_wait_for_evidence && !is_declared_rate;
+    let skips_cold_starts = skips_cold_starts(rule, situation);
     for variant in situation.judged().filter(|name| situation.randomized.iter().any(|own| own == name)) {
         let Some(&reference) = situation.peers(&situation.randomized, variant).first() else { continue };
         let places = [variant, reference].map(|name| situation.place(name));
@@ -105,7 +123,7 @@ pub fn add(sums: &mut GateSums, observed: &Observed, situation: &Situation, peri
         let is_share = |side: &Side| {
             side.groups.as_chunks::<2>().0.iter().all(|[n, sum]| (-1e-6..=n + 1e-6).contains(sum))
         };
-        pair.is_rate = is_declared_rate
+        pair.is_rate = is_declared_rate(rule)
             && quantile_of(rule).is_none()
             && pair.control.iter().chain(&pair.treated).all(is_share);
     }

@@ -52,6 +52,22 @@ fn a_cold_start_is_tolerated_and_later_slowness_is_not() {
 }
 
 #[test]
+fn a_stage_that_ends_during_its_cold_start_waits_for_evidence_on_latency() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| app.serve(400, |_, _| {}));
+        shop.start_rollout("--stages 25:1s,50:1h,100");
+        shop.wait_until(|| shop.rollout().basis_points > 2_500);
+        let checks = shop.guard().gate;
+        let mut passed = checks.iter().filter(|check| check.passed).flat_map(|check| &check.rule);
+        assert!(
+            passed.any(|rule| rule.statistic == "mean" && !rule.metric.ends_with(".error")),
+            "{checks:?}"
+        );
+        shop.assert_decisions_replay();
+    });
+}
+
+#[test]
 fn retries_of_a_few_failures_reduce_no_traffic() {
     for seed in 1..=3 {
         Shop::play(seed, |shop| {
