@@ -88,7 +88,11 @@ impl Release {
             let now = line.json(0, &command.split(' ').collect::<Vec<_>>());
             // This step of `segment test` is display text, not stored data, and has been reworded.
             let answer = answer.replace("in it: the unit is on its list", "member: the unit is on the list");
-            changed.extend(differences(command, &serde_json::from_str(&answer).unwrap(), &now));
+            let mut released = serde_json::from_str(&answer).unwrap();
+            if command == "incident list" {
+                check_and_remove_open_diagnosis(&mut released, &now);
+            }
+            changed.extend(differences(command, &released, &now));
             if let Some(id) = command.strip_prefix("experiment status ") {
                 assert_one_interval(&now, line, id);
             } else if command == "memory stats" {
@@ -137,6 +141,22 @@ impl Release {
         line.ends(0, &["segment", "get", "added"]);
         line.ends(0, &["flag", "set", "banner", "--update", "--default", "on"]);
         assert_eq!(line.json(0, &["flag", "get", "banner"])["defaultVariant"], "on");
+    }
+}
+
+/// After a stop of over a week, a node continues at the stored time. The open incident is then recent, so the node
+/// writes its sentences again. They must keep their facts, and all other fields must be unchanged.
+fn check_and_remove_open_diagnosis(released: &mut Value, now: &Value) {
+    let incidents = released["incidents"].as_array_mut().unwrap();
+    let index = incidents.iter().position(|incident| incident["flag"] == "uploads").unwrap();
+    let released = incidents[index].as_object_mut().unwrap();
+    let now = &now["incidents"][index];
+    released.remove("summary");
+    for fact in ["Flag uploads is responsible: crashes rate", "rolled back, which protects about 155 users"] {
+        assert!(now["summary"].as_str().unwrap().contains(fact), "{now}");
+    }
+    for action in released.remove("nextActions").unwrap().as_array().unwrap() {
+        assert!(now["nextActions"].as_array().unwrap().contains(action), "{now}");
     }
 }
 
