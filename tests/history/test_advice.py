@@ -25,12 +25,20 @@ class Advice(OneNode):
         self.assertIn(found[0]["summary"], " ".join(self.node.run("status").split()))
         return found[0]
 
+    def proposals(self, key: str) -> list[Json]:
+        items = self.node.call("OverviewService/GetInbox", {}).get("items", [])
+        return [own for own in items if own["summary"] == f"Proposal to ship a variant of {key}"]
+
     def test_a_mixed_result_is_mixed_in_a_file_in_uplift_advice_and_in_the_inbox(self) -> None:
         node = self.node
         node.run("metric set takings --kind mean --window 1h")
         self.start("offer", options="--secondary-metric takings")
         users = self.enroll_with("offer", "plan", ["free", "pro"], 4_000)
         buyers = {user for user, _, _ in self.convert("offer", users, (0.2, 0.32))}
+        # The takings arrive only after the ship has been proposed.
+        self.result("offer")
+        eventually(lambda: self.assertEqual(len(self.proposals("offer")), 1))
+        (proposal,) = self.proposals("offer")
         prices = {"a": 60, "b": 22}
         self.spend("takings", users, lambda user, own: (user in buyers) * prices[own])
         self.assert_reads(self.result("offer"), "MIXED", "keep_running")
@@ -46,6 +54,9 @@ class Advice(OneNode):
         self.assertIn("cannot advise serving 'b'", advice)
         self.assertNotIn("to everyone", advice)
         self.assertEqual(eventually(lambda: self.waiting("offer"))["summary"], "offer has a mixed result")
+        self.assertEqual(self.proposals("offer"), [])
+        with self.assertRaisesRegex(RuntimeError, "(?s)the result has changed.*takings"):
+            node.run(f"decision approve {proposal['name']}")
 
     def test_a_ship_that_waits_for_a_stopped_load_is_in_the_inbox(self) -> None:
         node = self.node

@@ -1,9 +1,12 @@
 //! Why a running experiment cannot go on without a person, for the inbox.
 
-use featureops_proto::unix_ms;
+use featureops_decision::error::InputError;
+use featureops_decision::internal::result::judge;
+use featureops_decision::policy::promotion;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment_result::Reading;
-use featureops_proto::v1::{ExperimentResult, MetricCell};
+use featureops_proto::v1::{Decision, ExperimentResult, MetricCell, experiment};
+use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::State;
 use featureops_text::format::key_of;
 use featureops_text::internal::result::{interval_text, metric_key};
@@ -32,15 +35,40 @@ fn remaining_effects(result: &ExperimentResult) -> String {
     primary.cells.iter().skip(1).map(effect).collect()
 }
 
+/// Why a proposal to ship can no longer be approved. It can wait for days, and the data can turn against it meanwhile.
+///
+/// # Errors
+/// The experiment's result cannot be computed.
+pub fn objection(state: &State, proposal: &Decision) -> Result<Option<String>, InputError> {
+    let view = Name::parse(&proposal.experiment, Collection::Experiments)
+        .ok()
+        .filter(|_| proposal.action() == Action::Promote && proposal.policy == promotion::POLICY)
+        .and_then(|name| state.experiment_view(name.environment, name.id))
+        .filter(|view| view.experiment.state() == experiment::State::Running);
+    let Some(view) = view else { return Ok(None) };
+    let found = judge(&view.inputs)?;
+    let mixed = found
+        .result
+        .variants
+        .iter()
+        .find(|variant| variant.variant == proposal.variant && variant.reading() == Reading::Mixed);
+    let reason = promotion::objection(&view.inputs, &found.assessment, &proposal.variant);
+    Ok(reason.or(mixed.map(|variant| variant.text.as_str())).map(str::to_owned))
+}
+
+/// Whether a decision waits for an approval that the result has not ruled out.
+#[must_use]
+pub fn awaits_approval(state: &State, decision: &Decision) -> bool {
+    decision.status() == Status::Proposed && !matches!(objection(state, decision), Ok(Some(_)))
+}
+
 /// What is the matter, continuing a sentence that starts with the experiment's key, and the details. `None` if it needs nobody.
 #[must_use]
 pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, String)> {
     let material = Material::of(state, environment, id)?;
     let (view, found) = (&material.view, material.outcome().ok()?.found);
     let is_proposed = state.flag_decisions(environment, &view.experiment.flag).any(|own| {
-        own.status() == Status::Proposed
-            && own.action() != Action::Reallocate
-            && key_of(&own.experiment) == id
+        own.action() != Action::Reallocate && key_of(&own.experiment) == id && awaits_approval(state, own)
     });
     let (result, optimizer) = (&found.result, view.inputs.optimizer.as_ref()?);
     let has_winner = found.assessment.winner().is_some();

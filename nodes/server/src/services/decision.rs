@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
+use featureops_automation::insights::attention;
 pub use featureops_core::request::named_decision;
 use featureops_decision::policy::promotion;
-use featureops_decision::verdict;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     ApproveDecisionRequest, Decision, GetDecisionRequest, ListDecisionsRequest, ListDecisionsResponse,
     RejectDecisionRequest, ReplayDecisionRequest, ReplayDecisionResponse, RevertDecisionRequest, decision,
-    experiment,
 };
 use featureops_proto::{Collection, ErrorCode, Name, id_of};
 use tonic::{Request, Response, Status};
@@ -35,7 +34,7 @@ impl Decisions {
         found.ok_or_else(|| refusal::not_found("name", text))
     }
 
-    /// A proposal can wait for days, and the data can turn against it meanwhile.
+    /// Refuses a proposal to ship that a fresh result no longer supports.
     async fn check_promotion(&self, proposal: &Decision) -> Result<(), Status> {
         let is_promotion =
             proposal.action() == decision::Action::Promote && proposal.policy == promotion::POLICY;
@@ -44,13 +43,8 @@ impl Decisions {
         }
         let Ok(name) = Name::parse(&proposal.experiment, Collection::Experiments) else { return Ok(()) };
         featureops_automation::internal::freshen(&self.0.automation, name.environment, name.id).await;
-        let view = self.0.replica.read(|state| state.experiment_view(name.environment, name.id));
-        let Some(view) = view.filter(|view| view.experiment.state() == experiment::State::Running) else {
-            return Ok(());
-        };
-        let assessment =
-            verdict::assess(&view.inputs).map_err(|error| refusal::not_now(error.to_string()))?;
-        promotion::objection(&view.inputs, &assessment, &proposal.variant).map_or(Ok(()), |reason| {
+        let objection = self.0.replica.read(|state| attention::objection(state, proposal));
+        objection.map_err(|error| refusal::not_now(error.to_string()))?.map_or(Ok(()), |reason| {
             let message = format!(
                 "the result has changed since this was proposed. {reason} Reject the proposal, or ship anyway with \
                  'featureops experiment stop {} --ship {}'",

@@ -245,7 +245,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             add(kind, change.name, summary.to_owned(), detail, time);
         }
         let decisions =
-            state.environment_decisions(environment).filter(|own| own.status() == decision::Status::Proposed);
+            state.environment_decisions(environment).filter(|own| attention::awaits_approval(state, own));
         for own in decisions.filter(|own| key_of(&own.flag).starts_with(prefix)) {
             let verb = match own.action() {
                 decision::Action::Trip => "roll back",

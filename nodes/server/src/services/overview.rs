@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::overview_service_server::OverviewService;
+use featureops_automation::insights::attention;
 use featureops_decision::draft::{Draft, units_to_plan};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
@@ -203,7 +204,7 @@ fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1
     for found in
         state.environment_decisions(environment).filter(|found| key_of(&found.flag).starts_with(prefix))
     {
-        overview.proposals += u64::from(found.status() == decision::Status::Proposed);
+        overview.proposals += u64::from(attention::awaits_approval(state, found));
         let was_applied = matches!(found.status(), decision::Status::Applied | decision::Status::Reverted);
         if !was_applied || found.time.as_ref().map_or(0, unix_ms) < since_ms {
             continue;
