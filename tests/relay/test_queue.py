@@ -1,6 +1,7 @@
 """What a relay queues in an outage keeps its caller's rights and its time, and nothing is lost unreported."""
 
 import json
+import resource
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ from datetime import datetime
 
 from local_cluster import wait_for
 
-from deployment import Deployment
+from deployment import Deployment, Server
 
 
 class Queue(unittest.TestCase):
@@ -122,6 +123,33 @@ class Queue(unittest.TestCase):
             context = {"targetingKey": f"member-{number}", "anonymousId": f"device-{number}"}
             text = relay.call("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
             self.assertEqual(json.loads(text)["value"], seen, number)
+
+    def moved_visitors(self, relay: Server) -> list[int]:
+        """Lets 24 visitors sign in at the same time."""
+
+        def is_moved(number: int) -> bool:
+            seen = relay.evaluate("menu", f"device-{number}", self.service)["value"]
+            context = {"targetingKey": f"member-{number}", "anonymousId": f"device-{number}"}
+            text = relay.call("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
+            return json.loads(text)["value"] != seen
+
+        with ThreadPoolExecutor(24) as pool:
+            return [number for number, moved in enumerate(pool.map(is_moved, range(24))) if moved]
+
+    def test_visitors_keep_their_variant_before_the_relay_notices_a_full_disk(self) -> None:
+        self.start_experiment("menu")
+        relay = self.cluster.relay()
+        for node in self.cluster.nodes:
+            resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1, resource.RLIM_INFINITY))
+        self.assertEqual(self.moved_visitors(relay), [])
+
+    def test_returning_users_keep_the_visitors_variant_in_an_outage(self) -> None:
+        self.start_experiment("menu")
+        relay = self.cluster.relay()
+        for number in range(24):
+            relay.evaluate("menu", f"member-{number}", self.service)
+        self.cluster.stop_nodes()
+        self.assertEqual(self.moved_visitors(relay), [])
 
     def test_a_page_can_report_what_it_showed_during_an_outage(self) -> None:
         self.start_experiment("menu")

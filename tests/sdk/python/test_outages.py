@@ -126,6 +126,15 @@ class Outages(NodeTest):
             signed_in = EvaluationContext(user, {"anonymousId": f"device-{user}"})
             self.assertEqual(client.get_string_value(flag, "", signed_in), first, user)
 
+    def test_returning_users_keep_the_visitors_variant_while_a_node_answers_but_takes_no_events(self) -> None:
+        flag = self.experiment("unheard")
+        provider, client = self.connect(self.url, in_process=True)
+        with patch.object(provider._reporter, "_send"):
+            serve(client, flag, [f"member-{visitor}" for visitor in users(flag)])
+            for visitor, variant in serve(client, flag, users(flag)).items():
+                context = EvaluationContext(f"member-{visitor}", {"anonymousId": visitor})
+                self.assertEqual(client.get_string_value(flag, "fallback", context), variant, visitor)
+
     def test_a_split_takes_ids_of_64_bits(self) -> None:
         self.cli("flag set wide --type string --variant a=a --variant b=b --default a")
         self.cli("flag on wide --variant b --share 50% --by player")

@@ -46,6 +46,18 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
     assert.equal(relay.catchesUp, false);
   });
 
+  test("keeps the visitor's variant for returning users while a node answers but takes no events", async (t) => {
+    const own = await Node.start("--role evaluate --role track");
+    const [flag, relay] = [await own.experiment("unheard"), await own.relay()];
+    const { client, serve } = await connected(t, { url: relay.url, token: own.token, inProcess: true });
+    relay.withholdsEvents = true;
+    await serve(flag, users(`member-${flag}`, 20));
+    for (const [visitor, variant] of Object.entries(await serve(flag, users(flag, 20)))) {
+      assert.equal(await client.getStringValue(flag, "fallback", { targetingKey: `member-${visitor}`, anonymousId: visitor }), variant, visitor);
+    }
+    relay.withholdsEvents = false;
+  });
+
   for (const inProcess of [false, true]) {
     const where = inProcess ? "in-process" : "remote";
 

@@ -54,6 +54,8 @@ export class Relay {
   breaks = 0;
   /** Requests for the rules fail, while all others pass. */
   withholdsRules = false;
+  /** The same for reports of events. */
+  withholdsEvents = false;
   /** The headers of the next answer with rules say that the node is stale, as if it caught up before it wrote the body. */
   catchesUp = false;
   /** What clients have sent, and what the node has. */
@@ -80,6 +82,7 @@ export class Relay {
     client.on("data", (data) => {
       this.sent += data;
       if (this.withholdsRules && data.includes("SyncFlags")) client.destroy();
+      if (this.withholdsEvents && data.includes("ReportActivity")) node.destroy();
       if (this.breaks === 0) return;
       this.breaks -= 1;
       client.destroy();

@@ -371,7 +371,7 @@ class FeatureOpsProvider(AbstractProvider):
                 return details
             answer = held.answer(read.flag, read.fields)
             if answer and held.rules.is_assignment(read.flag, answer):
-                self._remote.assignments.note(read, answer["variant"], held.rules)
+                self._remote.assignments.note(read, answer["variant"], held.rules, in_process=True)
             return self._usage.from_rules(read, answer, held.rules) if answer else self._remote.reuse(read, held)
         if self._local:
             resolve = getattr(self._local, f"resolve_{read.kind}_details")

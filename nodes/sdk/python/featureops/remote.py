@@ -15,7 +15,7 @@ from openfeature.flag_evaluation import Reason
 from requests import Response
 
 from .answers import Read
-from .assignments import Assignments
+from .assignments import RECOVERY_SECONDS, Assignments
 from .context import RECEIPT, encode
 from .freshness import Stamp
 from .last_known import Known, LastKnown, is_for_everyone
@@ -38,8 +38,6 @@ REPLAY_MAX = 5_000
 ATTEMPT_SECONDS = 10
 # How long an in-process provider reuses a node's answer while the rules stay the same.
 REUSE_SECONDS = 60
-# For this long after a failure, a node may not have the exposures that were served here.
-RECOVERY_SECONDS = 60
 # No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage.
 UNROUTABLE_KEYS = ("", ".", "..")
 MAX_KEY_LENGTH = 1_024
@@ -216,7 +214,8 @@ class Remote:
     def _keep_assignment(self, read: Read, answer: dict[str, Any], held: "Snapshot | None") -> Details | None:
         """Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of."""
         has_receipt = RECEIPT in answer.get("metadata", {})
-        may_differ = "anonymousId" in read.fields and time.monotonic() < self._recovered_at
+        may_be_unheard = time.monotonic() < self._recovered_at or self.assignments.is_in_transit(read)
+        may_differ = may_be_unheard and "anonymousId" in read.fields and RECEIPT not in read.fields
         if held and (may_differ if has_receipt else answer.get("reason") == "STALE"):
             hashed = held.answer(read.flag, read.fields, approximate=True) or {}
             # A relay without a node hashes as the rules do, and gives no receipt.

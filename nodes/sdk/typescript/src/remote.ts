@@ -1,5 +1,6 @@
 // Evaluates each flag on a node through OFREP, and from the last known values and the rules while none answers.
 import type { ResolutionDetails } from "@openfeature/server-sdk";
+import { RECOVERY_MS } from "./assignments.js";
 import { type Fields, RECEIPT, text } from "./context.js";
 import { type Freshness, RESTORED_MS, Timeline } from "./freshness.js";
 import type { Known, LastKnown } from "./last-known.js";
@@ -24,8 +25,6 @@ const REPLAY_MAX = 5_000;
 const ATTEMPT_MS = 10_000;
 /** A provider in process reuses a node's answer for this long, unless the rules change. */
 const REUSE_MS = 60_000;
-/** For this long after a failure, a node may not have the exposures that were served here. */
-const RECOVERY_MS = 60_000;
 /** No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage. */
 const UNROUTABLE_KEYS = ["", ".", ".."];
 const MAX_KEY_LENGTH = 1_024;
@@ -174,7 +173,8 @@ export class Remote {
       if (!hashed || !held?.rules.isAssignment(hashed) || hashed.variant !== answer.variant) return undefined;
       this.beginRecovery();
     }
-    const earlier = held && "anonymousId" in fields && performance.now() < this.recoveredAt && assignments.variant(flag, fields, held.rules);
+    const mayBeUnheard = performance.now() < this.recoveredAt || assignments.isInTransit(flag, fields);
+    const earlier = held && mayBeUnheard && "anonymousId" in fields && !(RECEIPT in fields) && assignments.variant(flag, fields, held.rules);
     const kept = earlier && earlier !== answer.variant ? this.sync.answer(flag, fields, true) : undefined;
     if (kept && kept.variant === earlier) return kept;
     assignments.note(flag, fields, answer.variant, held?.rules);

@@ -92,7 +92,7 @@ export class Sync {
     const answer = held?.rules.answer(key, { ...fields, ...held.context }, Date.now() - held.at, approximate);
     if (!answer || !held?.rules.isAssignment(answer)) return answer;
     const served = approximate ? this.assignments.keep(answer, fields, held.rules) : answer;
-    this.assignments.note(key, fields, served.variant, held.rules);
+    this.assignments.note(key, fields, served.variant, held.rules, true);
     return served;
   }
 

@@ -37,7 +37,8 @@ const PAUSE_MS: u64 = 2_000;
 const REFETCH_MS: u64 = 5_000;
 /// A queued exposure reaches a node within this time, unless there is an outage.
 const TRANSIT_MS: u64 = 2_000;
-/// For this long after a failure, a node may not have the exposures that were served here.
+/// For this long after a failure, a node may not have the exposures that were served here. A failure takes time to notice, so
+/// the same holds for each exposure after it was served.
 const RECOVERY_MS: u64 = 60_000;
 const SHARDS: usize = 16;
 /// Each shard has two generations of this size, so the cache holds 65,536 to 131,072 answers.
@@ -124,16 +125,24 @@ impl Answers {
     fn moves_visitor(
         &self,
         flag: &CompiledFlag,
-        context: &Context<'_>,
+        attributes: &Struct,
         answer: &EvaluateResponse,
         now_ms: u64,
     ) -> bool {
-        let earlier = || assignment_keys(flag, context).find_map(|key| self.assignments.get(key));
-        now_ms < self.recovered_ms.load(Ordering::Relaxed)
-            && answer.propensity_basis_points.is_some()
-            && context.anonymous_id().is_some()
-            && earlier()
-                .is_some_and(|entry| entry.of_node.iter().any(|known| known.variant != answer.variant))
+        let context = Context::new(attributes);
+        if answer.propensity_basis_points.is_none()
+            || context.anonymous_id().is_none()
+            || attributes.fields.contains_key(RECEIPT_ATTRIBUTE)
+        {
+            return false;
+        }
+        let mut entries = assignment_keys(flag, &context).rev().map(|key| self.assignments.get(key));
+        let earlier = if now_ms < self.recovered_ms.load(Ordering::Relaxed) {
+            entries.flatten().next()
+        } else {
+            entries.next().flatten().filter(|visit| now_ms < visit.time_ms + RECOVERY_MS)
+        };
+        earlier.is_some_and(|entry| entry.of_node.iter().any(|known| known.variant != answer.variant))
     }
 
     pub(super) fn suspend(&self) {
@@ -144,7 +153,13 @@ impl Answers {
         self.is_suspended.load(Ordering::Relaxed)
     }
 
-    fn note_assignment(&self, flag: &CompiledFlag, context: &Context<'_>, variant: Option<&str>) {
+    fn note_assignment(
+        &self,
+        flag: &CompiledFlag,
+        context: &Context<'_>,
+        variant: Option<&str>,
+        now_ms: u64,
+    ) {
         let Some(key) = assignment_keys(flag, context).next() else { return };
         let is_same =
             |entry: Arc<Entry>| entry.of_node.iter().any(|known| known.variant.as_deref() == variant);
@@ -155,31 +170,32 @@ impl Answers {
                 receipt: String::new(),
                 propensity: None,
             };
-            self.assignments.put(key, Some(answer), 0);
+            self.assignments.put(key, Some(answer), now_ms);
         }
     }
 
-    /// As on a node, a user keeps their variant, or else takes the one that they had as a visitor.
+    /// As on a node, a user keeps the variant that they had as a visitor, or else their own.
     fn keep_assignment<'a>(
         &self,
         flag: &'a CompiledFlag,
         context: &Context<'_>,
         hashed: Evaluation<'a>,
+        now_ms: u64,
     ) -> Evaluation<'a> {
         if hashed.assignment.is_none() {
             return hashed;
         }
-        let known = assignment_keys(flag, context).find_map(|key| self.assignments.get(key));
+        let known = assignment_keys(flag, context).rev().find_map(|key| self.assignments.get(key));
         let earlier = known
             .and_then(|entry| with_variant(flag, entry.of_node.as_ref()?.variant.as_deref(), hashed.reason));
         let evaluation = Evaluation { assignment: hashed.assignment, ..earlier.unwrap_or(hashed) };
-        self.note_assignment(flag, context, evaluation.variant);
+        self.note_assignment(flag, context, evaluation.variant, now_ms);
         evaluation
     }
 }
 
 /// The user's key, and then the visitor's. An experiment on accounts has none.
-fn assignment_keys(flag: &CompiledFlag, context: &Context<'_>) -> impl Iterator<Item = u128> {
+fn assignment_keys(flag: &CompiledFlag, context: &Context<'_>) -> impl DoubleEndedIterator<Item = u128> {
     let key = |id: &str| xxh3_128_with_seed(id.as_bytes(), seed(flag));
     let keys = [context.unit().map(key), context.anonymous_id().map(|id| key(id.as_str()))];
     keys.into_iter().flatten().filter(|_| flag.unit_attribute().is_none())
@@ -348,7 +364,7 @@ impl Relay {
         if answered.is_none() || !featureops_core::replication::freshness::status(host).1 {
             self.answers.begin_recovery(now_ms);
         }
-        let (published, context) = (host.publisher.load(), Context::new(attributes));
+        let published = host.publisher.load();
         let mut answers = answered.unwrap_or_default().evaluations.into_iter().peekable();
         // A node answers in the order of the keys, and leaves out the flags that it lacks.
         for (flag, version, key) in missing {
@@ -358,7 +374,7 @@ impl Relay {
                     && !published
                         .snapshot
                         .get(&self.environment, &flag)
-                        .is_some_and(|flag| self.answers.moves_visitor(flag, &context, answer, now_ms))
+                        .is_some_and(|flag| self.answers.moves_visitor(flag, attributes, answer, now_ms))
             };
             let answer = answers.next_if(|answer| answer.flag == flag);
             if answer.as_ref().is_some_and(|answer| answer.error() != EvaluationError::Unspecified) {
@@ -391,14 +407,14 @@ impl Relay {
             of_node.and_then(|answer| with_variant(flag, answer.variant.as_deref(), answer.reason))
         {
             if of_node.is_some_and(|answer| answer.propensity.is_some()) {
-                self.answers.note_assignment(flag, context, evaluation.variant);
+                self.answers.note_assignment(flag, context, evaluation.variant, now_ms);
             }
             return Answer { evaluation, kept: entry.map(Kept) };
         }
         if own.error.is_some() {
             return Answer { evaluation: own, kept: None };
         }
-        let own = self.answers.keep_assignment(flag, context, own);
+        let own = self.answers.keep_assignment(flag, context, own, now_ms);
         let entry = entry.filter(|own| own.of_node.is_none() && own.is_fresh(now_ms));
         let entry = entry.unwrap_or_else(|| self.answers.cache.put(key, None, now_ms));
         Answer { evaluation: Evaluation { reason: Reason::Stale, ..own }, kept: Some(Kept(entry)) }
