@@ -244,8 +244,9 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             let summary = change.review.as_ref().map_or("", |review| review.summary.trim_end_matches('.'));
             add(kind, change.name, summary.to_owned(), detail, time);
         }
-        let decisions =
-            state.environment_decisions(environment).filter(|own| attention::awaits_approval(state, own));
+        let decisions = state
+            .environment_decisions(environment)
+            .filter(|decision| attention::awaits_approval(state, decision));
         for own in decisions.filter(|own| key_of(&own.flag).starts_with(prefix)) {
             let verb = match own.action() {
                 decision::Action::Trip => "roll back",
