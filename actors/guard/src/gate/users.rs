@@ -17,10 +17,13 @@ use crate::data::periods::GRACE_PERIODS;
 use crate::report::plain_readings;
 
 /// The loss that must be excluded, unless the guardrail tolerates more.
-const LARGE_LOSS: f64 = 0.25;
+const LARGE_LOSS: f64 = 1.0 / 3.0;
 /// Nothing passes while the difference's standard error exceeds this part of the large loss.
 /// The gate looks every period, and the first few buyers would otherwise pass by luck.
-const MAX_ERROR: f64 = 0.6;
+const MAX_ERROR: f64 = 0.45;
+/// The measured loss may be this part of the large loss, or what the guardrail tolerates.
+/// Without this bound, a variant that loses a quarter would pass once its interval is narrow enough.
+const MAX_MEASURED_LOSS: f64 = 1.0 / 3.0;
 const MIN_USERS: f64 = 50.0;
 
 /// A metric's mean per user under the variant and under control.
@@ -62,7 +65,7 @@ impl Estimate {
 pub fn check(rule: &GuardRule, estimate: &Estimate, periods: f64) -> GateCheck {
     let sign = sign(rule);
     let relative_loss = tolerance(rule, LARGE_LOSS.max(limit(rule)), estimate.control);
-    // A rise of 25% in a rare failure would take millions of users to exclude, so five points are enough.
+    // A rise by a third in a rare failure would take millions of users to exclude, so five points are enough.
     let is_rare_failure =
         estimate.counts_events && !rule.higher_is_better() && relative_loss < GROSS_RATE_INCREASE;
     let loss = if is_rare_failure {
@@ -70,6 +73,8 @@ pub fn check(rule: &GuardRule, estimate: &Estimate, periods: f64) -> GateCheck {
     } else {
         relative_loss
     };
+    let accepted_harm =
+        tolerance(rule, limit(rule), estimate.control).max(MAX_MEASURED_LOSS * loss);
     let limit = estimate.control + sign * loss;
 
     let (worst, error) = if is_rare_failure {
@@ -92,6 +97,7 @@ pub fn check(rule: &GuardRule, estimate: &Estimate, periods: f64) -> GateCheck {
     let harm = sign * (estimate.variant - estimate.control);
     let passes_with = |growth: &f64| {
         harm / growth + Z * error / growth.sqrt() < loss
+            && harm / growth < accepted_harm
             && imprecision <= growth.sqrt()
             && growth * fewest_users >= needed_users
     };

@@ -2,6 +2,7 @@
 
 mod cases;
 mod modules;
+mod per_user;
 mod rates;
 mod scenario;
 
